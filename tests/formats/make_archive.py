@@ -17,6 +17,7 @@
     python tests/formats/make_archive.py caches-6
     python tests/formats/make_archive.py topics-6
     python tests/formats/make_archive.py jobs-6
+    python tests/formats/make_archive.py retries-7
     python tests/formats/make_archive.py lists-7
     python tests/formats/make_archive.py shapes-export-3
 
@@ -366,7 +367,7 @@ def main() -> None:
             import catalog_archive  # former releases cannot import it
 
             content, expected = "all", asyncio.run(catalog_archive.fill(pathlib.Path(home), node_with))
-        elif (kind := sys.argv[1].partition("-")[0]) in ("caches", "topics", "jobs", "lists"):
+        elif (kind := sys.argv[1].partition("-")[0]) in ("caches", "topics", "jobs", "lists", "retries"):
             maker = importlib.import_module(f"{kind}_archive")  # former releases cannot import it
             content, expected = "data", asyncio.run(maker.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("placed"):

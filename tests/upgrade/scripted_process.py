@@ -92,6 +92,24 @@ async def watch_until(watch, key, count):
     raise AssertionError("the watch has ended")
 
 
+async def fail_once_each(count):
+    """Consume this many jobs, and return their ids."""
+
+    async def work(_):
+        if (job := aioraft.objects.current_job()).id not in failed:
+            failed.add(job.id)
+            raise ConnectionError
+        done.put_nowait(job.id)
+
+    failed, done = set(), asyncio.Queue()
+    consuming = asyncio.create_task(objects["jobs"].consume(work, retry_after=0.01))
+    ids = [await done.get() for _ in range(count)]
+    consuming.cancel()
+    await asyncio.wait([consuming])
+    assert failed == set(ids)
+    return ids
+
+
 async def main(addresses, number=None, data_dir=None, address=None):
     members = {int(id): at for id, at in json.loads(addresses).items()}
     if number is None:

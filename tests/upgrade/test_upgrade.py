@@ -172,7 +172,9 @@ async def test_objects_have_the_same_results_and_digests_and_read_each_others_sn
 
 
 @pytest.mark.parametrize("kills", [False, True], ids=["closed", "killed"])
-async def test_an_unchanged_program_is_upgraded_and_goes_back_under_load(tmp_path, kills):
+async def test_a_program_without_jobs_is_upgraded_and_goes_back_under_load(tmp_path, kills, monkeypatch):
+    monkeypatch.setenv("WITHOUT_JOBS", "1")
+    monkeypatch.setattr(Processes, "steps", STEPS - {"queued", "worked"})
     async with former_cluster(tmp_path) as processes:
         for release in (THIS, FORMER):
             for number in processes.members:
@@ -200,16 +202,16 @@ async def check_orders(workers):
 
 
 @pytest.mark.skipif(FORMER_FORMAT < 6, reason="needs FORMER=a25c7c7c or later")
-async def test_an_application_under_from_env_is_upgraded_and_goes_back_under_load(tmp_path):
+async def test_an_application_under_from_env_goes_back_before_its_last_node_and_is_upgraded_under_load(tmp_path):
     async with former_cluster(tmp_path, Workers) as workers:
-        for release, killed in ((THIS, (1, 3)), (FORMER, (2, "second worker"))):
-            for name in list(workers.running):
+        first = 1, 2, "second worker"
+        for release, names, killed in (THIS, first, [1]), (FORMER, first, first[1:]), (THIS, (*first, 3), [3]):
+            for name in names:
                 await workers.restart(name, release, kills=name in killed)
             await check_orders(workers)
         await check_ledger(workers)
         for name in list(workers.running)[::-1]:
             await workers.stop(name)
-        assert max(workers.formats()) <= FORMER_FORMAT
 
 
 @beside_format_2

@@ -59,7 +59,7 @@ class LoopTask:
         self.what = what
         self.group = group
         self.is_stopping = False
-        self.is_working = False
+        self.work: object = None
         self.is_cancelled = self._is_on_thread = False
         self._pauses = 0
         self._resumed_at = 0.0
@@ -92,16 +92,16 @@ class LoopTask:
     @property
     def may_still_finish(self) -> bool:
         """Whether its work goes on after a cancellation, because that cannot interrupt a thread."""
-        return self.is_working and self._is_on_thread
+        return self.work is not None and self._is_on_thread
 
     @contextlib.contextmanager
-    def working(self) -> Generator[None, None, None]:
+    def working(self, work: object = "a call") -> Generator[None, None, None]:
         """Mark work that may finish when the loop is stopped. The step must return after it."""
-        self.is_working = True
+        self.work = work
         try:
             yield
         finally:
-            self.is_working = False
+            self.work = None
 
     async def pause(self) -> None:
         """Wait before another attempt. The pauses grow while they follow each other closely."""
@@ -111,13 +111,16 @@ class LoopTask:
             self._resumed_at = runtime.monotonic()
 
     def stop(self) -> None:
-        if not self.is_stopping and not self.is_working and self.task not in acted_for():
+        if not self.is_stopping and self.work is None and self.task not in acted_for():
             self.cancel(f"{self.what} is stopped")
         self.is_stopping = True
 
     def cancel(self, reason: str) -> None:
         if not self.is_cancelled:
             self.is_cancelled = True
+            if self.work is not None:
+                message = "%s ends, and cuts off %s: to let such work finish, raise Config.close_timeout"
+                _log.warning(message, self.what, str(self.work), extra={"aioraft": {"task": self.what}})
             self.task.cancel(reason)
 
 

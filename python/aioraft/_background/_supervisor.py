@@ -12,6 +12,8 @@ import dataclasses
 import inspect
 import logging
 import signal
+import sys
+import threading
 import traceback
 from collections.abc import Callable
 from typing import Any, Final
@@ -22,7 +24,15 @@ from .._runtime._pacing import Body, act_for
 from .._runtime._tracing import Delivery, tracing
 from ._databases import has_databases, own_connections
 
-__all__ = ["Handler", "HandlerCall", "HandlerCounts", "HandlerError", "refuse_unrun", "takes_arguments"]
+__all__ = [
+    "Handler",
+    "HandlerCall",
+    "HandlerCounts",
+    "HandlerError",
+    "refuse_unrun",
+    "takes_arguments",
+    "warn_if_sigterm_kills",
+]
 
 _GRACE_S: Final = 1.0
 """From the first cancellation of lost work to the second. It may run beside its successor meanwhile."""
@@ -56,6 +66,22 @@ def refuse_unrun(result: object) -> None:
         raise HandlerError("aioraft.sync runs a plain function: define it without `async` and `await`")
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise HandlerError("the handler has returned a generator, whose body does not run: define it without `yield`")
+
+
+def warn_if_sigterm_kills(remedy: str, thread: int | None = None) -> None:
+    """Only for the main thread: others may run in a server that handles signals where Python cannot see it."""
+    is_main = (thread or threading.get_ident()) == threading.main_thread().ident
+    if (
+        is_main
+        and runtime.has_threads
+        and sys.platform != "win32"
+        and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+    ):
+        _log.warning(
+            "SIGTERM would end this process in the middle of a handler, and its job would run again. To let it finish, "
+            "call %s first",
+            remedy,
+        )
 
 
 class Handler:
@@ -130,7 +156,7 @@ class HandlerCall:
         if self._stopped_at is not None:
             return asyncio.CancelledError()
         act_for([supervisor])
-        self._body = Body("a handler")
+        self._body = Body("a handler", _CLEAN_GRACE_S)
         try:
             span = tracing.tracer.handler(self._what, self.delivery, is_endless=self._handler.hangs_after is None)
             with span, own_connections() if has_databases() else contextlib.nullcontext():
@@ -176,13 +202,13 @@ class HandlerCall:
             if self._body is not None:
                 if not is_cancelled:
                     self._body.cancel(reason)
-                self._timer = self._loop.call_later(_GRACE_S, self._insist, self._body.task, self._stopped_at)
+                self._timer = self._loop.call_later(_GRACE_S, self._insist, self._body, self._stopped_at)
 
-    def _insist(self, task: asyncio.Task[Any], stopped_at: float) -> None:
+    def _insist(self, body: Body, stopped_at: float) -> None:
         """Cancel the handler again and again. It may have caught its cancellation, or an error may have replaced it."""
-        if task.done():
+        if body.task.done():
             return
-        self._timer = self._loop.call_later(_REPEAT_S, self._insist, task, stopped_at)
+        self._timer = self._loop.call_later(_REPEAT_S, self._insist, body, stopped_at)
         is_lost = self._is_lost()
         if not (is_lost or self._is_late) and self._loop.time() < stopped_at + _CLEAN_GRACE_S:
             return
@@ -192,7 +218,7 @@ class HandlerCall:
             self._counts.lost[self] = self._what
             self._report(logging.ERROR, "still runs, and another process may have its work: restart this process")
         self._repeats += 1
-        task.cancel("the handler's time to clean up is over")
+        body.insist(body.task)
 
     def _count_hang(self, problem: str) -> None:
         self._counts.hangs += not self._hangs

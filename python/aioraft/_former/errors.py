@@ -1,6 +1,6 @@
 """Errors as released nodes send them, and as released clients read them.
 
-Three refusals have no code in those releases, so their sentences are part of the protocol. No other module decides by
+Some refusals have no code in those releases, so their sentences are part of the protocol. No other module decides by
 the text of an error.
 """
 
@@ -10,8 +10,21 @@ from typing import Final
 
 from .._errors import ConfigError, MemoryLimitError, NotCommittedError, RaftError
 
-__all__ = ["from_node", "module_on_wire", "says_copy_stopped", "says_id_retired", "says_no_transactions", "to_client"]
+__all__ = [
+    "NEVER_FITS",
+    "QUEUE_FULL",
+    "from_node",
+    "module_on_wire",
+    "says_another_queue_full",
+    "says_copy_stopped",
+    "says_id_retired",
+    "says_never_fits",
+    "says_no_transactions",
+    "to_client",
+]
 
+NEVER_FITS: Final = "; it would not fit into an empty store either"
+QUEUE_FULL: Final = "the queue is full, with"
 
 _MODULES: Final = {"aioraft": "aioraft._errors", "aioraft.raw": "aioraft.raw._errors"}
 
@@ -34,6 +47,17 @@ def from_node(error: NotCommittedError) -> NotCommittedError:
 def says_no_transactions(error: ConfigError) -> bool:
     """Whether a release without transactions has refused one of their questions."""
     return str(error).startswith("the client asks for ['transaction'")
+
+
+def says_never_fits(error: MemoryLimitError) -> bool:
+    """With a further argument, released clients would no longer recognise the class."""
+    return NEVER_FITS in str(error)
+
+
+def says_another_queue_full(error: BaseException, own_name: str) -> bool:
+    """Programs expect a plain OverflowError. Before format 7, it does not name its queue."""
+    text = str(error) if type(error) is OverflowError else ""
+    return text.startswith(QUEUE_FULL) and not text.endswith(f" of {own_name!r}")
 
 
 def says_id_retired(refusal: RaftError) -> bool:

@@ -21,6 +21,7 @@ from collections.abc import Callable, Container, Iterable
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from .._errors import MemoryLimitError, RaftError, format_bytes
+from .._former.errors import NEVER_FITS
 from .._runtime._pacing import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
 from ._process import UNCHECKED_BYTES, Gauge
@@ -43,6 +44,10 @@ ROW_BYTES: Final = _ROW_OBJECTS_BYTES + _ROW_RESIZE_BYTES
 _VALUE_SHARE: Final = 16
 """A decoded value may take this fraction of a voter's limit. Then it can still be read and removed when the state has
 reached its limit."""
+
+_JOBS_SHARE: Final = 32
+"""Entries that end jobs may take the state beyond its limit by this fraction. Needs are estimated from above, so
+without it a full store could not move a job on to its next queue."""
 
 _WARNING_FILL: Final = 0.85
 """The `MemoryStatus.fill` from which the status names a voter. The alert in examples/prometheus has the same."""
@@ -90,6 +95,7 @@ class Need(NamedTuple):
     """The largest value that it stores, decoded."""
     can_wait: bool = False
     """Whether it waits for the commands in flight, if they may take the memory."""
+    ends_job: bool = False
 
 
 class Clearance(enum.Enum):
@@ -191,7 +197,8 @@ class Budget:
             if node_id != self._id and node_id not in counted:
                 continue
             if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
-                error = MemoryLimitError(f"{what} was refused: {refusal}{self._absence_hint(node_id, member)}")
+                hints = self._absence_hint(node_id, member) + (NEVER_FITS if self._never_fits(member, need) else "")
+                error = MemoryLimitError(f"{what} was refused: {refusal}{hints}")
                 error._limit = "memory" if excess is None else excess[0]
                 raise error
             verdict = Clearance.WAIT
@@ -217,6 +224,14 @@ class Budget:
                 if not same:
                     del promises[key]
 
+    def _never_fits(self, member: _Member, need: Need) -> bool:
+        memory = member.memory
+        return (
+            need.value_bytes > memory.limit_bytes // _VALUE_SHARE
+            or need.growth_bytes > (memory.max_state_bytes or math.inf)
+            or _lasting_bytes(need, memory) * self._shares > memory.limit_bytes
+        )
+
     def _excess(self, node_id: int, member: _Member, need: Need) -> tuple[str, str] | None:
         """Return which fixed limit of a member a command exceeds, and how. Free memory would not help it."""
         memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
@@ -226,7 +241,7 @@ class Budget:
                 f"allows {format_bytes(most)} with {_limit_text(memory)}: split the value, or raise the limit"
             )
         max_bytes = memory.max_state_bytes
-        if need.growth_bytes and max_bytes is not None and state_bytes + need.growth_bytes > max_bytes:
+        if need.growth_bytes and max_bytes is not None and state_bytes + need.growth_bytes > _widened(max_bytes, need):
             return "max_state_bytes", (
                 f"it adds about {format_bytes(need.growth_bytes)} to a state of {format_bytes(state_bytes)}, and "
                 f"node {node_id} has Config.max_state_bytes = {max_bytes}: delete data, or raise that"
@@ -239,7 +254,7 @@ class Budget:
         limit = _limit_text(memory)
         if need.growth_bytes:
             needed_bytes = _lasting_bytes(need, memory)
-            left_bytes = max(0, memory.capacity_bytes - state_bytes) // self._shares
+            left_bytes = max(0, _widened(memory.capacity_bytes, need) - state_bytes) // self._shares
             if needed_bytes > left_bytes:
                 return (
                     f"it needs about {format_bytes(needed_bytes)}, and node {node_id} has room for commands of "
@@ -260,10 +275,11 @@ class Budget:
             return not in_flight_bytes or in_flight_bytes * self._shares + need.transient_bytes <= memory.spare_bytes
         state_bytes = self._newest_state_of(node_id, member)
         if (most := memory.max_state_bytes) is not None and (
-            state_bytes + in_flight_bytes * self._shares + need.growth_bytes > most
+            state_bytes + in_flight_bytes * self._shares + need.growth_bytes > _widened(most, need)
         ):
             return False
-        return state_bytes + (in_flight_bytes + _lasting_bytes(need, memory)) * self._shares <= memory.capacity_bytes
+        needed_bytes = (in_flight_bytes + _lasting_bytes(need, memory)) * self._shares
+        return state_bytes + needed_bytes <= _widened(memory.capacity_bytes, need)
 
     def _may_free_memory(self, member: _Member) -> bool:
         """Whether so much was deleted lately that a member's next reports may show more memory."""
@@ -415,6 +431,10 @@ def _remember(sizes: collections.deque[tuple[float, int]], now: float, size_byte
 def _lasting_bytes(need: Need, memory: MemoryStatus) -> int:
     """Return how much of a member's room a command takes. The reserve beyond the room has space for one value."""
     return need.growth_bytes + max(0, need.transient_bytes - memory.limit_bytes // _VALUE_SHARE)
+
+
+def _widened(limit_bytes: int, need: Need) -> int:
+    return limit_bytes + limit_bytes // _JOBS_SHARE if need.ends_job else limit_bytes
 
 
 def _limit_text(memory: MemoryStatus) -> str:

@@ -177,7 +177,7 @@ class Answers:
         lacking = [agreement.lacking(method) for method, _ in known]
         for (method, arguments), nodes in zip(known, lacking, strict=True):
             if not nodes:
-                size_bytes = agreement.gate.check(method, method.head + arguments)
+                size_bytes = agreement.gate.check(method, method.head + arguments, is_trial=type(question) is TryCall)
                 if size_bytes is None:
                     return 0, []  # the client asks again
                 method.signature.read_arguments(arguments)

@@ -43,7 +43,8 @@ class Draft:
             if self._base is not List:
                 table.__class__ = _DraftTable
         draft._home, draft.__orig_class__ = self._home, getattr(target, "__orig_class__", target.__class__)
-        object.__setattr__(draft, "_is_remade", target._is_remade)
+        for name in "_is_remade", "_name":
+            object.__setattr__(draft, name, getattr(target, name))
 
     def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
         """Without a `moment` it lies on the present state, which must not change meanwhile."""

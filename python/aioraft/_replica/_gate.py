@@ -73,30 +73,27 @@ class Gate:
             ) from error
         return size_bytes
 
-    def check(self, method: Method, data: bytes) -> int | None:
+    def check(self, method: Method, data: bytes, *, is_trial: bool = False) -> int | None:
         """Return the bytes that a command counts for while it is in flight, or None if it has to wait. Raises
         `MemoryLimitError` if a voter has no room for it.
+
+        A trial only shows that it can be decoded: it is a step, and the other steps of its entry may make room.
         """
         try:
-            return self._check(method, data)
+            return self._check(method, data, is_trial=is_trial)
         except MemoryLimitError as error:
             self.budget.count_refusal(error)
             raise
 
     def check_all(self, method: Method, commands: list[bytes], *, is_trial: bool) -> list[int] | None:
-        """Return what `check` returns for each command, if all of them may be proposed now. In a trial they count for
-        nothing, and it is enough that none is refused.
-        """
+        """Return what `check` returns for each command, if all of them may be proposed now."""
         budget, sizes = self.budget, list[int]()
         has_room = budget.taken_bytes + len(commands) * method.short_growth_bytes <= budget.allowance_bytes
         if has_room and max(map(len, commands)) <= method.short_bytes:
             return [0 if is_trial else method.short_growth_bytes] * len(commands)
         try:
             for data in commands:
-                size_bytes = self._check(method, data)
-                if is_trial:
-                    size_bytes = 0
-                elif size_bytes is None:
+                if (size_bytes := self._check(method, data, is_trial=is_trial)) is None:
                     return None
                 sizes.append(size_bytes)
                 budget.taken_bytes += size_bytes
@@ -122,7 +119,12 @@ class Gate:
             budget.count_refusal(error)
             raise
 
-    def _check(self, method: Method, data: bytes) -> int | None:
+    def _check(self, method: Method, data: bytes, *, is_trial: bool) -> int | None:
+        if is_trial:
+            if len(data) > SMALL_BYTES:
+                need = method.growth.need(method.target, data[len(method.head) :])
+                self.budget.judge(method.signature.what, need._replace(growth_bytes=0, can_wait=False), self._voters)
+            return 0
         if len(data) <= SMALL_BYTES and method.growth.has_fixed_rows:
             size_bytes = method.growth.most_bytes(len(data))
             if not size_bytes or self.budget.taken_bytes + size_bytes <= self.budget.allowance_bytes:
@@ -132,17 +134,21 @@ class Gate:
     def _judge(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
         calls = [(method, data[len(method.head) :]) for method, data in commands]
         entry_bytes = sum(len(arguments) for _, arguments in calls)
-        growth, transient, values, waits = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
+        growth, transient, values, waits = zip(
+            *(it.growth.need(it.target, data)[:4] for it, data in calls), strict=True
+        )
         need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=any(waits) or extra_bytes > 0)
         try:
             verdict = self.budget.judge(what, need, self._voters)
         except MemoryLimitError:
-            if all(method.growth.unless is None for method, _ in calls):
+            if not any(method.growth.unless or method.growth.ends for method, _ in calls):
                 raise
-            need = need._replace(growth_bytes=extra_bytes, can_wait=entry_bytes > SMALL_BYTES or extra_bytes > 0)
+            need = need._replace(growth_bytes=0, can_wait=entry_bytes > SMALL_BYTES)
             verdict = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
-            if not all(_adds_nothing(method, arguments) for method, arguments in calls):
-                raise
+            added_bytes = extra_bytes + sum(it for it, call in zip(growth, calls, strict=True) if _adds(*call))
+            if added_bytes > (freed_bytes := _bytes_of_ended_jobs(calls)):
+                need = need._replace(growth_bytes=added_bytes - freed_bytes, can_wait=True, ends_job=freed_bytes > 0)
+                verdict = self.budget.judge(what, need, self._voters)
         if verdict is Clearance.WAIT:
             return None
         return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
@@ -151,8 +157,15 @@ class Gate:
         return [node_id for node_id, member in self._site.members().items() if member.votes]
 
 
-def _adds_nothing(method: Method, arguments: bytes) -> bool:
+def _adds(method: Method, arguments: bytes) -> bool:
     unless = method.growth.unless
-    return (
-        not method.growth.rows if unless is None else unless(method.target, *method.signature.read_arguments(arguments))
-    )
+    return unless is None or not unless(method.target, *method.signature.read_arguments(arguments))
+
+
+def _bytes_of_ended_jobs(calls: list[tuple[Method, bytes]]) -> int:
+    sizes: dict[tuple[str, int], int] = {}
+    for method, arguments in calls:
+        if method.growth.ends is not None:
+            lease = method.signature.read_arguments(arguments)[0]
+            sizes[method.target._name, lease] = method.growth.ends(method.target, lease)
+    return sum(sizes.values())

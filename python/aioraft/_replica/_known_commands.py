@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import hashlib
 import zlib
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from .._codec._values import encoder
+from .._core import Entry
 from .._wire._notes import Note, Versions, decode_note
 from ..objects._methods import Method
 from ._catalog import Catalog
@@ -33,10 +35,19 @@ class KnownCommands:
         node's commands change."""
         self.has_mends = False
         """Whether the log has had the entry `BEGIN_MENDS`."""
+        self.salt = b""
+        self._draws = 0, 0
+        """The index of the last entry that has drawn a salt, and how many."""
         self._own = own
 
-    def begin_mends(self) -> None:
-        self.has_mends = True
+    def begin_mends(self, salt: bytes) -> None:
+        self.has_mends, self.salt = True, salt
+
+    def draw_salt(self, entry: Entry) -> str:
+        """Two restores of one backup differ only in their times."""
+        self._draws = entry.index, 1 + (self._draws[1] if self._draws[0] == entry.index else 0)
+        origin = encoder()((self.salt, *self._draws, entry.timestamp_ns, entry.wall_time))
+        return hashlib.blake2b(origin, digest_size=8).hexdigest()
 
     def note(
         self, node: int, *, asks: bool, gone: Sequence[int] = (), more: Mapping[str, object] | None = None
@@ -99,7 +110,7 @@ class KnownCommands:
 
     def restore(self, saved: dict[str, Any]) -> None:
         """Replace everything by what a snapshot contains."""
-        self.nodes = saved["nodes"]
+        self.nodes, self._draws = saved["nodes"], (0, 0)
         self.agreed.clear()
         self.types.restore(saved.get("types", {}).get("nodes", {}))
         self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}))

@@ -11,7 +11,7 @@ from .._errors import ConfigError, NotCommittedError
 from .._state_machine import LOCAL_ERRORS
 from .._transactions._keys import converter_of
 from .._transactions._marks import NO_MARK, mark_in, mark_of_command
-from .._transactions._scopes import keyed_table, ready_made_methods
+from .._transactions._scopes import is_about_one_job, keyed_table, ready_made_methods
 from .._wire._entries import epoch_of
 from .._wire._outcomes import of_error
 from .._wire._ranges import Ranges
@@ -23,6 +23,7 @@ from .._wire._transactions import (
     RECEIPTS,
     RESULT_BYTES_MAX,
     SIZE,
+    WHOLE,
     Commit,
     Decision,
     Guarded,
@@ -34,6 +35,7 @@ from .._wire._transactions import (
 from ..objects._declarations import ready_made_base
 from ..objects._dict import Dict
 from ..objects._history import History, Recent, shortened
+from ..objects._queue import Queue
 from ._defects import log_if_defect
 from ._draft import Draft
 from ._favour import Favours, Written
@@ -180,6 +182,8 @@ class Ledger:
         older = self._favours.older_than(commit, entry.timestamp) if self.host.catalog.is_in_use else []
         for name, target in {it.target._name: it.target for it, _ in steps}.items():
             readers = [it for it in older if name in it.objects]
+            if target._home.has_mends and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
+                readers = [it for it in readers if (name, WHOLE, None) not in it.reads]  # workers must get on
             if readers and (keys := _put_keys(target, steps)) is not None:  # this may save the draft
                 readers = [it for it in readers if it.objects[name] or not it.reads.keys().isdisjoint(keys)]
             if readers:
@@ -300,6 +304,12 @@ class Ledger:
         for history in self._histories.values():
             history.forget_resized(self.host.entry)
 
+    def begin_job_keys(self) -> None:
+        """The log gets the mends. Until now, the histories of queues had only their leases."""
+        for name, history in self._histories.items():
+            if isinstance(self.host.targets.get(name), Queue):
+                history.mark_all(self.host.entry)
+
     def forget(self, name: str) -> None:
         """Another instance has the object's state now, or none."""
         self._histories.pop(name, None)
@@ -344,7 +354,13 @@ def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:
                 method.signature.function(draft, *arguments)
             except Exception as error:
                 log_if_defect(method, error)
+                if isinstance(error, OverflowError) and isinstance(draft, Queue):
+                    draft._check_fits(_commands_of(target, steps))
                 raise
+
+
+def _commands_of(target: Replicated, steps: list[Step]) -> list[str]:
+    return [method.command for method, _ in steps if method.target is target]
 
 
 def _put_keys(target: Replicated, steps: list[Step]) -> set[Read] | None:

@@ -161,8 +161,8 @@ class Objects(StateMachine[Any]):
         self._known_commands = KnownCommands(
             self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
-        for head, begin in (UNLIMITED, self._ledger.lift_limit), (BEGIN_MENDS, self._known_commands.begin_mends):
-            self._dispatch_info[head] = begin, decoder_of(tuple[()]), (type(None),), None
+        self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
+        self._dispatch_info[BEGIN_MENDS] = self._begin_mends, decoder_of(tuple[bytes, ...]), (type(None),), None
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
         self.answers = Answers(self.lookup, self._ledger)
@@ -201,8 +201,15 @@ class Objects(StateMachine[Any]):
 
     @property
     def has_mends(self) -> bool:
-        """See `Home`. Without a node, as in a `Simulation`, there are no entries of former releases."""
-        return self._known_commands.has_mends or self.route is None
+        return self._known_commands.has_mends
+
+    def draw_salt(self) -> str:
+        return self._known_commands.draw_salt(self.entry)
+
+    def _begin_mends(self, salt: bytes = b"") -> None:
+        if not self._known_commands.has_mends:  # several nodes may have proposed it
+            self._known_commands.begin_mends(salt)
+            self._ledger.begin_job_keys()
 
     # What the core calls
 

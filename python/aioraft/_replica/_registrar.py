@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
@@ -163,6 +164,10 @@ class Registrar:
 
     # Mended commands (rule R2)
 
+    @functools.cached_property
+    def _salt(self) -> bytes:
+        return runtime.random.randbytes(16)
+
     def lacks_mends(self, method: Method) -> bool:
         """Whether a command would do what it did in format 6."""
         return method.is_mended and not self._known.has_mends
@@ -179,7 +184,7 @@ class Registrar:
             unseen -= {*self._serving(), *self._known.nodes}
         if not unseen.issuperset(self._site.nodes_below(MENDS_LEVEL)):
             return False
-        asyncio.get_running_loop().call_soon(self._propose, BEGIN_MENDS)
+        asyncio.get_running_loop().call_soon(self._propose, BEGIN_MENDS, self._salt)
         return True
 
     # This build's declarations

@@ -85,8 +85,8 @@ class SnapshotCodec:
         parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
         if self._catalog.is_in_use:  # after the objects, since that export ends at the first unknown chunk
             parts.append([encoder()(("catalog",))])  # former releases would misread the values: they refuse this
-        if self._known_commands.has_mends:
-            parts.append([encoder()(("format 7",))])  # former releases would apply later entries otherwise
+        if self._known_commands.has_mends:  # former releases would apply later entries otherwise: they refuse this
+            parts.append([encoder()(("format 7", self._known_commands.salt))])
         parts.append(self._ledger.save())
         if self.count_migrations(None):
             parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
@@ -110,7 +110,7 @@ class SnapshotCodec:
         """
         self._catalog.restore((staged.head or {}).get("catalog", {}), staged.held)
         entry = None if staged.head is None else self._restore_head(staged.head)
-        self._known_commands.has_mends = staged.has_mends
+        self._known_commands.has_mends, self._known_commands.salt = staged.has_mends, staged.salt
         fields = staged.install(self._known_commands.initial_fields)
         machine, is_single_value = staged.machine, staged.is_single_value
         saved = {

@@ -45,7 +45,7 @@ class StagedSnapshot:
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
-        self.has_mends = False
+        self.has_mends, self.salt = False, b""
         self.head: dict[str, Any] | None = None
         """None if the snapshot is from a node without objects."""
         self.machine: Iterator[bytes] | None = None
@@ -135,8 +135,8 @@ class StagedSnapshot:
                     yield
                 case ["unlimited keys"]:
                     self.ledger.receipts.is_limited = False
-                case ["format 7"]:
-                    self.has_mends = True
+                case ["format 7", *salt]:
+                    self.has_mends, self.salt = True, b"".join(salt)
                 case ["migrated" | "catalog"]:
                     pass
                 case ["machine", is_single_value]:

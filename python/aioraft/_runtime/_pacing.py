@@ -62,13 +62,26 @@ def acted_for() -> Collection[object]:
     return (current, *tasks) if callable(actor) and actor() is current else (current,)
 
 
+_bodies: ContextVar[tuple[weakref.ref[Body], ...]] = ContextVar("aioraft: bodies", default=())
+"""Those in which this task runs, or was started."""
+
+_TOO_LATE: Final = "the time to clean up is over"
+
+
+def _running_bodies() -> list[Body]:
+    return [body for it in _bodies.get() if (body := it()) is not None and not body._has_ended]
+
+
 class Body:
     """The body of an `async with`. `cancel` interrupts it in the same way as `asyncio.timeout` does.
 
     The `async with` catches such a cancellation: see `leave`. A cancellation from elsewhere passes through.
+
+    A call that fails in a `finally` replaces the cancellation by its error, which the body may catch and go on. Or it
+    goes on cleaning up. So it has `grace_s`; then it is cancelled again, and calls raise that in place of their errors.
     """
 
-    def __init__(self, what: str) -> None:
+    def __init__(self, what: str, grace_s: float = 1.0) -> None:
         """Begin in the current task. `what` names the body in errors: "a lock can only be entered inside a task"."""
         task = asyncio.current_task()
         if task is None:
@@ -77,7 +90,9 @@ class Body:
         self._task: asyncio.Task[Any] = task
         self._cancelling = task.cancelling()
         self._is_cancelled = False
-        self._has_ended = False
+        self._has_ended = self._insists = False
+        self._grace_s = grace_s
+        _bodies.set((*map(weakref.ref, _running_bodies()), weakref.ref(self)))
 
     @property
     def task(self) -> asyncio.Task[Any]:
@@ -127,6 +142,19 @@ class Body:
             self._task.uncancel()
             self._cancel(reason)
 
+    def keep_cancelled(self, task: asyncio.Task[Any]) -> None:
+        """A call is about to raise in a cancelled task: that of the body, or one that the body has started."""
+        if self._insists:
+            raise asyncio.CancelledError(_TOO_LATE)
+        if self._is_cancelled:
+            task.get_loop().call_later(self._grace_s, self.insist, task)
+
+    def insist(self, task: asyncio.Task[Any]) -> None:
+        if not self._has_ended:
+            self._insists = True
+            if task.cancel(_TOO_LATE) and task.cancelling() > 1:
+                task.uncancel()  # it is the same cancellation, which `leave` catches
+
     def leave(self, kind: type[BaseException] | None) -> bool:
         """Mark the body as ended; return whether the cancellation by `cancel`, and no other one, has ended it."""
         self._has_ended = True
@@ -175,7 +203,13 @@ async def pause_after_failures() -> None:
 
     A single error is raised without a pause, and so is one that comes after the task has waited. A pause would delay
     the calls that are pending when a node closes, and they must fail before its `aclose` returns.
+
+    Every call's error passes here, so this also keeps it from ending a cancellation: see `Body`.
     """
+    task = asyncio.current_task()
+    if task is not None and task.cancelling() and not isinstance(sys.exception(), StopAsyncIteration):
+        for body in _running_bodies():
+            body.keep_cancelled(task)
     if _count_failure() > _FAILURES_PER_TURN_MAX:
         await asyncio.sleep(_PAUSE_S)
 

@@ -42,6 +42,10 @@ class _SessionHome:
     def remote_wait(self, target: Replicated) -> RemoteWait:
         return self.route.wait(target)
 
+    def draw_salt(self) -> str:
+        """No command runs here."""
+        return ""
+
     def move_alarm(self) -> None:
         """Do nothing: an object's `wake` runs only on nodes."""
 

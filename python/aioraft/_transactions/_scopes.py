@@ -14,6 +14,7 @@ from ..objects._declarations import ready_made_base
 from ..objects._dict import Dict
 from ..objects._history import shortened
 from ..objects._queue import Queue
+from ..objects._queue_state import key_of_job
 from ..objects._ready_made import Map, Set
 from ..objects._replicated import Replicated
 from ..objects._scan import page_of
@@ -22,6 +23,7 @@ from ._keys import plain_key
 __all__ = [
     "Earlier",
     "has_one_key",
+    "is_about_one_job",
     "keyed_table",
     "may_change",
     "narrowed",
@@ -57,6 +59,16 @@ _SCOPES: Final[dict[object, _Scopes]] = {
         "_leases", dict.fromkeys(("attempts", "done", "give_back", "renew", "_ending_of_job"), KEY), picks="_take_as"
     ),
 }
+
+
+_BY_JOB_ID: Final = frozenset({"status", "cancel", "retry", "delete"})
+"""These methods of a `Queue` read one job, once the log has the mends."""
+
+
+def is_about_one_job(target: Replicated, method: str) -> bool:
+    """Whether a method concerns only a job that its first argument names, by the id or the lease."""
+    is_listed = method in _BY_JOB_ID or method in _SCOPES[Queue].methods or method == "_finish_lease"
+    return is_listed and ready_made_base(target.__class__) is Queue
 
 
 def _methods_of(cls: Any) -> frozenset[str]:
@@ -95,6 +107,8 @@ def may_change(target: Any, command: str, subject: Any, scope: int, key: Any) ->
     if scope not in (KEY, PREFIX) or command == "clear" or command not in ready_made_methods(target.__class__):
         return True
     if base is Queue:
+        if type(key) is str:  # any command that does not name another job may change this one
+            return subject == key if command in _BY_JOB_ID else command != "put"
         return command in _SCOPES[Queue].methods and bool(subject == key)
     if base is Set and command == "pop":
         return True
@@ -122,6 +136,9 @@ def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier
     """Return on what the result of a call depends, after the `earlier` commands of its transaction."""
     base, name = ready_made_base(target.__class__), target._name
     scopes = _SCOPES.get(base)
+    if base is Queue and method in _BY_JOB_ID & ready_made_methods(target.__class__) and target._home.has_mends:
+        is_alone = earlier is None or earlier.commands <= {*_BY_JOB_ID, "put", "submit"}
+        return (name, KEY, shortened(key_of_job(arguments[0]))) if is_alone else (name, WHOLE, None)
     if scopes is None or method not in scopes.methods or method not in ready_made_methods(target.__class__):
         return name, WHOLE, None
     scope = scopes.methods[method]

@@ -11,7 +11,8 @@ __all__ = ["BEGIN_MENDS", "MENDS_LEVEL", "is_mended", "level_of", "mended", "sin
 MENDS_LEVEL: Final = 7
 BEGIN_MENDS: Final = b"\x08format 7"
 """The header of the entry after which the `mended` commands do what this level says (rule R2). Former releases stop at
-it. A new version of each command would not do: in the catalog, format 6 skips the versions that it does not know."""
+it. A new version of each command would not do: in the catalog, format 6 skips the versions that it does not know.
+The entry carries the random bytes behind `Home.draw_salt`."""
 
 F = TypeVar("F", bound=Callable[..., object])
 

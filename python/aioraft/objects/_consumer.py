@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from .._background._loops import LoopTask, is_passing, retry_delay_s
 from .._background._skipped_time import followers
-from .._background._supervisor import Handler, HandlerCall, HandlerError
+from .._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
 from .._errors import ConfigError, RaftError, safe_repr
 from .._log._claims import check_seconds
 from .._runtime import runtime
@@ -18,7 +18,8 @@ from .._runtime._pacing import Body
 from .._runtime._tracing import Delivery, tracing
 from ._intake import Intake
 from ._query_watch import watch_query
-from ._running_job import HELD_JOB, Finishing, HeldJob
+from ._queue_state import RETRIED
+from ._running_job import HELD_JOB, Finishing, HeldJob, lacked_room
 
 __all__ = ["Consumer"]
 
@@ -26,11 +27,27 @@ _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
 _LEASES_UNTIL_HANG: Final = 10
 
+_JITTER: Final = 0.25
+"""A pause is shorter by up to this share, so that jobs which have failed together do not keep coming back together."""
+
+_RUN_JOBS: Final = 5
+"""Once this many different jobs have failed in a row, a consumer rests after each failure. Otherwise a broken one,
+which fails at once, would use up the attempts of the whole backlog (rule J3)."""
+
+_REST_S: Final = 0.01
+_REST_FROM_RETRIES_S: Final = 0.5
+"""A run of bad jobs looks the same, and good ones wait behind it. So only the rest from retries is long."""
+
+_REST_UNMARKED_S: Final = 0.25
+"""Where that protects no job, because it has only one attempt or its queue keeps no marks."""
+
 _SHORT_S: Final = 0.25
 """A job that ends within this time costs no task for its lease, and no wait for its cancellation."""
 
 _LEASE_SHARE: Final = 0.9
 """The part of a lease that this process counts on. The rest is for the drift of clocks, and for the cancellation."""
+
+_CLOSE_AT_SIGTERM: Final = "loop.add_signal_handler(signal.SIGTERM, lambda: tasks.create_task(node.aclose()))"
 
 _log: Final = logging.getLogger("aioraft.tasks")
 
@@ -63,10 +80,15 @@ class Consumer:
         self.intake = Intake(queue, lease_s)
         self._finishing = Finishing(queue)
         self.taken = 0
+        self._failed: set[object] = set()
+        self._refusals = 0
+        """Since the last success: up to `_RUN_JOBS` jobs that have failed, and how often one has lacked room."""
         self._following: asyncio.Task[None] | None = None
         self._cancelled: set[int] = set()
 
     async def run(self) -> None:
+        if not self._handler.is_on_thread and self.log.home.test_time is None:  # `run_loop` warns for the others
+            warn_if_sigterm_kills(_CLOSE_AT_SIGTERM)
         followers[self] = None
         try:
             await self.log.home.run(self._what, self.log.group, self._step, self.concurrency)
@@ -82,30 +104,58 @@ class Consumer:
                 return
             self.taken += 1
             try:
-                with worker.working():
-                    await self._conclude(worker, job, await self._handle(worker, job))
+                with worker.working(job):
+                    rest_s = await self._conclude(worker, job, await self._handle(worker, job))
             finally:
                 self.intake.release(job)
+            if rest_s and not worker.is_stopping:
+                await asyncio.sleep(rest_s)
         except (asyncio.CancelledError, HandlerError):
             if returning := self.queue._home.unfinished:  # the client may be closed at once after this loop
                 await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)
             raise
 
-    async def _conclude(self, worker: LoopTask, job: HeldJob, call: HandlerCall | None) -> None:
+    async def _conclude(self, worker: LoopTask, job: HeldJob, call: HandlerCall | None) -> float:
+        """Return for how many seconds this task should rest."""
         if call is None:
-            return
-        if not (job.is_lost or job.is_cancelled):
-            self.intake.note_outcome(job, has_succeeded=call.error is None)
+            return 0.0
+        if call.error is not None and not job.is_finished:
+            return await self._fail(job, call.error)
+        if self._failed:
+            self._failed.clear()
+            self.intake.accept(RETRIED)
+        self._refusals = 0
         if job.is_finished:
-            return
-        if call.error is not None:
-            await job.fail(call.error, lambda it: retry_delay_s(it, self._retry_s, max(self._retry_s, _RETRY_MAX_S)))
-        elif not worker.is_cancelled:
+            return 0.0
+        if not worker.is_cancelled:
             await job.finish(call.result, self._finishing)
         else:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.log.home.close_timeout):
                     await job.finish(call.result, self._finishing)
+        return 0.0
+
+    async def _fail(self, job: HeldJob, error: BaseException) -> float:
+        is_postponed = lacked_room(error, self.queue._name) or not await job.fail(error, self._delay_s)
+        if is_postponed:
+            self._refusals += 1
+            await job.postpone(error, self._jittered(retry_delay_s(self._refusals // self.concurrency)))
+        if job.is_lost or job.is_cancelled:
+            return 0.0
+        if len(self._failed) < _RUN_JOBS:
+            self._failed.add(job.lease if job.terms is None else job.terms.id)
+            return 0.0
+        if is_postponed or (job.terms is not None and job.terms.attempt > 1):
+            self.intake.avoid(RETRIED, _REST_FROM_RETRIES_S)
+            return _REST_S
+        return _REST_S if job.is_marked else _REST_UNMARKED_S
+
+    def _delay_s(self, attempt: int) -> float:
+        return self._jittered(retry_delay_s(attempt, self._retry_s, _RETRY_MAX_S))
+
+    def _jittered(self, seconds: float) -> float:
+        """Never below `retry_after`, which may be a service's rate limit; nor above what a test has advanced."""
+        return max(self._retry_s, seconds * runtime.random.uniform(1 - _JITTER, 1))
 
     async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
         """Run the handler while the lease lasts. Return None if that has ended before."""

@@ -51,6 +51,7 @@ class Growth:
     is_bulk: bool = False
     has_ttl: bool = False
     unless: Callable[..., bool] | None = None
+    ends: Callable[[Any, int], int] | None = None
     handled_bytes: Callable[[Any], int] | None = None
     surplus: Surplus = no_surplus
 
@@ -102,14 +103,15 @@ def grows(
     is_bulk: bool = False,
     has_ttl: bool = False,
     unless: Callable[..., bool] | None = None,
+    ends: Callable[[Any, int], int] | None = None,
 ) -> Callable[[F], F]:
     """Mark a command, below its `@command`, that adds up to `rows` rows and stores its arguments `copies` times.
 
     With `is_bulk` it adds them for each item of its first argument, or of the second one after a string. With `has_ttl`
     it adds twice as many unless its last argument is None. If there is no room, `unless(object, *arguments)` says
-    whether this call may go on anyway.
+    whether this call may go on anyway; and `ends(object, first argument)` returns the bytes of the job that it ends.
     """
-    return _mark(Growth(rows, copies, is_bulk, has_ttl, unless))
+    return _mark(Growth(rows, copies, is_bulk, has_ttl, unless, ends))
 
 
 def handles(handled_bytes: Callable[[Any], int]) -> Callable[[F], F]:

@@ -13,7 +13,6 @@ from typing import Any, Final
 from .._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
 from .._runtime import runtime
 from .._wire._catalog import STAMP_MIN
-from ._brake import Brake
 from ._jobs import Job
 from ._queue_state import SUSPECT, new_lease
 from ._running_job import HeldJob
@@ -43,7 +42,6 @@ class Intake:
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
         """By their leases, from `next` until `release`."""
-        self.brake = Brake(queue, self.jobs)
         self._suspect: HeldJob | None = None
         self._pauses: dict[str, asyncio.TimerHandle] = {}
         """The marks that are avoided for some time."""
@@ -56,7 +54,7 @@ class Intake:
         """How many ready jobs the last take has left."""
         self._is_kept = False
         """Whether the queue is known to be in the catalog, although this process has no stamp for it."""
-        self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
+        self.avoid(SUSPECT, min(lease_s, _PROBATION_S))
 
     def close(self) -> None:
         for timer in self._pauses.values():
@@ -72,9 +70,9 @@ class Intake:
             return await self._be_served()
         self._is_taking = True
         try:
-            if (further := await self._wait()) is None:
+            if not await self._wait():
                 return None
-            jobs: list[HeldJob] = await self._queue._unless_cancelled(self._take(further))
+            jobs: list[HeldJob] = await self._queue._unless_cancelled(self._take())
             for job in jobs:
                 self.jobs[job.lease] = job
                 if job.terms is not None and job.terms.is_suspect:
@@ -109,41 +107,30 @@ class Intake:
         self.release(job)
         job.give_back_later()
 
-    def note_outcome(self, job: HeldJob, *, has_succeeded: bool) -> None:
-        was_on = self.brake.is_on
-        if has_succeeded:
-            self.brake.note_success()
-        else:
-            self.brake.note_failure(job.lease if job.terms is None else job.terms.id)
-        if self.brake.is_on != was_on:
-            self._end_wait()
-
     def release(self, job: HeldJob) -> None:
         del self.jobs[job.lease]
         if job is self._suspect:
             self._suspect = None
             self._end_wait()
 
-    async def _wait(self) -> tuple[str, ...] | None:
-        """Return the marks to avoid besides the usual ones; None if what to wait for has changed."""
-        if self._backlog > _BATCH_MAX and not self.brake.is_on:  # a turn would cost a client a round trip
-            return ()
+    async def _wait(self) -> bool:
+        """Return False if what to wait for has changed."""
+        if self._backlog > _BATCH_MAX:  # a turn would cost a client a round trip
+            return True
         wait = asyncio.timeout(None)
         try:
             async with wait:
                 self._waiting = wait
-                if self.brake.is_on:
-                    return await self.brake.wait(self.avoided)
                 if avoided := self.avoided:
                     with contextlib.suppress(ConfigError):  # the host runs a former release
                         await self._queue._until("_has_ready_without", None, "", avoided)
-                        return ()
+                        return True
                 await self._queue._until("_has_ready", None, "")
-                return ()
+                return True
         except TimeoutError:
             if not wait.expired():
                 raise
-            return None
+            return False
         finally:
             self._waiting = None
 
@@ -151,21 +138,23 @@ class Intake:
         if self._waiting is not None and not self._waiting.expired():
             self._waiting.reschedule(0)
 
-    def _avoid(self, mark: str, seconds: float) -> None:
-        def end() -> None:
-            del self._pauses[mark]
+    def avoid(self, mark: str, seconds: float) -> None:
+        if mark not in self._pauses:
+            self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, self.accept, mark)
             self._end_wait()
 
-        if mark not in self._pauses:
-            self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
+    def accept(self, mark: str) -> None:
+        if (timer := self._pauses.pop(mark, None)) is not None:
+            timer.cancel()
+            self._end_wait()
 
-    async def _take(self, further: tuple[str, ...]) -> list[HeldJob]:
-        count = 1 if self.brake.is_on else min(1 + len(self._idle), _BATCH_MAX)
+    async def _take(self) -> list[HeldJob]:
+        count = min(1 + len(self._idle), _BATCH_MAX)
         backlog, self._backlog = self._backlog, 0
         stamp = self._queue._home.log.current().generation(self._queue)
         if stamp >= STAMP_MIN or self._is_kept:
             try:
-                return await self._take_from_catalog(self.avoided + further, count, stamp)
+                return await self._take_from_catalog(self.avoided, count, stamp)
             except ConfigError:  # the queue has got a class of the application
                 self._is_kept = False
         takes = [self._take_as_get_does() for _ in range(min(count, backlog or 1))]
@@ -175,13 +164,13 @@ class Intake:
         return jobs
 
     async def _take_from_catalog(self, avoided: tuple[str, ...], count: int, stamp: int) -> list[HeldJob]:
-        queue, first, asked_at = self._queue, new_lease(is_failing=self.brake.keeps_failing), runtime.steady()
+        queue, first, asked_at = self._queue, new_lease(), runtime.steady()
         try:
             items, terms, self._backlog = await queue._take_without(avoided, first, count, self.lease_s, timeout=None)
         except UnreadableValueError as error:
             items, terms, self._backlog = error.rest
             self._note_unreadable(error)
-            self._avoid(str(stamp), _REREAD_S)
+            self.avoid(str(stamp), _REREAD_S)
             await self._refuse([*error.values], stamp)
         except AppliedWithoutResultError:
             await self._refuse([*range(first, first + count)], None)

@@ -57,7 +57,7 @@ class JobCounts(NamedTuple):
     delayed: int
     failed: int
     oldest_s: float
-    """The longest time for which one of them has waited for a worker."""
+    """The longest time for which one of them has been `waiting`."""
 
 
 @dataclasses.dataclass(frozen=True)

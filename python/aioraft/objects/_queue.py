@@ -15,7 +15,7 @@ from .._memory import ROW_BYTES
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import trace_context
-from .._wire._levels import since_level
+from .._wire._levels import MENDS_LEVEL, mended, since_level
 from .._wire._outcomes import DeclinedError
 from .._wire._status import NO_LEADER
 from ._caller_steps import removes
@@ -25,7 +25,7 @@ from ._growth import decoded_bytes, grows, handles
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
 from ._options import Reads, Writes, command, query
-from ._queue_state import FAILING_LEASES, NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
+from ._queue_state import NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
 from ._running_job import SHORT_RESULT_BYTES
 from ._value_signature import V, fills
 from ._waiting import current, wait_at
@@ -34,7 +34,8 @@ __all__ = ["Job", "Queue"]
 
 
 _FREE_LEASES_MAX: Final = 10_000
-"""A node at its memory limit still grants this many leases, so that consumers can empty the queue."""
+"""A node at its memory limit still grants this many leases, so that consumers can empty the queue; and records the
+errors of as many jobs."""
 
 
 _UNREADABLE_DELAY_S: Final = 5.0
@@ -50,6 +51,19 @@ R = TypeVar("R")
 
 def _has_few_leases(queue: Queue[Any], *_: object) -> bool:
     return len(queue._leases) < _FREE_LEASES_MAX
+
+
+def _may_record_error(queue: Queue[Any], lease: int, *_: object) -> bool:
+    has_one = queue._record_of_job(queue._leases.get(lease, 0)).error is not None
+    return has_one or len(queue._delayed) + len(queue._jobs_marked) + len(queue._failed) < _FREE_LEASES_MAX
+
+
+def _bytes_of_job(queue: Queue[Any], lease: int) -> int:
+    """Without the rows of its lease, which may have been granted beyond the limit."""
+    if (number := queue._leases.get(lease)) is None:
+        return 0
+    has_ready_row = queue._items._kept is not None and not queue._record_of_job(number).keep_s
+    return len(queue._items._find(number) or b"") + (1 + has_ready_row) * ROW_BYTES
 
 
 def _is_repeat(queue: Queue[Any], _item: object, id: str | None, *_: object) -> bool:
@@ -91,10 +105,11 @@ class Queue(QueueState[V]):
         *QueueState._unlisted,
         *QueueState._job_tables,
         *("submit", "cancel", "retry", "delete", "_submit_exported"),
-        *("_take_without", "_finish_lease", "_finish_leases", "_fail_lease", "_refuse_leases"),
+        *("_take_without", "_finish_lease", "_finish_leases", "_fail_lease", "_postpone_lease", "_refuse_leases"),
     )
 
     @command(version=2)
+    @mended
     @grows(4)
     def put(self, item: V, priority: int = 0, delay: float = 0.0, **_: Unpack[Writes]) -> None:
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
@@ -104,11 +119,13 @@ class Queue(QueueState[V]):
         self._admit_job(self._new_number(), item, priority, delay, NO_RECORD)
 
     @put.before(1)
+    @mended  # or it would be chosen while the newer version waits for the mends
     @grows(2)
     def _put_1(self, item: V, priority: int = 0) -> None:
         self._admit_job(self._new_number(), item, priority, 0.0, NO_RECORD)
 
     @command
+    @mended
     @grows(8, unless=_is_repeat)
     @fills("id", _new_id, is_result=True)
     @fills("context", trace_context)
@@ -133,7 +150,9 @@ class Queue(QueueState[V]):
 
         An id or ordering key has up to 1,000 characters. Raises `ApplyError`, caused by a ValueError, for a wrong one.
         """
-        record = JobRecord(f"{self.entry.index}" if id is None else id, keep, context, ordering_key)
+        if id is None:
+            id = f"{self.entry.index}:{self._home.draw_salt()}" if self._home.has_mends else f"{self.entry.index}"
+        record = JobRecord(id, keep, context, ordering_key)
         _check_job(record, delay)
         if record.id not in self._job_numbers:
             self._use_room()
@@ -142,6 +161,7 @@ class Queue(QueueState[V]):
 
     @command
     @since_level(3)
+    @mended
     @grows(5)
     def _put_exported(
         self, item: V, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
@@ -150,6 +170,7 @@ class Queue(QueueState[V]):
         self._import_job(item, priority, delay, attempts, NO_RECORD, has_failed=failed)
 
     @command
+    @mended
     @grows(9)
     def _submit_exported(
         self, item: V, job: ExportedJob, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
@@ -169,6 +190,7 @@ class Queue(QueueState[V]):
         number = self._new_number()
         if has_failed:
             self._failed[number] = (priority, item)
+            self._note_job_change(number, record)
             if record is not NO_RECORD:
                 self._keep_job_record(number, record._replace(attempts=attempts))
             return
@@ -209,8 +231,8 @@ class Queue(QueueState[V]):
         """Call `handler(item)` for each item, `concurrency` at a time, until cancelled or the node or client closes.
 
         The item is done when the handler returns. If the handler raises, the exception is logged, and the item comes
-        back after `retry_after` seconds, doubled with each attempt up to ten minutes. Outages only delay the loop.
-        While its handler keeps failing, it leaves the items to other consumers. `current_job` has the id and attempt.
+        back after `retry_after` seconds, about doubled with each attempt up to ten minutes, behind the items that are
+        ready by then. Outages, a full store and a full next queue use no attempt. `current_job` has the id and attempt.
 
         The lease is renewed while the handler runs: another consumer gets the item `lease` seconds after this process
         has died or lost contact. So an item can be handled twice, but see `aioraft.transactional`. A handler whose
@@ -255,6 +277,7 @@ class Queue(QueueState[V]):
         return True
 
     @command
+    @grows(0, ends=_bytes_of_job)
     def done(self, lease: int, **_: Unpack[Writes]) -> bool:
         """Remove the item; return whether the lease was still valid. If it was not, another consumer may have the
         item.
@@ -368,7 +391,9 @@ class Queue(QueueState[V]):
     @query
     def counts(self, **_: Unpack[Reads]) -> JobCounts:
         """Return how many jobs are in each state, without visiting them."""
-        running, delayed, since = len(self._leases), len(self._delayed), next(iter(self._jobs_ready_at.values()), 0.0)
+        running, delayed = len(self._leases), len(self._delayed)
+        firsts = (next(iter(times.values()), 0.0) for times in (self._jobs_ready_at, self._jobs_held_at))
+        since = min(filter(None, firsts), default=0.0)
         oldest_s = since and max(0.0, runtime.wall_ns() / 1e9 - since)
         return JobCounts(len(self._items) - running - delayed, running, delayed, len(self._failed), oldest_s)
 
@@ -442,18 +467,32 @@ class Queue(QueueState[V]):
             self._complete_lease(lease, result)
 
     @command
-    @grows(unless=_has_short_result)
+    @grows(unless=_has_short_result, ends=_bytes_of_job)
     def _finish_lease(self, lease: int, result: bytes | None, must_hold: bool = False) -> None:
         if must_hold and (lease not in self._leases or lease in self._jobs_cancelled):
             raise LookupError("the job was cancelled, or its lease has ended")
         self._complete_lease(lease, result)
 
     @command
-    @grows(3)
+    @mended
+    @grows(4, unless=_may_record_error)
     def _fail_lease(self, lease: int, error: str, delay: float) -> bool:
         """Return whether the job was set aside."""
         check_positive(delay)
         return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
+
+    @command
+    @since_level(MENDS_LEVEL)
+    @grows(4, unless=_may_record_error)
+    def _postpone_lease(self, lease: int, error: str, delay: float) -> None:
+        """As `_fail_lease`, but it uses no attempt. Call it only if `_can_postpone`."""
+        check_positive(delay)
+        if (job := self._close_lease(lease)) is not None:
+            self._came_back(job[0], job[1]._replace(error=error), delay, None, RETRIED)
+
+    @query
+    def _can_postpone(self) -> bool:
+        return self._home.has_mends
 
     @command
     def _refuse_leases(self, leases: list[int], stamp: int | None) -> None:
@@ -471,11 +510,6 @@ class Queue(QueueState[V]):
     @query
     def _cancelled_leases(self) -> list[int]:
         return list(self._jobs_cancelled)
-
-    @query
-    def _count_leases(self) -> tuple[int, int]:
-        """Also return how many of them belong to consumers that keep failing."""
-        return len(self._leases), len(self._leases._sorted_keys("", FAILING_LEASES))
 
     # Waiting
 

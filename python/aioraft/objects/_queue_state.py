@@ -7,7 +7,8 @@
 A job has a *number*, which is usually the index of its entry. It is *in line* behind earlier jobs with its ordering key
 (rule J2). An attempt that goes wrong leaves a *mark* on it, and each consumer names the marks that it avoids (rule J3).
 
-Outside of the catalog, a member may run a former release. The tables whose names begin with `_job` stay empty there.
+Outside of the catalog, a member may run a former release. The tables whose names begin with `_job` stay empty there,
+except for `_job_salts`. That one, `_job_turns` and `_jobs_held_at` are used from the mends on (rule R2).
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 from .._core import ReadyItems
+from .._former.errors import QUEUE_FULL
 from .._runtime import runtime
+from .._wire._entries import epoch_of
 from ._collection import Collection
 from ._deadlines import Deadlines
 from ._jobs import Job, JobState, JobStatus, Terms
@@ -31,26 +34,23 @@ from ._turns import Turns
 from ._value_signature import V
 
 __all__ = [
-    "FAILING_LEASES",
     "NO_RECORD",
     "RETRIED",
     "SUSPECT",
     "UNNAMED",
     "JobRecord",
     "QueueState",
+    "key_of_job",
     "log_set_aside",
     "new_lease",
 ]
 
 UNNAMED: Final = "put:"
-"""The id of a job from `put` is this, and its number."""
+"""The id of a job from `put` is this, its number, and its salt."""
 
 RETRIED: Final = "retried"
 SUSPECT: Final = "suspect"
 """The marks of a job whose handler has raised, and of one that may kill its process. Others name a build."""
-
-FAILING_LEASES: Final = 3 << 51
-"""The leases of consumers that keep failing have higher numbers than this, so that others can count them."""
 
 _LOST: Final = "its lease has ended: its worker has died, hangs, or has lost contact"
 
@@ -82,11 +82,26 @@ class JobRecord(NamedTuple):
 NO_RECORD: Final = JobRecord()
 
 
-def new_lease(*, is_failing: bool = False) -> int:
+def new_lease() -> int:
     """Return a number for a lease that cannot have the index of its entry. No log is 2^47 entries long, and JavaScript
     would round a number above 2^53.
     """
-    return (FAILING_LEASES if is_failing else 1 << 52) | 1 << 47 | runtime.random.getrandbits(51)
+    return 1 << 52 | 1 << 47 | runtime.random.getrandbits(51)
+
+
+def _split_id(id: str) -> tuple[int, str]:
+    """Return the number and the salt in the id of a job from `put`. The number is 0 for any other text."""
+    digits, colon, salt = id.removeprefix(UNNAMED).partition(":")
+    with contextlib.suppress(ValueError):
+        if id.startswith(UNNAMED) and 0 < (number := int(digits)) < 2**64:
+            return number, colon + salt
+    return 0, ""
+
+
+def key_of_job(id: str) -> str:
+    """Return under which key the `History` of a queue has the changes of a job. Those of leases have numbers."""
+    number, _ = _split_id(id)
+    return f"{UNNAMED}{number}" if number else id
 
 
 def log_set_aside(queue: str, job: str, attempts: int, error: str | None) -> None:
@@ -104,11 +119,6 @@ def _place_in_line(record: JobRecord) -> str:
     return f"{_line_of(record)}{record.place:016x}"
 
 
-def _place_among_marked(record: JobRecord, priority: int, number: int) -> str:
-    """A job that no build can read falls behind, so that consumers try the others again."""
-    return f"{','.join(record.marks)} {record.refusals:08x}{2**64 - priority:017x}{number:016x}"
-
-
 class QueueState(Collection[V]):
     _value_tables: ClassVar[tuple[str, ...]] = ("_items", "_failed")
     _job_tables: ClassVar[tuple[str, ...]] = (
@@ -118,6 +128,9 @@ class QueueState(Collection[V]):
         "_jobs_marked",
         "_jobs_ready_at",
         "_jobs_cancelled",
+        "_jobs_held_at",
+        "_job_turns",
+        "_job_salts",
     )
 
     _items: Table[int, tuple[int, V]]
@@ -152,6 +165,12 @@ class QueueState(Collection[V]):
     """The wall time at which each ready job has become so, the earliest first."""
     _jobs_cancelled: Table[int, None]
     """The leases of cancelled jobs. They last until their handlers have ended."""
+    _jobs_held_at: Table[int, float]
+    """The same as `_jobs_ready_at` for the jobs that had to wait in line, until they are leased."""
+    _job_turns: Table[int, int]
+    """The highest number that a job could have when this one's retry became due. It comes after these."""
+    _job_salts: Table[int, str]
+    """The end of the ids from this number on. Numbers alone recur in other queues, and after `clear` or a restore."""
     _ready: Local[ReadyItems]
     _restored_ready: Local[ReadyItems | None] = None
     """Those of a snapshot, from `_prepare_load` until `load`."""
@@ -177,12 +196,17 @@ class QueueState(Collection[V]):
     def _number_of_job(self, id: str) -> int | None:
         if not id.startswith(UNNAMED):
             return self._job_numbers.get(id)
-        with contextlib.suppress(ValueError):
-            if 0 < (number := int(id.removeprefix(UNNAMED))) < 2**64 and (
-                number in self._items or number in self._failed
-            ):
-                return None if self._record_of_job(number).id else number
+        number, salt = _split_id(id)
+        if number and (number in self._items or number in self._failed) and salt in ("", self._salt_of_job(number)):
+            return None if self._record_of_job(number).id else number
         return None
+
+    def _id_of_job(self, number: int, record: JobRecord) -> str:
+        return record.id or f"{UNNAMED}{number}{self._salt_of_job(number)}"
+
+    def _salt_of_job(self, number: int) -> str:
+        begun = self._job_salts._sorted_keys("", number + 1, 1, reverse=True)
+        return self._job_salts[begun[0]] if begun else ""
 
     def _state_of_job(self, number: int, record: JobRecord) -> JobState:
         if record.ending is not None or number in self._failed:
@@ -197,11 +221,11 @@ class QueueState(Collection[V]):
         state = self._state_of_job(number, record := self._record_of_job(number))
         attempts = record.attempts or self._count_returns(number) + (state == "running")
         ended_at = None if record.ended_at is None else datetime.datetime.fromtimestamp(record.ended_at, datetime.UTC)
-        return JobStatus(record.id or f"{UNNAMED}{number}", state, attempts, record.error, ended_at)
+        return JobStatus(self._id_of_job(number, record), state, attempts, record.error, ended_at)
 
     def _terms_of_job(self, number: int) -> Terms:
         record = self._record_of_job(number)
-        id, attempt = record.id or f"{UNNAMED}{number}", self._count_returns(number) + 1
+        id, attempt = self._id_of_job(number, record), self._count_returns(number) + 1
         return Terms(id, attempt, record.keep_s > 0, SUSPECT in record.marks, record.context)
 
     def _count_returns(self, number: int) -> int:
@@ -217,6 +241,15 @@ class QueueState(Collection[V]):
         if record.ordering_key is None:
             return False
         return self._job_lines._sorted_keys(_line_of(record), limit=1) != [_place_in_line(record)]
+
+    def _turn_of_job(self, number: int) -> tuple[int, ...]:
+        """Ready jobs of one priority are leased in this order."""
+        return (self._job_turns[number], number) if self._job_turns._rows.has(number) else (number,)
+
+    def _place_among_marked(self, record: JobRecord, priority: int, number: int) -> str:
+        """A job that no build can read falls behind, so that consumers try the others again."""
+        turn = "".join(f"{it:016x}" for it in self._turn_of_job(number))
+        return f"{','.join(record.marks)} {record.refusals:08x}{2**64 - priority:017x}{turn}"
 
     def _first_marked(self, avoided: Sequence[str]) -> Iterator[tuple[str, str]]:
         """Yield each combination of marks that is not avoided, as a prefix; and the first place that has it."""
@@ -242,26 +275,41 @@ class QueueState(Collection[V]):
             self._consumers[avoided] = Turns(self, functools.partial(self._count_ready, avoided))
         return self._consumers[avoided]
 
+    def _note_job_change(self, number: int, record: JobRecord | None = None) -> None:
+        """Whatever changes the status of a job calls this, for the transactions that have read it (rule X1)."""
+        if (history := self._leases._history) is not None and self._home.has_mends:
+            history.mark((record or self._record_of_job(number)).id or f"{UNNAMED}{number}", self.entry, False)
+
     # Until a job is leased
 
     def _use_room(self) -> None:
         if 0 < self._maxsize <= len(self._items):
             self._producers.note_missed()
-            raise OverflowError(f"the queue is full, with {len(self._items)} items: see wait_for_room")
+            which = f" of {self._name!r}" if self._home.has_mends else ""
+            raise OverflowError(f"{QUEUE_FULL} {len(self._items)} items: see wait_for_room{which}")
         self._producers.note_used()
 
+    def _check_fits(self, commands: list[str]) -> None:
+        """Raise if the commands of one entry would overflow even the empty queue."""
+        if 0 < self._maxsize < (count := commands.count("put") + commands.count("submit")):
+            raise OverflowError(f"the queue is full at {self._maxsize} items, so {count} never fit: add fewer at once")
+
     def _new_number(self) -> int:
-        index = self.entry.index
+        number = index = self.entry.index
         is_used = self._items._rows.has(index) or self._failed._rows.has(index) or self._job_records._rows.has(index)
-        if index > self._last_number and not is_used:
-            return index
-        self._last_number = max(index, self._last_number) + 1
-        return self._last_number
+        if index <= self._last_number or is_used:
+            number = self._last_number = max(index, self._last_number) + 1
+        if self._home.has_mends:
+            last = self._job_salts._sorted_keys("", None, 1, reverse=True)
+            if not last or epoch_of(last[0]) != epoch_of(number):
+                self._job_salts[number] = f":{self._home.draw_salt()}"
+        return number
 
     def _admit_job(self, number: int, item: V, priority: int, delay: float, record: JobRecord) -> None:
         if delay:
             self._delay(number, delay)
         self._items[number] = (priority, item)
+        self._note_job_change(number, record)
         if record.ordering_key is not None:
             last = self._job_lines._sorted_keys(_line_of(record), limit=1, reverse=True)
             record = record._replace(place=int(last[0][-16:], 16) + 1 if last else 0)
@@ -284,11 +332,13 @@ class QueueState(Collection[V]):
         """Make a job ready, unless it is in line."""
         record = record or self._record_of_job(number)
         if record is not NO_RECORD and self._is_in_line(record):
+            if self._home.has_mends:
+                self._jobs_held_at[number] = self.entry.wall_time or 0.0
             return
         if priority is None:
             priority, _ = self._items[number]
         if record.marks:
-            self._jobs_marked[_place_among_marked(record, priority, number)] = number
+            self._jobs_marked[self._place_among_marked(record, priority, number)] = number
         else:
             self._ready.add(number, priority)
         if self._is_job_recorded(record):
@@ -302,10 +352,23 @@ class QueueState(Collection[V]):
             del self._delayed[number]
             self._deadlines.drop(-number if -number in self._ends else number)
         elif record.marks:
-            self._jobs_marked.pop(_place_among_marked(record, self._items[number][0], number), None)
+            self._jobs_marked.pop(self._place_among_marked(record, self._items[number][0], number), None)
         elif not self._is_in_line(record):
             self._ready.discard(number, self._items[number][0])
-        self._jobs_ready_at.pop(number, None)
+        self._end_wait_of_job(number)
+
+    def _end_wait_of_job(self, number: int) -> None:
+        for times in self._jobs_ready_at, self._jobs_held_at:
+            if times._rows.has(number):
+                del times[number]
+        self._note_job_change(number)
+
+    def _end_delay(self, number: int) -> None:
+        del self._delayed[number]
+        self._note_job_change(number, record := self._record_of_job(number))
+        if RETRIED in record.marks and self._home.has_mends:
+            self._job_turns[number] = max(self.entry.index - 1, self._last_number)
+        self._offer(number, None, record)
 
     def _take_next(self, index: int, lease: float) -> Job[V] | None:
         job = Job(self._items[self._lease_first_ready(index, lease, ())][1], index) if self._count_ready() else None
@@ -315,8 +378,7 @@ class QueueState(Collection[V]):
     def _lease_first_ready(self, lease: int, seconds: float, avoided: Sequence[str]) -> int:
         self._deadlines.set(lease, seconds)
         self._leases[lease] = number = self._pop_first_ready(avoided) if self._jobs_marked._rows else self._ready.pop()
-        if self._jobs_ready_at._rows.has(number):
-            del self._jobs_ready_at[number]
+        self._end_wait_of_job(number)
         return number
 
     def _note_taken(self, count: int, avoided: tuple[str, ...]) -> None:
@@ -329,7 +391,7 @@ class QueueState(Collection[V]):
     def _pop_first_ready(self, avoided: Sequence[str]) -> int:
         places = {self._jobs_marked[place]: place for _, place in self._first_marked(avoided)}
         unmarked = [self._ready.pop()] if self._ready else []
-        first = min([*places, *unmarked], key=lambda number: (-self._items[number][0], number))
+        first = min([*places, *unmarked], key=lambda number: (-self._items[number][0], self._turn_of_job(number)))
         if first in places:
             del self._jobs_marked[places[first]]
             for number in unmarked:
@@ -344,6 +406,7 @@ class QueueState(Collection[V]):
             return None
         self._deadlines.drop(lease)
         record = self._record_of_job(number := self._leases.pop(lease))
+        self._note_job_change(number, record)
         if record.ending is None:
             return number, record
         del self._jobs_cancelled[lease]
@@ -369,7 +432,7 @@ class QueueState(Collection[V]):
                 self._keep_job_record(number, self._as_ended(number, record, "failed", 1))
             self._remove(number, record)
             if mark != RETRIED and self._is_on_leader():  # otherwise `consume` logs it, beside the traceback
-                log_set_aside(self._name, record.id or f"{UNNAMED}{number}", returns, error)
+                log_set_aside(self._name, self._id_of_job(number, record), returns, error)
             return True
         if delay:
             self._delay(number, delay)
@@ -396,6 +459,7 @@ class QueueState(Collection[V]):
         elif state == "running" and (lease := self._lease_of_job(number)) is not None:
             self._keep_job_record(number, self._as_ended(number, record, "cancelled", 1))
             self._jobs_cancelled[lease] = None
+            self._note_job_change(number, record)
             self._leases[lease] = number  # a transaction that has called `done` for it must run again
         else:
             return False
@@ -425,6 +489,8 @@ class QueueState(Collection[V]):
         del self._items[number]
         if self._returns._rows.has(number):
             del self._returns[number]
+        if record.marks:
+            self._job_turns.pop(number, None)
         self._producers.wake()
         if record.ordering_key is not None:
             first, *following = self._job_lines._sorted_keys(_line_of(record), limit=2)
@@ -439,6 +505,7 @@ class QueueState(Collection[V]):
         self._admit_job(number, item, priority, 0.0, record)
 
     def _forget_job_record(self, number: int) -> None:
+        self._note_job_change(number)
         if id := self._job_records.pop(number, NO_RECORD).id:
             del self._job_numbers[id]
 
@@ -453,8 +520,7 @@ class QueueState(Collection[V]):
                 if (job := self._close_lease(key)) is not None:
                     self._lose_job(*job)
             elif abs(key) in self._delayed:
-                del self._delayed[abs(key)]
-                self._offer(abs(key))
+                self._end_delay(abs(key))
             else:
                 self._forget_job_record(-key)
 

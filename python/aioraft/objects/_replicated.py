@@ -115,6 +115,10 @@ class Home(Protocol):
         """False while commands must do what they did in format 6 (rule R2)."""
         ...
 
+    def draw_salt(self) -> str:
+        """In a command, with the mends: return the same text on all replicas, and never again in any log."""
+        ...
+
     def move_alarm(self) -> None:
         """Reschedule the next call of `wake`. Called by `wake_at`."""
         ...
@@ -140,6 +144,9 @@ class Unattached:
 
     def __init__(self) -> None:
         self.unfinished: set[asyncio.Task[None]] = set()
+
+    def draw_salt(self) -> str:
+        return ""
 
     def move_alarm(self) -> None:
         """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""

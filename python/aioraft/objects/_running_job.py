@@ -19,11 +19,21 @@ from .._codec._hints import is_model
 from .._codec._lineage import NIL
 from .._codec._values import writer
 from .._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
+from .._former.errors import says_another_queue_full, says_never_fits
 from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import Job, Terms
 from ._queue_state import log_set_aside
 
-__all__ = ["HELD_JOB", "SHORT_RESULT_BYTES", "Finishing", "HeldJob", "RunningJob", "current_job", "held_job"]
+__all__ = [
+    "HELD_JOB",
+    "SHORT_RESULT_BYTES",
+    "Finishing",
+    "HeldJob",
+    "RunningJob",
+    "current_job",
+    "held_job",
+    "lacked_room",
+]
 
 _ERROR_BYTES_MAX: Final = 500
 """It fits into an entry, whatever `Config.max_entry_bytes` is."""
@@ -72,6 +82,13 @@ class HeldJob:
         self.is_kept = is_kept
         self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
         self.interrupt: Callable[[str], None] = lambda reason: None
+        self.is_marked = False
+        """Whether it has failed, and comes back with the mark `RETRIED`."""
+        self.is_wanted_back = self.has_asked_to_end = False
+        """For a handler on a thread, as those of a `Claim`."""
+
+    def __str__(self) -> str:
+        return "a job" if self.terms is None else f"the job {self.terms.id!r}"
 
     def encode_result(self, result: object) -> bytes | None:
         """Return None for a result that is not kept. The job is done all the same."""
@@ -111,16 +128,49 @@ class HeldJob:
             else:
                 return
 
-    async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> None:
-        """`delay_s` gets the number of this attempt."""
+    async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> bool:
+        """`delay_s` gets the number of this attempt. Return False if there is no memory for the error."""
         queue, terms = self.queue, self.terms
         if self.is_kept and terms is not None:
-            with contextlib.suppress(ConfigError, MemoryLimitError):
+            try:
                 if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
                     log_set_aside(queue._name, terms.id, terms.attempt, text)
-                return
+                else:
+                    self.is_marked = True
+            except MemoryLimitError:
+                return False
+            except ConfigError:
+                pass
+            else:
+                return True
         if attempt := await queue.attempts(self.lease, timeout=None):
             await queue.give_back(self.lease, delay_s(attempt), timeout=None)
+        return True
+
+    async def postpone(self, error: BaseException, delay_s: float) -> None:
+        """As `fail`, but it uses no attempt."""
+        with contextlib.suppress(ConfigError, MemoryLimitError):
+            if self.is_kept and await self.queue._can_postpone(stale=True, timeout=None):
+                await self.queue._postpone_lease(self.lease, _describe(error), delay_s, timeout=None)
+                return
+        await self.queue.give_back(self.lease, delay_s, counts=False, timeout=None)
+
+
+def lacked_room(error: BaseException, queue_name: str) -> bool:
+    """Whether a handler was refused room that others can make (rule J4). Its own queue may be full of such jobs."""
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        seen.add(id(cause))
+        if isinstance(cause, MemoryLimitError):
+            return not says_never_fits(cause)
+        if says_another_queue_full(cause, queue_name):
+            return True
+        if isinstance(cause, BaseExceptionGroup):
+            parts = cast("BaseExceptionGroup[BaseException]", cause).exceptions
+            return all(id(it) not in seen and lacked_room(it, queue_name) for it in parts)
+        cause = cause.__cause__
+    return False
 
 
 @functools.lru_cache(256)
@@ -163,8 +213,13 @@ class RunningJob:
 
     @property
     def cancelled(self) -> bool:
-        """Whether `Queue.cancel` has reached this process. A handler on a thread should return then."""
-        return self._job.is_cancelled
+        """Whether a blocking handler should stop: at its time limit, a shutdown, a lost lease, or `Queue.cancel`. If it
+        has seen True, its job is unfinished, unless its transaction has committed.
+
+        An asynchronous handler is cancelled instead. For that one, this says whether the reason is `Queue.cancel`.
+        """
+        self._job.has_asked_to_end = is_wanted_back = self._job.is_wanted_back
+        return is_wanted_back or self._job.is_cancelled
 
     def __repr__(self) -> str:
         return f"<aioraft.RunningJob {self.id!r} attempt={self.attempt}>"

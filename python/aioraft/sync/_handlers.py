@@ -6,16 +6,13 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
-import logging
 import queue
-import signal
-import sys
 import threading
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
 from .._background._databases import clean_up
-from .._background._supervisor import Handler, HandlerError, refuse_unrun
+from .._background._supervisor import Handler, HandlerError, refuse_unrun, warn_if_sigterm_kills
 from .._core import is_sigterm_deferred
 from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._runtime._pacing import acted_for
@@ -41,11 +38,18 @@ def transactional(function: Callable[[Transaction, *Args], R], /) -> Callable[[*
 
     def handler(*args: *Args) -> R:
         def work_and_finish(t: Transaction) -> R:
-            refuse_unrun(result := function(t, *args))
+            job.has_asked_to_end = False
+            try:
+                refuse_unrun(result := function(t, *args))
+                if job.has_asked_to_end:  # it may have left out some of its writes
+                    raise asyncio.CancelledError
+            finally:
+                job.has_asked_to_end |= had_asked
             t._wait(finish_in, t._attempt, job, result)
             return result
 
         job = held_job("a transactional function")
+        had_asked = job.has_asked_to_end
         if (runner := _RUNNER.get(None)) is None:
             raise HandlerError("aioraft.sync.transactional needs a queue of aioraft.sync: see aioraft.transactional")
         result: R = transact(runner, runner.thread.call(begin_for_job, job, function, len(args)), work_and_finish, ())
@@ -65,15 +69,11 @@ def run_loop(
     if inspect.iscoroutinefunction(handler):
         raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
     thread, threads = proxy._per_process.runner().thread, _Threads(proxy, handler)
-    was_closed, is_main = thread.is_over, threading.current_thread() is threading.main_thread()
+    was_closed, caller = thread.is_over, threading.get_ident()
 
     async def run(target: Any) -> None:
-        is_unhandled = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not is_sigterm_deferred()
-        if is_main and sys.platform != "win32" and is_unhandled:
-            logging.getLogger("aioraft.tasks").warning(
-                "SIGTERM would end this process in the middle of a handler, and its job would run again. To let it "
-                "finish, call signal.signal(signal.SIGTERM, signal.default_int_handler) first"
-            )
+        if not is_sigterm_deferred():
+            warn_if_sigterm_kills("signal.signal(signal.SIGTERM, signal.default_int_handler)", caller)
         try:
             await start(target, threads)
         finally:
@@ -108,8 +108,8 @@ class _Threads:
         self._idle = 0
 
     async def __call__(self, argument: Any) -> object:
-        """A thread cannot be cancelled. So a cancellation shows as `argument.lost`, and the lock or lease is kept until
-        the handler has returned. If it has not looked at `lost`, it has finished its work.
+        """A thread cannot be cancelled. So a cancellation shows as a flag, `lost` or `RunningJob.cancelled`, and the
+        lock or lease is kept until the handler has returned. If it has not seen that flag, it has finished its work.
         """
         if self._idle:
             self._idle -= 1
@@ -117,10 +117,10 @@ class _Threads:
             threading.Thread(target=self._work, name="aioraft-handler", daemon=True).start()
         outcome: _Outcome = asyncio.get_running_loop().create_future()
         context = self._context.copy()
-        context.run(HELD_JOB.set, HELD_JOB.get())
+        context.run(HELD_JOB.set, job := HELD_JOB.get())
         context.run(tracing.tracer.carry())
         self._calls.put((self._proxy._wrap_result(argument), context, outcome, acted_for()))
-        claim = getattr(argument, "_claim", None)
+        held = job if job is not None and job.item is argument else argument._claim
         cancelled: asyncio.CancelledError | None = None
         while not outcome.done():
             try:
@@ -128,15 +128,14 @@ class _Threads:
             except asyncio.CancelledError as error:
                 if self._loop_thread.is_over:
                     raise
-                cancelled = error
-                if claim is not None:
-                    claim.is_wanted_back = True
+                cancelled, held.is_wanted_back = cancelled or error, True
         self._idle += 1
         result, failure = outcome.result()
-        if claim is not None:
-            if claim.has_asked_to_end and isinstance(failure, LockLostError | None):
-                failure = cancelled
-            claim.is_wanted_back = claim.has_asked_to_end = False
+        has_stopped = held.has_asked_to_end and not (held is job and held.is_finished)
+        if has_stopped and isinstance(failure, LockLostError | asyncio.CancelledError | None):
+            failure = cancelled
+        if held is not job:  # a timer's claim serves its next tick
+            held.is_wanted_back = held.has_asked_to_end = False
         if failure is not None:
             raise failure
         return result

@@ -315,7 +315,7 @@ class Cluster(Generic[R]):
                 while True:
                     await core.wait_leadership(core.leadership[0])
             for worker in node._loops.workers:
-                worker.is_working = False  # a killed process finishes nothing
+                worker.work = None  # a killed process finishes nothing
         await node.aclose()
 
     async def restart(self, number: int) -> Node[R]:

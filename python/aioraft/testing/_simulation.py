@@ -192,7 +192,7 @@ class Simulation(Generic[R]):
         World(seed, n)
         self._seed = seed
         self._n = n
-        self._factory = state_factory(factory, objects)
+        self._factory = state_factory(factory, objects, has_node=False)
         self._command: Command = command if callable(command) else _random_choice_of(command)
         self._logs: list[ClusterLog] | None = None  # kept only if the pytest plugin sets a list
         self._repeat_template = f"Simulation(SEED, {n}, ...).run()"

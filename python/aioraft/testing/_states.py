@@ -19,7 +19,7 @@ GivenGroups: TypeAlias = Mapping[str, Callable[[], object] | tuple[Callable[[], 
 
 
 def state_factory(
-    factory: Callable[[], StateMachine[R]] | None, objects: GivenObjects | None
+    factory: Callable[[], StateMachine[R]] | None, objects: GivenObjects | None, *, has_node: bool = True
 ) -> Callable[[], StateMachine[R]]:
     if factory is not None:
         check_factory(factory)
@@ -31,6 +31,9 @@ def state_factory(
         own = None if factory is None else factory()
         if own is not None:
             claim(own)
-        return Objects(make_objects(), own)
+        machine = Objects(make_objects(), own)
+        if not has_node:  # which would propose that
+            machine._begin_mends()
+        return machine
 
     return make

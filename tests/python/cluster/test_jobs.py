@@ -189,7 +189,7 @@ async def test_j2_a_cancelled_job_holds_its_key_until_its_handler_has_ended():
             assert (await jobs.result(ids[3]), await begun.get()) == (None, 3)
         assert home._loops.handlers.failures == 0
         await cluster.advance(601)
-        assert not any(getattr(cluster.nodes[0].objects["jobs"], table) for table in jobs._schema().tables)
+        assert [it for it in jobs._schema().tables if getattr(cluster.nodes[0].objects["jobs"], it)] == ["_job_salts"]
 
 
 @virtual

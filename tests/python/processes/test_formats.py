@@ -16,6 +16,7 @@ import catalog_archive
 import jobs_archive
 import lists_archive
 import make_archive
+import retries_archive
 import topics_archive
 import typed_archive
 from aioraft import _cli, _core
@@ -339,6 +340,16 @@ async def test_r2_stored_commands_of_lists_do_what_they_did(tmp_path: pathlib.Pa
         async with lists_archive.start(way, folder / way) as node:
             assert await lists_archive.describe(node) == expected
             assert await node.objects["texts"].pop(1) == expected["texts"].pop(1)
+
+
+@pytest.mark.parametrize("name", ["retries-6", "retries-7"])
+@pytest.mark.asyncio
+async def test_r2_stored_jobs_keep_their_order_and_their_ids(tmp_path: pathlib.Path, name: str) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    for _ in range(2):  # the second run replays the entries from before and after the mend
+        async with retries_archive.start(data_dir) as node:
+            assert await retries_archive.describe(node.objects["jobs"]) == expected["ready"]
+            await node.objects["jobs"].put(0, delay=3600)
 
 
 @pytest.mark.asyncio

@@ -3,6 +3,7 @@
 
 import asyncio
 import dataclasses
+import functools
 import logging
 import random
 import time
@@ -55,20 +56,36 @@ async def broken(_):
     raise PermissionError("the password is wrong")
 
 
-@pytest.mark.parametrize(("work_s", "concurrency"), [(0.25, 1), pytest.param(3, 8, marks=pytest.mark.nightly)])
-def test_j3_a_broken_worker_leaves_the_jobs_to_a_sound_one(work_s, concurrency):
+@pytest.mark.parametrize(("attempts", "lost_max"), [(3, 8), (1, 40)])
+def test_j3_a_broken_worker_leaves_most_jobs_to_sound_ones(attempts, lost_max):
     async def script(ask, *_):
-        await asyncio.sleep(5 + 21 * work_s)
-        assert (await ask(Queue.counts))[:4] == (0, 0, 0, 0)
-        for item in range(5):  # now the sound one is idle
-            await ask(lambda jobs, item=item: jobs.submit(item, id=str(item)))
-            await ask(lambda jobs, item=item: jobs.result(str(item)))
+        await asyncio.sleep(20)
+        assert await ask(Queue.size) == 0
+        assert (await ask(Queue.counts)).failed <= lost_max
 
-    sound = consuming(lambda _: asyncio.sleep(work_s))
-    play(script, sound, consuming(broken, concurrency=concurrency), items=range(20))
+    sound = consuming(lambda _: asyncio.sleep(0.25))
+    play(script, sound, sound, consuming(broken), queue=lambda: Queue[int](attempts=attempts), items=range(100))
 
 
-@pytest.mark.parametrize(("work_s", "bad", "seconds"), [(0, 60, 15), (2, 20, 45)])
+def test_j3_all_workers_go_on_after_an_outage_beside_a_long_job():
+    done = [0] * 3
+
+    async def work(number, item):
+        await asyncio.sleep(0.2 if item else 3600)
+        if time.monotonic() < 8:
+            raise ConnectionError
+        done[number] += 1
+
+    async def script(*_):
+        await asyncio.sleep(16)
+        long, *others = sorted(done)
+        assert (long, sum(others)) == (0, 40)
+        assert others[0] >= 15
+
+    play(script, *[consuming(functools.partial(work, it)) for it in range(3)], queue=Queue[int], items=range(41))
+
+
+@pytest.mark.parametrize(("work_s", "bad", "seconds"), [(0, 300, 6), (2, 20, 22)])
 def test_j3_a_run_of_bad_jobs_does_not_stop_sound_workers(work_s, bad, seconds):
     done = []
 

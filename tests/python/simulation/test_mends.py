@@ -110,7 +110,7 @@ def test_r2_the_way_back_stays_until_a_command_needs_the_mends(monkeypatch):
         assert begun
 
     begun, begin = [], KnownCommands.begin_mends
-    monkeypatch.setattr(KnownCommands, "begin_mends", lambda known: begun.append(begin(known)))
+    monkeypatch.setattr(KnownCommands, "begin_mends", lambda *args: begun.append(begin(*args)))
     site.world.play(script)
 
 
