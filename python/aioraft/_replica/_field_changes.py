@@ -90,7 +90,7 @@ class FieldChanges:
 
     def warn(self, name: str, held: Held) -> None:
         """This build is accepted."""
-        if held.own is None:
+        if held.own is None or held.lineage.numbers.keys() == {held.own.stamp}:
             return
         if (problem := self._unclear(name, held)) is not None:
             self._warn_once(problem)

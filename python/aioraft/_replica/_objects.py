@@ -162,8 +162,8 @@ class Objects(StateMachine[Any]):
         self._known_commands = KnownCommands(
             self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
-        for head, begin in (UNLIMITED, self._ledger.lift_limit), (BEGIN_MENDS, self._known_commands.begin_mends):
-            self._dispatch_info[head] = begin, decoder_of(tuple[()]), (type(None),), None
+        self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
+        self._dispatch_info[BEGIN_MENDS] = self._begin_mends, decoder_of(tuple[bytes, ...]), (type(None),), None
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
         self.answers = Answers(self.lookup, self._ledger)
@@ -202,8 +202,15 @@ class Objects(StateMachine[Any]):
 
     @property
     def has_mends(self) -> bool:
-        """See `Home`. Without a node, as in a `Simulation`, there are no entries of former releases."""
-        return self._known_commands.has_mends or self.route is None
+        return self._known_commands.has_mends
+
+    def draw_salt(self) -> str:
+        return self._known_commands.draw_salt(self.entry)
+
+    def _begin_mends(self, salt: bytes = b"") -> None:
+        if not self._known_commands.has_mends:  # several nodes may have proposed it
+            self._known_commands.begin_mends(salt)
+            self._ledger.begin_job_keys()
 
     # What the core calls
 
@@ -352,7 +359,7 @@ class Objects(StateMachine[Any]):
             self.agreement.registrar.share()
 
     def _mend_types(self, mend: Mend) -> None:
-        self._known_commands.begin_mends()
+        self._known_commands.begin_mends(mend.salt)
         self.catalog.mend(mend)
         if self.agreement is not None:  # this build's shape may have waited for it
             asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)

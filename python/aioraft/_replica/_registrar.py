@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
@@ -140,7 +141,7 @@ class Registrar:
         if stamp >= STAMP_MIN and stamp not in (held := self._catalog.held[name]).lineage.numbers:
             self._request_shape(name, held, stamp)
             return [self._site.id]
-        if (refusal := self._fields.refusal_in_group(name, stamp)) is not None:
+        if self.has_caught_up and (refusal := self._fields.refusal_in_group(name, stamp)) is not None:
             raise FatalError(refusal, False)
         return (behind := self.behind(method)) and [node for node in self._serving() if node in behind]
 
@@ -200,7 +201,7 @@ class Registrar:
         """Shapes that format 6 would take otherwise wait for a mend, which this requests."""
         if held.with_shapes(path).is_mended == held.lineage.is_mended:
             return True
-        self._request(MEND_TYPES, self._fields.mend(name))
+        self._request_mend(self._fields.mend(name))
         return False
 
     def why_shape_waits(self, method: Method) -> str | None:
@@ -213,6 +214,10 @@ class Registrar:
         return f"what this build declares about its fields needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
 
     # Mended commands (rule R2)
+
+    @functools.cached_property
+    def _salt(self) -> bytes:
+        return runtime.random.randbytes(16)
 
     def lacks_mends(self, method: Method) -> bool:
         """Whether a command would do what it did in format 6."""
@@ -241,8 +246,11 @@ class Registrar:
         That ends the way back to format 6, so it is not done before a command needs it.
         """
         if (mend := self._mend_for(method)) is not None:
-            return self._request(MEND_TYPES, mend)
-        return self.lacks_mends(method) and self._request(BEGIN_MENDS)
+            return self._request_mend(mend)
+        return self.lacks_mends(method) and self._request(BEGIN_MENDS, self._salt)
+
+    def _request_mend(self, mend: Mend) -> bool:
+        return self._request(MEND_TYPES, mend._replace(salt=self._salt))
 
     def _request(self, head: bytes, *content: Any) -> bool:
         """Propose an entry of format 7 if all members have that, and return whether they do."""
@@ -328,7 +336,7 @@ class Registrar:
                 elif held.own is not None and (limits := self._limits(name)) not in (None, held.limits):
                     registrations.append(Registration(name, [held.own], None, limits=limits, noted_at=catalog.noted_at))
                 if (mend := self._fields.due(name)) is not None:
-                    self._request(MEND_TYPES, mend)
+                    self._request_mend(mend)
                 if (held.own is None or name not in catalog.plain) and not self._still_plain(name):
                     self._release(name, held)
         return self._propose(DECLARE, registrations) if registrations else None

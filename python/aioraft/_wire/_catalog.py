@@ -88,6 +88,8 @@ class Mend(NamedTuple):
     """The new `Held.members`, unless it is empty."""
     noted_at: int
     """`Catalog.noted_at` of its proposer. A later note may be that of a rollback."""
+    salt: bytes = b""
+    """As in `BEGIN_MENDS`."""
 
 
 class Plan(NamedTuple):

@@ -16,7 +16,9 @@ from records import record
 
 pytestmark = pytest.mark.asyncio
 
-FIRST, ADDED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED, VISITS = blocks("docs/changing-types.md", "python")
+FIRST, ADDED, DECLARED, REMOVED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED, VISITS = blocks(
+    "docs/changing-types.md", "python"
+)
 
 
 def declared(program: str, name: str) -> Any:
@@ -40,11 +42,13 @@ async def stored_as(data_dir: pathlib.Path, hint: Any, value: Any) -> Any:
     ("program", "fields"),
     [
         (ADDED, {"count": 7, "tags": []}),
+        (DECLARED, {"count": 7, "is_listed": True}),
+        (REMOVED, {}),
         (RENAMED, {"quantity": 7}),
         (RETYPED, {"count": {"main": 7}}),
         (WITH_ID, {"count": 7, "id": uuid.uuid5(uuid.NAMESPACE_OID, "bolt")}),
     ],
-    ids=["added", "renamed", "retyped", "with an id"],
+    ids=["added", "declared", "removed", "renamed", "retyped", "with an id"],
 )
 async def test_the_builds_of_an_item(program: str, fields: dict[str, Any], tmp_path: pathlib.Path) -> None:
     first, new = declared(FIRST, "Item"), declared(program, "Item")

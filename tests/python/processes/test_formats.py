@@ -18,6 +18,7 @@ import lists_archive
 import make_archive
 import merges_archive
 import results_archive
+import retries_archive
 import topics_archive
 import typed_archive
 from aioraft import _cli, _core
@@ -349,6 +350,16 @@ async def test_r2_stored_merges_do_what_they_did(tmp_path: pathlib.Path, name: s
     data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
     async with merges_archive.start(data_dir, merges_archive.BUILDS[0]) as node:
         assert await merges_archive.describe(node) == expected
+
+
+@pytest.mark.parametrize("name", ["retries-6", "retries-7"])
+@pytest.mark.asyncio
+async def test_r2_stored_jobs_keep_their_order_and_their_ids(tmp_path: pathlib.Path, name: str) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    for _ in range(2):  # the second run replays the entries from before and after the mend
+        async with retries_archive.start(data_dir) as node:
+            assert await retries_archive.describe(node.objects["jobs"]) == expected["ready"]
+            await node.objects["jobs"].put(0, delay=3600)
 
 
 @pytest.mark.asyncio
