@@ -34,7 +34,7 @@ import importlib as _importlib
 import typing as _typing
 
 from .._codec._determinism import deterministic
-from .._codec._migrations import migration, rename, retire_migrations
+from .._codec._migrations import added, migration, removed, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
 from ._jobs import FailedJob, Job, JobCounts, JobStatus
@@ -87,11 +87,13 @@ __all__ = [
     "Update",
     "Waiters",
     "Watch",
+    "added",
     "command",
     "current_job",
     "deterministic",
     "migration",
     "query",
+    "removed",
     "rename",
     "retire_migrations",
     "wait_until",
