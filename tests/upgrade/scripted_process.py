@@ -9,6 +9,7 @@ import ast
 import asyncio
 import dataclasses
 import datetime
+import enum
 import inspect
 import json
 import sys
@@ -16,7 +17,7 @@ import sys
 import pydantic
 
 import aioraft
-from aioraft.objects import Counter, Dict, List, Queue, Set
+from aioraft.objects import Counter, Dict, List, Map, Queue, Set
 
 BUILD = sys.argv[1]
 FIELDS = {
@@ -24,6 +25,9 @@ FIELDS = {
     "events": {"count": (int, ...)},
     "list": {"count": (int, ...)},
     "list under from_env": {"count": (int, ...)},
+    "query": {"count": (int, ...)},
+    "more regions": {"count": (int, ...)},
+    "command": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
     "renamed": {"amount": (int, ...), "paid": (bool, False)},
 }
@@ -46,6 +50,13 @@ def rename_count(old):
     return {"amount": old["count"]}
 
 
+class Jobs(Queue[Order]):
+    @(aioraft.command if BUILD == "command" else aioraft.query)
+    def total(self) -> int:
+        return sum(item.count for _, item in self._items.values())
+
+
+Region = enum.StrEnum("Region", "EU US" if BUILD == "more regions" else "EU")
 objects = {
     "orders": Dict[Order](),
     "jobs": Queue[Order](),
@@ -54,6 +65,8 @@ objects = {
     "hits": Counter(),
     "tags": Set[str](),
 }
+if BUILD in ("query", "more regions", "command"):
+    objects |= {"jobs": Jobs(), "regions": Map[Region, Order]()}
 if BUILD == "events":
     objects["events"] = aioraft.objects.Topic[Order]()
 if BUILD.startswith("list"):

@@ -103,7 +103,7 @@ def _source_of(exported: Exported, reader: _Reader) -> _Source:
         return _Source(lineage, current, (tag[0], *tag[1:]))
     link = reader.link
     if exported.shape is not None:
-        known = [link, *(it for history in reader.histories for it in history.links)]
+        known = [*(it for history in reader.histories for it in history.links), link]
         same = (it for it in known if encoder()(builtin(it.described)[0]) == encoder()(exported.shape))
         link = next(same, None) or _link_without_traits(_FILE_STAMP, exported.shape)
     elif exported.migrates:
@@ -130,7 +130,7 @@ def _continued(source: _Source, reader: _Reader) -> Lineage:
         if link.stamp not in lineage.numbers:
             lineage = lineage.extended(link._replace(parent=parent))
         parent = lineage.numbers[link.stamp]
-    return lineage
+    return lineage.mended()
 
 
 def _path(history: Lineage, exported: Lineage, own: Link) -> list[Link]:

@@ -146,9 +146,7 @@ class Lookup:
         lineage = held.with_shapes(self.path(held, declaration))
         if not held.matches(declaration) or (number := lineage.numbers.get(declaration.stamp)) is None:
             return declaration.generation
-        if declaration.keys != held.keys and (
-            moved := why_keys_misread(held.keys, load(builtin(declaration.keys), []))
-        ):
+        if (moved := why_keys_misread(held.keys, load(builtin(declaration.keys), []))) is not None:
             raise TypeError(f"the nodes have other keys for {name!r}: {moved}; nothing was sent")
         reading, writing = lineage.translation((held.current,), number), lineage.translation((number,), held.current)
         if reading.has_swap:

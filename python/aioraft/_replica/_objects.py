@@ -412,7 +412,8 @@ class Objects(StateMachine[Any]):
             call = functools.partial(_after, hook, call)
         decode = signature.decode
         if not method.is_kept:
-            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=self.catalog.is_in_use)
+            has_catalog = self.catalog.is_in_use or self.catalog.is_new
+            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
         return call, decode, signature.plain, signature.reply
 
     def _forget_steps(self) -> None:

@@ -209,9 +209,7 @@ class Registrar:
         if not (signature.view.lineage.is_mended and (former := self._site.nodes_below(MENDS_LEVEL))):
             return None
         nodes = " and ".join(f"node {it}" for it in former)
-        return (
-            f"what this build declares about its fields or keys needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
-        )
+        return f"what this build declares about its types needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
 
     # Mended commands (rule R2)
 

@@ -109,7 +109,8 @@ class StagedSnapshot:
             )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
             reader.links = (self.head or {}).get("originals", {}).get(name, {})
-            reader.keeps_originals = "held" in catalog or not was_always_plain(target._schema())
+            has_catalog = "held" in catalog or catalog.get("is_new", False)
+            reader.keeps_originals = has_catalog or not was_always_plain(target._schema())
             reader.may_drop = described.get(name) not in later
         if self.head is not None:
             yield from self._read_objects(data)

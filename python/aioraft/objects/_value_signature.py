@@ -117,9 +117,8 @@ class ValueSignature(Signature):
             self.steps = choose(shape)
         if self.returns_values:
             self._read_plain, self.read = self.read, self._read
-        if K in getattr(hints["return"], "__parameters__", ()) and has_members(
-            shape_of(key := fill_in(K, dict(known)))
-        ):
+        key = fill_in(K, dict(known))
+        if K in getattr(hints["return"], "__parameters__", ()) and has_members(shape_of(key)):
             split_keys = decoder(_encoded(hints["return"], {**known, K: Any}))
             self.read = functools.partial(self._read_with_members, key, split_keys)
         if self.takes_values:

@@ -2,6 +2,7 @@
 """Rule E16 for clients, groups and new members: subclasses, and keys of an enum."""
 
 import asyncio
+import contextvars
 import enum
 import functools
 from typing import Any
@@ -104,9 +105,12 @@ async def test_all_replicas_see_the_conflict_at_a_key_that_one_lacks(tmp_path):
         await cluster[1].put(Few.S, 0)
         sizes, rivals = await cluster.deploy(2, it=Map[More, int]), [More.S, More.L]
 
+        async def put(key):
+            await sizes.put(key, 10)
+
         async def add(t):
             count = await t.on(sizes).get(More.L) or 0
-            await sizes.put(rivals.pop(), 10)
+            await asyncio.create_task(put(rivals.pop()), context=contextvars.Context())
             await t.on(sizes).put(More.L, count + 1)
 
         await cluster.nodes[1].transact(add)

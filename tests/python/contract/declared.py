@@ -33,21 +33,19 @@ KINDS = {
 ARGUMENTS = {"jobs": {"maxsize": 6, "attempts": 2}, "events": {"keep": 5}}
 
 
-def with_own_command(name, kind):
-    """Return a subclass. Because it has a command, its nodes decode the values, which they otherwise keep encoded."""
+def subclass(name, kind, mark):
+    """If `mark` makes a command, the nodes decode the values, which they otherwise keep encoded."""
 
     def echo(self, text: str) -> str:
         return text
 
-    body = {"__module__": __name__, "echo": aioraft.command(echo)}
+    body = {"__module__": __name__, "echo": mark(echo)}
     return types.new_class(name.title(), (kind,), exec_body=lambda namespace: namespace.update(body))
 
 
-class Events(Topic[Order]):
-    """A topic cannot have commands of its own."""
-
-
-SUBCLASSES = {name: Events if name == "events" else with_own_command(name, kind) for name, kind in KINDS.items()}
+WITH_QUERIES = {name: subclass(name, kind, aioraft.query) for name, kind in KINDS.items()}
+SUBCLASSES = {name: subclass(name, kind, aioraft.command) for name, kind in KINDS.items()}
+SUBCLASSES["events"] = WITH_QUERIES["events"]  # a topic cannot have commands of its own
 
 
 def make_objects(names, kinds=KINDS):

@@ -3,10 +3,22 @@
 import pytest
 
 from transaction_ways import SyncTransaction, Transaction, TransactionOfNode
-from ways import Client, Cluster, FromEnv, Group, GroupOfNode, Node, OnItsThread, OtherWorker, Subclass, Sync
+from ways import (
+    Client,
+    Cluster,
+    FromEnv,
+    Group,
+    GroupOfNode,
+    Node,
+    OnItsThread,
+    OtherWorker,
+    Subclass,
+    Sync,
+    WithQueries,
+)
 
 WAYS = [FromEnv, OnItsThread, OtherWorker, Node, Cluster, Client, Group, Transaction, Sync, Subclass]
-COMBINATIONS = [GroupOfNode, TransactionOfNode, SyncTransaction]
+COMBINATIONS = [GroupOfNode, TransactionOfNode, SyncTransaction, WithQueries]
 """Most tests leave these to `make nightly`."""
 
 

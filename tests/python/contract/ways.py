@@ -10,7 +10,7 @@ import aioraft.testing
 from aioraft._cluster._workers._declaration import Build
 from aioraft.objects import Objects
 from awaited import Awaited
-from declared import KINDS, SUBCLASSES, Till, make_objects
+from declared import KINDS, SUBCLASSES, WITH_QUERIES, Till, make_objects
 from lacking import refusal
 from processes import DEADLINE_S
 
@@ -115,6 +115,12 @@ class OtherWorker(FromEnv):
 class Subclass(FromEnv):
     labels = ("from_env", "subclass")
     kinds = SUBCLASSES
+
+
+class WithQueries(FromEnv):
+    """A subclass that adds no command or field lacks nothing."""
+
+    kinds = WITH_QUERIES
 
 
 class Sync(Way):

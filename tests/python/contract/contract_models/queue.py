@@ -131,7 +131,6 @@ class QueueModel:
         job.error = Chosen(str) if self._has_records else None
         if 0 < self._attempts <= job.attempts:
             self._end(job, "failed")
-            job.attempts = job.attempts if self._has_records else 0
             self._queue.remove(job)
             self._failed.append(job)
         return True
@@ -178,7 +177,7 @@ class QueueModel:
     def status(self, id):
         if not (job := self._known.get(id)):
             return None
-        return JobStatus(id, job.state, job.attempts, job.error, job.ended_at)
+        return JobStatus(id, job.state, self._attempts_of(job), job.error, job.ended_at)
 
     def result(self, id, *, timeout):
         if (job := self._known.get(id)) and job.is_submitted and not job.ended_at:
@@ -186,6 +185,9 @@ class QueueModel:
         if not job or job.state != "done":
             raise aioraft.JobError("no result")
         return None
+
+    def _attempts_of(self, job):
+        return job.attempts if self._has_records or job.state != "failed" else max(self._attempts, 1)
 
     def attempts(self, lease):
         if lease not in self._leases:
@@ -203,7 +205,9 @@ class QueueModel:
         jobs = sorted(self._failed, key=lambda job: job.number)
         if after is not None:
             del jobs[: [job.position for job in jobs].index(after) + 1]
-        return [FailedJob(it.id, it.item, it.attempts, it.error, it.ended_at, it.position) for it in jobs[:limit]]
+        return [
+            FailedJob(it.id, it.item, self._attempts_of(it), it.error, it.ended_at, it.position) for it in jobs[:limit]
+        ]
 
     def size(self):
         return len(self._queue)

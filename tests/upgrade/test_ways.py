@@ -1,0 +1,80 @@
+"""Rule E16 beside format 6, which keeps a subclass with a query, and a `Map` with enum keys, outside of the catalog."""
+
+import asyncio
+
+import pytest
+
+from processes import DEADLINE_S
+from releases import FORMER, FORMER_FORMAT, THIS
+from scripted import NODES
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_FORMAT != 6, reason="needs FORMER=a25c7c7c")]
+
+WRITE = "await jobs.put(Order(count=1)), await regions.put(Region.EU, Order(count=await jobs.total()))"
+READ = "await jobs.total(), {key.name: it.count for key, it in (await regions.items()).items()}"
+
+
+async def until_switched(run):
+    async with asyncio.timeout(DEADLINE_S):
+        for node in NODES:
+            while "aioraft switch" in await run.tool("status", node=node):
+                pass
+
+
+async def test_they_enter_the_catalog_after_the_upgrade_and_can_go_back(run):
+    await run.start([*NODES, "old"], FORMER, "query")
+    await run.start(["new"], THIS, "query")
+    await run(1, WRITE)
+    count = 1
+    for release in THIS, FORMER, THIS:
+        for node in NODES:
+            await run.start([node], release, "query")
+            for caller in (*NODES, "old", "new"):
+                await run(caller, WRITE)
+                assert await run(caller, READ) == [count := count + 1, {"EU": count}]
+        if release == THIS:
+            await until_switched(run)
+            await run("new", "await jobs.submit(Order(count=0)), await regions.rewrite()")
+
+
+async def test_a_new_member_of_the_enum_waits_for_the_last_upgrade(run):
+    await run.start(NODES, THIS, "query")
+    await run(1, WRITE)
+    await run.start([3], FORMER, "query")
+    await run.start([1], THIS, "more regions")
+    put = "await outcome(regions.setdefault(Region.US, Order(count=2), timeout={}))"
+    assert await run(1, put.format(1)) == "ProposalTimeoutError"
+    assert await run(3, READ) == [1, {"EU": 1}]
+    await run.start([3], THIS, "query")
+    assert await run(1, put.format(30)) == 2
+
+
+async def test_a_class_that_has_run_under_format_6_is_not_refused(run):
+    await run.start(NODES, FORMER)
+    await run(1, "await jobs.submit(Order(count=1))")
+    await run.start([1], FORMER, "command")
+    await run.roll(THIS, "command")
+    assert await run(1, "await jobs.total()") == 1
+
+
+async def test_the_rows_of_format_6_show_what_is_in_use(run, capfd):
+    await run.start(NODES, FORMER)
+    await run(1, "await jobs.submit(Order(count=1))")
+    with pytest.raises(AssertionError, match="has ended"):
+        await run.start([1], THIS, "command")
+        await run(1, "await calls.wait_stopped()")
+    await run.running.pop(1).communicate(b"\n")
+    assert "would lose" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(("writer", "reader"), [(FORMER, THIS), (THIS, FORMER), (THIS, THIS)])
+async def test_either_release_imports_the_export_of_the_other(run, writer, reader):
+    for release in FORMER, THIS:
+        await run.start(NODES, release, "query")
+        await run(1, f"await orders.put('a', Order(count=1)), await jobs.clear(), {WRITE}")
+        if release == THIS:
+            await until_switched(run)
+        (file := run.folder / "file").write_text(await run.tool("export", release=writer))
+        await run(1, "[await it.clear() for it in (orders, jobs, regions)]")
+        await run.tool("import", str(file), release=reader)
+        assert await run(1, f"{READ}, await orders.get('a') == Order(count=1)") == [1, {"EU": 1}, True]
