@@ -6,7 +6,10 @@ from __future__ import annotations
 
 import functools
 import itertools
+import operator
+import traceback
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from .._errors import ConfigError, safe_repr
@@ -156,7 +159,7 @@ class Conversion:
     def _plan_declared(self, old: Shape, new: Shape) -> list[Step]:
         """Plan for `aioraft.added` and `aioraft.removed`."""
         added, removed = declared_fields(new)
-        added = {key: it for key, it in added.items() if key not in old.parts}
+        added = {key: it for key, it in added.items() if key not in old.parts or key in removed}
         gone = {key for key in removed if key in old.parts and key not in new.parts}
         if not (added or gone):
             return []
@@ -270,10 +273,12 @@ class Conversion:
         added = [field for field in new.fields if field.key not in old.parts]
         checks: list[Step] = []
         for key in removed if self._is_sure and old.traits else ():
-            # An entry does not name its sender's build, so it could mean either field.
             if key in old.parts and key in new.parts and key not in declared_fields(old)[1]:
                 message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
-                checks.append(self._refuse(message, lambda _: True))
+                # A snapshot has one shape. An entry does not name its sender's build, so it could mean either field.
+                refuse = self._refuse(message, lambda _: True)
+                is_reset = key in declared and new.kind == "record"
+                checks.append(functools.partial(_without, key) if is_reset else refuse)
         if new.kind == "row":
             pairs = zip(old.parts, new.parts, strict=False)
             moved = [
@@ -325,10 +330,17 @@ class Conversion:
 
 
 def migrate(
-    value: Any, name: str, migrations: Migrations, versions: range, checked: set[Any], *, is_secret: bool
+    value: Any,
+    name: str,
+    migrations: Migrations,
+    versions: range,
+    checked: set[Any],
+    *,
+    is_secret: bool,
+    call: Callable[[Any, Any], Any] = operator.call,
 ) -> Any:
     """Run the migrations from each of `versions` to the next. A function that is not in `checked` runs twice, to find
-    one that would give each node another result, and is added. If `is_secret`, errors do not show the value.
+    one that would give each node another result, and is added. If `is_secret`, errors have no cause.
     """
     for version in versions:
         function = migrations.get(version + 1)
@@ -337,14 +349,12 @@ def migrate(
         what = f"the migration of {name} to version {version + 1}"
         try:
             given = encoder()(value)
-            data = _encode_result(function(value))
-            is_stable = function in checked or data == _encode_result(function(builtin(given)))
+            data = _encode_result(call(function, value))
+            is_stable = function in checked or data == _encode_result(call(function, builtin(given)))
         except LOCAL_ERRORS:
             raise
         except Exception as error:
-            if is_secret:
-                raise TypeChanged(f"{what} failed with {type(error).__name__}: correct it") from None
-            raise TypeChanged(f"{what} failed with {safe_repr(error)}, for {safe_repr(value)}: correct it") from error
+            raise TypeChanged(f"{what} failed with {_failure(error)}: correct it") from None if is_secret else error
         if not is_stable:
             raise TypeChanged(
                 f"{what} returns different results for one value, so the nodes would differ: derive new fields from "
@@ -355,6 +365,16 @@ def migrate(
         if version + 1 < versions.stop and is_map(value):
             value.pop(TAG, None)
     return value
+
+
+def _failure(error: Exception) -> str:
+    """The message ends up in logs, so it has the place of the error, and not its text: that may quote the value."""
+    frames = [
+        it for it in traceback.extract_tb(error.__traceback__) if Path(it.filename).parent != Path(__file__).parent
+    ]
+    if not frames:
+        return safe_repr(error) if isinstance(error, ConfigError | TypeError) else type(error).__name__
+    return f"{type(error).__name__} in line {frames[0].lineno} of {Path(frames[0].filename).name}"
 
 
 def _encode_result(value: object) -> bytes:
@@ -383,6 +403,10 @@ def _any_decoder() -> Callable[[bytes], Any]:
 
 
 # Steps. They pass on values of an unexpected form, which the decoder then refuses.
+
+
+def _without(key: str, value: Any) -> Any:
+    return {it: item for it, item in value.items() if it != key} if is_map(value) else value
 
 
 def _lacks(key: str, value: Any) -> bool:

@@ -147,8 +147,8 @@ class Objects(StateMachine[Any]):
         self._hooks: dict[str, Callable[[], None]] = {}
         for head, change, hint in (
             (DECLARE, self._declare, tuple[list[Registration]]),
-            (RELEASE, self._release, tuple[str]),
             (MEND_TYPES, self._mend_types, tuple[Mend]),
+            (RELEASE, self._release, tuple[str]),
             (DROP, catalog.drop, tuple[str]),
         ):
             self._dispatch_info[head] = (
