@@ -21,6 +21,7 @@
     python tests/formats/make_archive.py merges-7
     python tests/formats/make_archive.py results-7
     python tests/formats/make_archive.py shapes-export-3
+    python tests/formats/make_archive.py ways-7
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -368,7 +369,15 @@ def main() -> None:
             import catalog_archive  # former releases cannot import it
 
             content, expected = "all", asyncio.run(catalog_archive.fill(pathlib.Path(home), node_with))
-        elif (kind := sys.argv[1].partition("-")[0]) in ("caches", "topics", "jobs", "lists", "merges", "results"):
+        elif (kind := sys.argv[1].partition("-")[0]) in (
+            "caches",
+            "topics",
+            "jobs",
+            "lists",
+            "merges",
+            "results",
+            "ways",
+        ):
             maker = importlib.import_module(f"{kind}_archive")  # former releases cannot import it
             content, expected = "data", asyncio.run(maker.fill(pathlib.Path(home), node_with))
         elif sys.argv[1].startswith("placed"):

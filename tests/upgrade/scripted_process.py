@@ -62,6 +62,12 @@ class Jobs(Queue[Order]):
         return sum(item.count for _, item in self._items.values())
 
 
+class Sales(List[Order]):
+    @aioraft.query
+    def total(self) -> int:
+        return sum(item.count for item in self._items.values())
+
+
 Region = enum.StrEnum("Region", "EU US" if BUILD == "more regions" else "EU")
 objects = {
     "orders": Dict[Order](),
@@ -72,7 +78,7 @@ objects = {
     "tags": Set[str](),
 }
 if BUILD in ("query", "more regions", "command"):
-    objects |= {"jobs": Jobs(), "regions": Map[Region, Order]()}
+    objects |= {"jobs": Jobs(), "sales": Sales(), "regions": Map[Region, Order]()}
 if BUILD == "events":
     objects["events"] = aioraft.objects.Topic[Order]()
 if BUILD.startswith("list"):

@@ -1,4 +1,4 @@
-"""Rule E16 beside format 6, which keeps a subclass with a query, and a `Map` with enum keys, outside of the catalog."""
+"""Rule E15 beside format 6, which keeps a subclass with a query, and a `Map` with enum keys, outside of the catalog."""
 
 import asyncio
 
@@ -10,8 +10,8 @@ from scripted import NODES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_FORMAT != 6, reason="needs FORMER=a25c7c7c")]
 
-WRITE = "await jobs.put(Order(count=1)), await regions.put(Region.EU, Order(count=await jobs.total()))"
-READ = "await jobs.total(), {key.name: it.count for key, it in (await regions.items()).items()}"
+WRITE = "await sales.append(Order(count=1)), await regions.put(Region.EU, Order(count=await sales.total()))"
+READ = "await sales.total(), {key.name: it.count for key, it in (await regions.items()).items()}"
 
 
 async def until_switched(run):
@@ -24,7 +24,7 @@ async def until_switched(run):
 async def test_they_enter_the_catalog_after_the_upgrade_and_can_go_back(run):
     await run.start([*NODES, "old"], FORMER, "query")
     await run.start(["new"], THIS, "query")
-    await run(1, WRITE)
+    await run(1, f"{WRITE}, await jobs.put(Order(count=1))")
     count = 1
     for release in THIS, FORMER, THIS:
         for node in NODES:
@@ -34,7 +34,8 @@ async def test_they_enter_the_catalog_after_the_upgrade_and_can_go_back(run):
                 assert await run(caller, READ) == [count := count + 1, {"EU": count}]
         if release == THIS:
             await until_switched(run)
-            await run("new", "await jobs.submit(Order(count=0)), await regions.rewrite()")
+            await run("new", "await regions.rewrite()")
+    assert await run("new", "await jobs.submit(Order(count=1)) and await jobs.total()") == 2
 
 
 async def test_a_new_member_of_the_enum_waits_for_the_last_upgrade(run):
@@ -71,10 +72,10 @@ async def test_the_rows_of_format_6_show_what_is_in_use(run, capfd):
 async def test_either_release_imports_the_export_of_the_other(run, writer, reader):
     for release in FORMER, THIS:
         await run.start(NODES, release, "query")
-        await run(1, f"await orders.put('a', Order(count=1)), await jobs.clear(), {WRITE}")
+        await run(1, f"await orders.put('a', Order(count=1)), await sales.clear(), {WRITE}")
         if release == THIS:
             await until_switched(run)
         (file := run.folder / "file").write_text(await run.tool("export", release=writer))
-        await run(1, "[await it.clear() for it in (orders, jobs, regions)]")
+        await run(1, "[await it.clear() for it in (orders, sales, regions)]")
         await run.tool("import", str(file), release=reader)
         assert await run(1, f"{READ}, await orders.get('a') == Order(count=1)") == [1, {"EU": 1}, True]

@@ -2,6 +2,7 @@
 
 `_hints` reads annotations, `_shapes` describes the types in them. Where msgspec does not do, `_lowering` prepares
 values for it, `_validation` checks arguments, `_mirrors` and `_composite` decode, and `_records` makes the instances.
+`_keys` has the keys of a `Map` or `Set`, as replicas see them.
 `_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
 refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
 `_derived` updates the fields that a hook computes, if `_determinism` accepts the hook. For operators,

@@ -10,6 +10,7 @@
 | `_catalog`, `_held` | the ready-made objects that every replica holds as bytes; one of them |
 | `_views`, `_former_callers` | run their methods for callers of each shape, and of former releases |
 | `_registrar`, `_orders`, `_own_classes` | add objects and shapes; switch and drop; give an object to a subclass |
+| `_uses` | refuses a subclass that would take away what is in use |
 | `_gate`, `_admission` | refuse commands and transactions that a voter could not apply |
 | `_answers`, `_lookup`, `_imported` | answer the questions of clients |
 | `_client_waits`, `_results` | stand in for waiting clients; keep watched queries current |

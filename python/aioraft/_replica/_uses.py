@@ -1,4 +1,4 @@
-"""`Uses`: keeps a new build from taking an object out of the catalog while it needs the catalog (rule E16).
+"""`Uses`: keeps a new build from taking an object out of the catalog while it needs the catalog (rule E15).
 
 No entry depends on this. Format 6 leaves it out of its snapshots, so the rows of an object count as a use too.
 """

@@ -28,6 +28,7 @@ are woken, and `_job_results` waits for one job. `_consumer` is its loop, which 
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
 `_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
 arithmetic of `increment`. In the tables of other classes, `_originals` keeps the fields that a build lacks.
+`_unknown_keys` reports the keys that its enum lacks.
 """
 
 import importlib as _importlib

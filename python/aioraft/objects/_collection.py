@@ -8,7 +8,9 @@ from typing import Any, ClassVar, Final, Generic
 
 from .._codec._validation import looks_up
 from .._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
+from .._runtime._pacing import Deadline
 from .._wire._catalog import STAMP_MIN, UNCHECKED
+from .._wire._questions import OTHER_GENERATION
 from ._growth import grows
 from ._kept import token_of, value_in, with_value
 from ._options import command, query
@@ -72,6 +74,11 @@ class Collection(Replicated, Generic[V]):
             if stamp >= STAMP_MIN and stamp & UNCHECKED:
                 raise ConfigError(f"rewrite() needs the type of the values of {self._name!r}, as in Dict[Order]")
             rows, cursor = await self._outdated(table, stamp, cursor, min(_STEP_BYTES, log.config.max_entry_bytes // 4))
+            if rows and stamp < STAMP_MIN:  # this client has not noticed yet that the object has entered the catalog
+                refusal = ConfigError(f"rewrite() needs the nodes' type of {self._name!r}", OTHER_GENERATION, stamp)
+                await log.current().follow_generation(self, stamp, refusal, Deadline(log.config.read_timeout))
+                cursor = 0
+                continue
             if rows:
                 with contextlib.suppress(AppliedWithoutResultError, OutcomeUnknownError):  # the next pass checks them
                     await self._rewrite(rows, table)

@@ -1,5 +1,5 @@
 # mypy: ignore-errors
-"""Rule E16 for clients, groups and new members: subclasses, and keys of an enum."""
+"""Rule E15 for clients, groups and new members: subclasses, and keys of an enum."""
 
 import asyncio
 import contextvars
@@ -150,6 +150,14 @@ async def test_an_object_does_not_return_while_its_copies_differ(tmp_path):
         with pytest.raises(aioraft.ConfigError, match="aioraft switch"):
             await cluster[1].submit(1)
         vars(cluster[1])["_maxsize"] = 0
+
+
+async def test_a_client_rewrites_an_object_that_has_just_returned(tmp_path):
+    async with Deployment(tmp_path, it=OwnDict[Item]) as cluster, cluster.connect() as client:
+        await (items := Dict[Item].on(client, "it")).put("a", BOLT)
+        await cluster.deploy(it=Dict[Item])
+        await asyncio.sleep(1)
+        assert await items.rewrite() == 0
 
 
 async def test_an_object_returns_after_the_conversion_of_its_keys(tmp_path):

@@ -20,6 +20,7 @@ import merges_archive
 import results_archive
 import topics_archive
 import typed_archive
+import ways_archive
 from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List, Queue
 from make_archive import Gift, Item
@@ -368,6 +369,18 @@ async def test_stored_results_open_with_their_shapes(tmp_path: pathlib.Path) -> 
     async with make_archive.node_with(data_dir, jobs=Queue[str]()) as node:
         for place in results_archive.PLACES:
             assert await results_archive.results(node, place, kind) == [kind(place, 14)] * 3
+
+
+@pytest.mark.parametrize("name", ["ways-6", "ways-7"])
+@pytest.mark.asyncio
+async def test_e15_stored_subclasses_and_enum_keys_have_all_calls(tmp_path: pathlib.Path, name: str) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    async with make_archive.node_with(data_dir, **(objects := ways_archive.objects())) as node:
+        assert await ways_archive.describe(node) == expected
+        await until(lambda: objects["stock"]._items._kept is not None)
+        await objects["rates"].rewrite()
+        assert await objects["stock"].expire("US", 1000)
+        assert await ways_archive.describe(node) == expected
 
 
 @pytest.mark.asyncio

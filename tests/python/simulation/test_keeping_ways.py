@@ -1,5 +1,5 @@
 # mypy: ignore-errors
-"""Rule E16: an object keeps what it can do, whatever class a deployment gives it."""
+"""Rule E15: an object keeps what it can do, whatever class a deployment gives it."""
 
 import datetime
 import enum
@@ -37,7 +37,7 @@ def with_command(kind):
     return Own
 
 
-def test_e16_a_query_ends_no_submit():
+def test_e15_a_query_ends_no_submit():
     async def script(service):
         for kind, number in (Jobs, 1), (Jobs, 2), (Queue[Item], 2):
             await service(lambda it: it.submit(BOLT))
@@ -58,7 +58,7 @@ def test_e16_a_query_ends_no_submit():
         nightly(Topic[int], lambda it: it.publish(1), "publish"),
     ],
 )
-def test_e16_the_first_node_refuses_a_class_that_lacks_what_is_in_use(kind, use, says):
+def test_e15_the_first_node_refuses_a_class_that_lacks_what_is_in_use(kind, use, says):
     async def script(service):
         await service(use)
         await service(lambda it: it.clear())
@@ -72,7 +72,7 @@ def test_e16_the_first_node_refuses_a_class_that_lacks_what_is_in_use(kind, use,
     play(script, kind, 2)
 
 
-def test_e16_the_rollback_of_a_command_gives_everything_back_and_may_be_undone():
+def test_e15_the_rollback_of_a_command_gives_everything_back_and_may_be_undone():
     async def script(service):
         await service(lambda it: it.put(BOLT))
         await service.deploy(own)
@@ -95,7 +95,7 @@ def test_e16_the_rollback_of_a_command_gives_everything_back_and_may_be_undone()
         nightly(Few, str),
     ],
 )
-def test_e16_a_map_keeps_fields_and_keys_that_a_build_lacks(few, more):
+def test_e15_a_map_keeps_fields_and_keys_that_a_build_lacks(few, more):
     async def script(service):
         await service(lambda it: it.put("eu", BOLT))
         await service.deploy(Map[more, Paid], 2)
@@ -109,7 +109,7 @@ def test_e16_a_map_keeps_fields_and_keys_that_a_build_lacks(few, more):
     play(script, Map[few, Item], 2)
 
 
-def test_e16_a_set_takes_members_and_loses_none_that_a_build_lacks():
+def test_e15_a_set_takes_members_and_loses_none_that_a_build_lacks():
     async def script(service):
         await service(lambda it: it.add(Few.EU))
         await service.deploy(Set[More], 2)
