@@ -68,6 +68,8 @@ class Counter(Replicated):
 
 
 E = TypeVar("E", bound=str | int)
+_ELEMENT: Any = E
+"""The same as a value, which it cannot be inside of `Set`."""
 
 
 def _has_element(target: Set[Any], element: object) -> bool:
@@ -84,8 +86,8 @@ class Set(Replicated, Generic[E]):
         cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
     ) -> Signature:
         returns_elements = function.__module__ == __name__ and function.__name__ in ("all", "pop", "_scan_page")
-        if returns_elements and has_members(shape_of(fill_in(E, dict(known)))):
-            return MembersSignature(function, known, what, E)
+        if returns_elements and has_members(shape_of(fill_in(_ELEMENT, dict(known)))):
+            return MembersSignature(function, known, what, _ELEMENT)
         return Signature(function, known, what, raises)
 
     @command

@@ -25,6 +25,7 @@ from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List, Queue
 from make_archive import Gift, Item
 from records import doubled, migrated, record
+from waiting import until
 
 ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
@@ -377,7 +378,7 @@ async def test_e15_stored_subclasses_and_enum_keys_have_all_calls(tmp_path: path
     data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
     async with make_archive.node_with(data_dir, **(objects := ways_archive.objects())) as node:
         assert await ways_archive.describe(node) == expected
-        await until(lambda: objects["stock"]._items._kept is not None)
+        await until(lambda: objects["stock"]._items._kept is not None, "the object enters the catalog")
         await objects["rates"].rewrite()
         assert await objects["stock"].expire("US", 1000)
         assert await ways_archive.describe(node) == expected
