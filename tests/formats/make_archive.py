@@ -22,6 +22,7 @@
     python tests/formats/make_archive.py merges-7
     python tests/formats/make_archive.py results-7
     python tests/formats/make_archive.py shapes-export-3
+    python tests/formats/make_archive.py ways-7
 
 Run it before a release whose files differ in any way from the last archive's, with a name that identifies the format.
 Existing archives are never rewritten: `test_formats.py` and `test_cli_round_trip.py` open each of them.
@@ -377,6 +378,7 @@ def main() -> None:
             "merges",
             "retries",
             "results",
+            "ways",
         ):
             maker = importlib.import_module(f"{kind}_archive")  # former releases cannot import it
             content, expected = "data", asyncio.run(maker.fill(pathlib.Path(home), node_with))

@@ -114,13 +114,13 @@ class Catalog:
         self.uses.receive(note, self.held)
         return stamps != before
 
-    def declare(self, registrations: list[Registration], *, has_mends: bool) -> None:
+    def declare(self, registrations: list[Registration]) -> None:
         """Raises `TypeChanged` if this build cannot take part in a switch."""
         self.is_in_use = True
         for name, declarations, fields, takes_rows, limits, noted_at in registrations:
             own = declarations[-1]
             if (held := self.held.get(name)) is not None:
-                if held.matches(own) and (has_mends or own.keys == held.keys):
+                if held.matches(own) and (held.lineage.is_mended or own.keys == held.keys):
                     held.register(declarations)
                     if fields is not None:
                         held.current, held.keys = held.lineage.numbers.get(own.stamp, held.current), own.keys

@@ -6,14 +6,14 @@ import functools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from .._codec._descent import mended
-from .._codec._keys import key_form
+from .._codec._descent import describe, mended, shape_in
+from .._codec._keys import key_form, why_keys_misread
 from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of, split
 from .._codec._shapes import shape_of
 from .._codec._translation import Misfit, NeedsReader
 from .._codec._values import decoder
 from .._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
-from ..objects._declarations import declaration_of, held_class, value_hint
+from ..objects._declarations import declaration_of, held_class, key_hint, value_hint
 from ..objects._kept import KeptValues, value_in
 from ..objects._replicated import Replicated, Schema, schema_of
 from ..objects._table import Table
@@ -92,7 +92,9 @@ class Held:
 
     def with_shapes(self, declarations: Iterable[Declaration]) -> Lineage:
         """Return the lineage after `Registration.declarations`, and after a mend if they need one."""
-        return _as_meant(self.lineage, self.current, (*declarations,))
+        path = (*declarations,)
+        has_other_members = any(it.keys != self.keys and self.matches(it) for it in path)  # format 6 would skip it
+        return _as_meant(self.lineage.mended() if has_other_members else self.lineage, self.current, path)
 
     def register(self, declarations: Iterable[Declaration]) -> None:
         self.update(_extended(self.lineage, self.current, declarations), self.members)
@@ -121,10 +123,19 @@ class Held:
             kind, number = FormerView, next((it for it in numbers if lineage.links[it].generation == generation), None)
         return None if number is None else _view(kind, self.schema, lineage, number, declared)
 
-    def stored_keys(self) -> Iterator[Any]:
-        """Those of a `Map` or `Set`."""
+    @property
+    def has_outdated_keys(self) -> bool:
+        """Whether `keys` is of a build that was rolled back. It must follow `current`, to judge the next build."""
+        own = self.own
+        return own is not None and own.keys != self.keys and own.stamp == self.lineage.links[self.current].stamp
+
+    def why_keys_misread(self) -> str | None:
+        """Return why this build's enums or literals do not continue those in the keys of the nodes."""
+        if self.own is None or self.own.keys == self.keys:
+            return None
         target: Any = self.target
-        return iter(target.elements) if self.kind == "Set" else (row[0] for _, row in target._items._under(""))
+        stored = target.elements if self.kind == "Set" else (row[0] for _, row in target._items._under(""))
+        return why_keys_misread(self.keys, shape_in(describe(shape_of(key_hint(target._schema())))), stored)
 
     def values(self) -> Iterator[bytes]:
         for name in self.tables:

@@ -104,7 +104,7 @@ def _source_of(exported: Exported, reader: _Reader) -> _Source:
         return _Source(lineage, current, (tag[0], *tag[1:]))
     link = reader.link
     if exported.shape is not None:
-        known = [link, *(it for history in reader.histories for it in history.links)]
+        known = [*(it for history in reader.histories for it in history.links), link]
         # Such a file is older than any removal, so a name that was used again means its former field.
         known = [it for it in known if not reused_keys(shape_in(it.described))]
         same = (it for it in known if encoder()(builtin(it.described)[0]) == encoder()(exported.shape))

@@ -367,7 +367,7 @@ class Objects(StateMachine[Any]):
     def _declare(self, registrations: list[Registration]) -> None:
         if not self.catalog.is_in_use:
             self._ledger.begin_ranges()
-        self.catalog.declare(registrations, has_mends=self._known_commands.has_mends)
+        self.catalog.declare(registrations)
         for held in self.catalog.held.values():
             if held.kind == "Topic" and has_rows(held.target):
                 held.target.wake_at(self.entry.timestamp)
@@ -419,7 +419,8 @@ class Objects(StateMachine[Any]):
             call = functools.partial(_after, hook, call)
         decode = signature.decode
         if not method.is_kept:
-            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=self.catalog.is_in_use)
+            has_catalog = self.catalog.is_in_use or self.catalog.is_new
+            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
         return call, decode, signature.plain, signature.reply
 
     def _forget_steps(self) -> None:

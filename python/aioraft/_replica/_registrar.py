@@ -211,7 +211,7 @@ class Registrar:
         if not (signature.view.lineage.is_mended and (former := self._site.nodes_below(MENDS_LEVEL))):
             return None
         nodes = " and ".join(f"node {it}" for it in former)
-        return f"what this build declares about its fields needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
+        return f"what this build declares about its types needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
 
     # Mended commands (rule R2)
 
@@ -282,7 +282,8 @@ class Registrar:
         if any(it.numbers.get(own, SHAPES_MAX) < it.numbers.get(current, 0) for it in self._lookup.relatives):
             return None  # a rollback, to a build that is older than this group
         if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
-            problem = held.why_misread(lineage, self._passed.setdefault((name, lineage.links), set()))
+            passed = self._passed.setdefault((name, lineage.links), set())
+            problem = held.why_keys_misread() or held.why_misread(lineage, passed)
             self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
         return (
             self._verdicts[name][1]
@@ -331,7 +332,7 @@ class Registrar:
                 if held.own is not None and held.own.stamp not in held.lineage.numbers:
                     if self._is_ready_for(name, held, path := self._lookup.path(held, held.own)):
                         registrations.append(Registration(name, path, fields))
-                elif held.own is not None and not catalog.accepted.has_run(name, held.own):
+                elif held.own is not None and (held.has_outdated_keys or not catalog.accepted.has_run(name, held.own)):
                     registrations.append(Registration(name, [held.own], fields))
                 elif held.own is not None and (limits := self._limits(name)) not in (None, held.limits):
                     registrations.append(Registration(name, [held.own], None, limits=limits, noted_at=catalog.noted_at))
