@@ -5,13 +5,14 @@ Half of them are in a snapshot. The log has the others, and a check with the dig
 """
 
 import asyncio
+from typing import Any
 from unittest import mock
 
 import aioraft
 from aioraft.objects import Queue
 
 
-def start(data_dir):
+def start(data_dir: Any) -> Any:
     return aioraft.Node(
         id=1,
         members={1: "127.0.0.1:7400"},  # never dialled
@@ -22,7 +23,7 @@ def start(data_dir):
     )
 
 
-async def describe(jobs):
+async def describe(jobs: Any) -> list[Any]:
     """Return the ready jobs in their order, each with its id and attempt."""
     items, terms, _ = await jobs._take_without((), 1 << 50, 99, 3600)
     await jobs._refuse_leases([*items], None)

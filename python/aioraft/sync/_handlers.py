@@ -19,7 +19,7 @@ from .._runtime._pacing import acted_for
 from .._runtime._tracing import tracing
 from .._system.signals import block_sigterm
 from .._transactions._handlers import begin_for_job, finish_in
-from ..objects._running_job import HELD_JOB, held_job
+from ..objects._running_job import HELD_JOB, HeldJob, held_job
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 
@@ -131,7 +131,7 @@ class _Threads:
                 cancelled, held.is_wanted_back = cancelled or error, True
         self._idle += 1
         result, failure = outcome.result()
-        has_stopped = held.has_asked_to_end and not (held is job and held.is_finished)
+        has_stopped = held.has_asked_to_end and not (isinstance(held, HeldJob) and held.is_finished)
         if has_stopped and isinstance(failure, LockLostError | asyncio.CancelledError | None):
             failure = cancelled
         if held is not job:  # a timer's claim serves its next tick

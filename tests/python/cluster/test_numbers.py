@@ -403,3 +403,26 @@ async def test_numbers_from_before_the_restore_of_an_older_backup_count_as_lost(
                     await first(started[3].node.commits(after=seen))
                 with pytest.raises(aioraft.FatalError, match="older backup"):
                     await asyncio.wait_for(client.wait_stopped(), DEADLINE_S)
+
+
+async def test_j5_two_restores_of_one_backup_give_their_jobs_other_ids(start, tmp_path):
+    async def salts_after_a_put(jobs):
+        await jobs.put("mail")
+        await jobs.set_limits(attempts=1)
+        await jobs.give_back((await jobs.take()).lease)
+        return [it.id.split(":")[2] for it in await jobs.failed_jobs()]
+
+    with reserved_addresses(1) as addresses:
+        async with start(members := {3: addresses[1]}) as started:
+            await started[3].jobs.clear()  # so that the put waits for nothing but the mends
+            salts = await salts_after_a_put(started[3].jobs)
+            tool = _core.AdminClient(members[3], cluster="default")
+            await asyncio.to_thread(tool.backup, str(tmp_path / "backup"), False, True, DEADLINE_S)
+        for _ in range(2):
+            restore(tmp_path)
+            shutil.rmtree(tmp_path / "lost")
+            async with start(members) as started:
+                old, new = await salts_after_a_put(started[3].jobs)
+                assert old == salts[0]
+                salts.append(new)
+    assert len(set(salts)) == 3
