@@ -198,7 +198,7 @@ def _former_keys(old: Shape, new: Shape) -> dict[str, str]:
 def _is_given_up(old: Shape, key: str, new: Shape) -> bool:
     """Whether `new` declares that a field of its parent ends: it is removed, or another field is renamed to its key."""
     chains = [[last, *former] for last, former in new.traits.get("renames", {}).items()]
-    chain = next((it for it in chains if key in it), [])
+    chain = next((it for it in chains if key in it), list[str]())
     earlier = chain[chain.index(key) + 1 :] if chain else []
     if chain and (not earlier or {old.origins[key].key, *old.traits.get("renames", {}).get(key, ())} & {*earlier}):
         return False  # it is the renamed field itself

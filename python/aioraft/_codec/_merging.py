@@ -63,7 +63,8 @@ def combined(new: Shape, old: Shape, rivals: Rivals) -> Shape:
             elif (spare := _spare_key(key, old, new)) not in both.parts:
                 both.parts[spare], both.origins[spare] = part, old.origins[key]
         if new.is_record:
-            both.past = Past(*map(frozenset[Any].union, new.past, old.past))._replace(added=new.past.added)
+            own, kept = new.past, old.past
+            both.past = Past(own.lost | kept.lost, own.removed | kept.removed, own.targets | kept.targets, own.added)
             both.traits = {**new.traits, "is_partial": True}
             if old.traits.get("unknown") == "kept":
                 both.traits["unknown"] = "kept"

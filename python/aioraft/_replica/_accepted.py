@@ -74,7 +74,8 @@ class AcceptedBuilds:
             self._claims[name] = claims
 
     def forget_others(self, members: Container[int]) -> None:
-        for nodes in (*self._running.values(), *self._claims.values()):
+        by_nodes: list[dict[int, Any]] = [*self._running.values(), *self._claims.values()]
+        for nodes in by_nodes:
             for node in [it for it in nodes if it not in members]:
                 del nodes[node]
 

@@ -8,6 +8,9 @@ import pytest
 
 import aioraft
 from aioraft import FatalError, UnknownFieldError
+from aioraft._codec._values import encoder
+from aioraft._wire._catalog import MEND_TYPES, Mend
+from aioraft._wire._entries import OBJECT
 from aioraft.objects import Dict
 from records import OwnDict, added, record, removed, renamed
 from services import played
@@ -138,6 +141,16 @@ async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_remo
     await service.world.machines[2].stop(leave=True)
     await asyncio.sleep(2)
     await lists.put("d", [Gone("b")])
+
+
+@played(2)
+async def test_e14_an_entry_that_a_rollback_has_overtaken_drops_nothing(service):
+    await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
+    await service.deploy(Dict[Gone], 0)
+    late = MEND_TYPES + encoder()((Mend("it", (1,), noted_at=1),))
+    await service.world.machines[0].call(lambda node: node._log.core().propose(late, 10, OBJECT))
+    await service[0].put("a", Gone("b"))
+    assert await service[1].get("a") == Noted("b", "gift")
 
 
 @played(3)
