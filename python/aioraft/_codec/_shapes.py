@@ -23,7 +23,7 @@ from typing import Annotated, Any, Final, Literal, NewType, TypeVar, Union
 from .._errors import ConfigError
 from .._runtime._frozen import unfrozen
 from ._hints import Field, Style, fields_of, fill_in, hook_of, msgspec, style_of
-from ._migrations import Migrations, label_of, migrations_of
+from ._migrations import Migrations, label_of, migrations_of, removals_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
 
 __all__ = [
@@ -471,4 +471,5 @@ def form(hint: Any) -> int:
     """Return a digest of the shape of a type. It differs between two builds if they encode its values differently."""
     shape = shape_of(hint)
     has_models = any(part.style == "model" for part in shape.walk())  # they add `UNSET_KEY`
-    return zlib.crc32(json.dumps([dump(shape, {}), has_models]).encode())
+    reused = [it.key for part in shape.walk() for it in part.fields if it.name in removals_of(part.cls)]
+    return zlib.crc32(json.dumps([dump(shape, {}), has_models, *reused]).encode())

@@ -16,9 +16,8 @@ from records import record
 
 pytestmark = pytest.mark.asyncio
 
-FIRST, ADDED, DECLARED, REMOVED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED, VISITS = blocks(
-    "docs/changing-types.md", "python"
-)
+PROGRAMS = blocks("docs/changing-types.md", "python")
+FIRST, ADDED, DECLARED, REMOVED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED, VISITS = PROGRAMS
 
 
 def declared(program: str, name: str) -> Any:

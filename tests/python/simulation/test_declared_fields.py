@@ -12,6 +12,7 @@ from aioraft._codec._values import encoder
 from aioraft._wire._catalog import MEND_TYPES, Mend
 from aioraft._wire._entries import OBJECT
 from aioraft.objects import Dict
+from deployments import Deployment
 from records import OwnDict, added, record, removed, renamed
 from services import played
 
@@ -190,13 +191,14 @@ async def test_a_name_never_gets_the_values_of_its_removed_field(service, kind):
     assert [it.note for it in (await (await service.deploy(kind[again])).items()).values()] == ["", "new", ""]
 
 
-@played(1)
-async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_after_commands(service):
-    await (await service.deploy(OwnDict[Noted])).put("a", Noted("a", "gift"))
-    with pytest.raises(FatalError, match="another field"):
-        await service.deploy(OwnDict[Again], crash=True)
-    await service.deploy(OwnDict[Noted])
-    assert await (await service.deploy(OwnDict[Again])).get("a") == Again("a")
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_beside_the_former_build(tmp_path):
+    async with Deployment(tmp_path, 3, it=OwnDict[Noted]) as cluster:
+        await cluster[1].put("a", Noted("a", "gift"))
+        assert await (await cluster.deploy(it=OwnDict[Again])).get("a") == Again("a")
+        with pytest.raises(aioraft.NotCommittedError, match="another field"):
+            await cluster[1].put("a", Again("a", "new"))
 
 
 @played(1)

@@ -53,7 +53,6 @@ class Service(dict):
                 await self._idle()
 
         for process in [*machine.processes] if crash else ():
-            await asyncio.sleep(5)  # until its disk says what is committed
             process.kill()
         await machine.stop()
         machine.start(main)
