@@ -45,6 +45,7 @@ async def test_e13_a_wrong_default_ends_with_its_rollback_and_a_written_one_stay
         await service.deploy(Dict[Right], 0)
 
 
+@pytest.mark.nightly
 @played(3)
 async def test_e13_a_canary_is_not_corrected_by_its_default_alone(service):
     await service.deploy(Dict[Plain])
@@ -53,7 +54,7 @@ async def test_e13_a_canary_is_not_corrected_by_its_default_alone(service):
         await service.deploy(Dict[Right], 2)
 
 
-@pytest.mark.parametrize("crash", [False, True])
+@pytest.mark.parametrize("crash", [False, pytest.param(True, marks=pytest.mark.nightly)])
 @played(1)
 async def test_e13_a_changed_default_serves_new_values_and_its_build_always_starts_again(service, crash):
     await (await service.deploy(Dict[Plain])).put("old", Plain("a"))
@@ -142,6 +143,15 @@ async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_remo
     await service.world.machines[2].stop(leave=True)
     await asyncio.sleep(2)
     await lists.put("d", [Gone("b")])
+
+
+@played(1)
+async def test_e14_a_replay_after_a_snapshot_drops_the_field_too(service):
+    await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
+    users = await service.deploy(Dict[Gone])
+    await service.world.machines[0].call(lambda node: node.snapshot())
+    await users.put("a", Gone("b"))
+    assert await (await service.deploy(Dict[Noted], crash=True)).get("a") == Noted("b")
 
 
 @played(2)
