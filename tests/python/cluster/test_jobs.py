@@ -271,7 +271,7 @@ async def test_a_class_of_the_application_keeps_its_names_and_is_told_what_it_la
         await jobs.put(0)
         assert [it.item for it in await wait_until(jobs.failed_jobs)] == [0]
         assert await jobs.status() == "a method of the application"
-        assert not any(getattr(jobs, table) for table in jobs._job_tables), "a former release could not read them"
+        assert not jobs._job_records, "a former release could not read them"
         with pytest.raises(aioraft.ConfigError, match="methods of your own"):
             await jobs.submit(1)
 
