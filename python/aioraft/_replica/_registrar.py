@@ -190,8 +190,10 @@ class Registrar:
 
     # This build's declarations
 
-    def refusal(self, name: str) -> str | None:
-        """Return why this build must not use an object."""
+    def refusal(self, name: str, *, is_guess: bool = False) -> str | None:
+        """Return why this build must not use an object. Until this copy has caught up, the builds of the other
+        members count only for a guess: they may have stopped long ago.
+        """
         held, declared = self._catalog.held.get(name), self._catalog.declared.get(name)
         if held is None or declared is None:
             return None
@@ -208,17 +210,19 @@ class Registrar:
         if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
             problem = held.why_misread(lineage, self._passed.setdefault((name, lineage.links), set()))
             self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
-        return self._verdicts[name][1] or self._why_members_misread(name, held, lineage)
+        if self._verdicts[name][1] is not None or not (is_guess or self.has_caught_up):
+            return self._verdicts[name][1]
+        return self._why_members_misread(name, held, lineage)
 
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
-        for node in sorted({*self._serving()} - {self._site.id}):
+        for node in self._serving():
             stamp, _ = self._catalog.stamps.get(node, {}).get(name, (0, 0))
             if (problem := held.why_writes_misread(lineage, stamp)) is not None:
                 return f"this build could not read what the build of node {node} writes to {name!r}: {problem}"
         return None
 
-    def first_refusal(self) -> str | None:
-        return next(filter(None, map(self.refusal, self._catalog.declared)), None)
+    def first_refusal(self, *, is_guess: bool = False) -> str | None:
+        return next(filter(None, (self.refusal(it, is_guess=is_guess) for it in self._catalog.declared)), None)
 
     def on_own_note(self) -> None:
         self.has_caught_up = True

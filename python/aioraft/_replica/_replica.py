@@ -117,7 +117,10 @@ class Replica(LocalRoute):
 
         This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
         """
-        if not isinstance(self.machine, Objects) or (registrar := self._agreement.registrar).first_refusal() is None:
+        if (
+            not isinstance(self.machine, Objects)
+            or (registrar := self._agreement.registrar).first_refusal(is_guess=True) is None
+        ):
             return
         core = self.started_core()
         with contextlib.suppress(TimeoutError):

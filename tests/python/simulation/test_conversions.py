@@ -183,12 +183,14 @@ def test_e8_a_group_refuses_a_new_shape_only_while_another_member_writes_the_for
     site.world.play(script)
 
 
-def test_e8_the_former_build_of_the_only_member_writes_nothing():
-    site = Site(it=Queue[Mail])
+def test_e8_the_members_builds_are_not_judged_by_an_outdated_copy():
+    site = Site(2, it=Queue[Mail])
 
     async def script():
         await site.at(0, lambda _, it: it.clear())
+        await site.world.machines[1].stop()
         await site.deploy(0, it=Queue[WithId])
+        await asyncio.sleep(30)
         assert not site.refusals
 
     site.world.play(script)

@@ -3,13 +3,16 @@
 
 import datetime
 import enum
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 
 import pydantic
 import pytest
 
-from aioraft._codec._results import STAMP_BYTES, bare, marked, parcel_of, result_decoder
+from aioraft._codec._results import STAMP_BYTES, bare, marked, parcel_of, result_decoder, stamped_shape
 from aioraft._codec._values import encoder
+from aioraft._replica._ledger import SavedLedger
+from aioraft._replica._receipts import Receipts
+from aioraft._wire._transactions import Receipt, RequestKey
 from records import BOLT, Item, doubled, migrated, record, renamed
 
 T = TypeVar("T")
@@ -18,6 +21,7 @@ Renamed = renamed(record(name=str, n=(int, 0)), count="n")
 Start, Stop, View = record("Start", job=int), record("Stop", job=int), record("View", name=str)
 Size, NewSize = enum.Enum("Size", "S L"), migrated(enum.Enum("Size", "S M L"), {1: 1, 2: 3}.get)
 Row, NewRow = NamedTuple("Row", [("a", int), ("b", int)]), NamedTuple("Row", [("b", int), ("a", int)])
+Loud = migrated(Annotated[str, "loud"], str.upper)
 TWICE = Doubled("bolt", 14)
 
 
@@ -71,6 +75,15 @@ def test_a_result_is_read_by_the_classes_that_it_had(result, hint, expected):
 def test_no_result_is_read_in_a_wrong_version(result, hint, says):
     with pytest.raises(ValueError, match=says):
         read(result, hint)
+
+
+@pytest.mark.parametrize("size", range(7, 15))
+def test_a_receipt_of_any_length_keeps_its_shape_through_a_snapshot(size):
+    receipts, saved, key = Receipts(), SavedLedger(), RequestKey(20 * "k", 9.0)
+    receipts.add(key, bytes(8), 0.0, Receipt(1, encoder()(size * "a")), stamped_shape(str))
+    for part in receipts.save():
+        saved.read(*part)
+    assert result_decoder(Loud)(saved.receipts.find(key.digest, 1.0, as_parcel=True).result) == size * "A"
 
 
 def test_a_bare_result_follows_renames_and_gets_no_default_in_their_place():

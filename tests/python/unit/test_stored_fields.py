@@ -62,6 +62,14 @@ def test_a_field_that_was_removed_earlier_is_found_by_name_and_is_not_listed():
     assert read(HOME, *before, customer(Short, lambda old: {**old, "phone": "".join(old["address"])})).phone == "city"
 
 
+def test_an_item_never_gets_the_removed_field_of_another():
+    def first_phone(old):
+        return {**old, "phone": old["address"][0].get("phone", "")}
+
+    last = customer(list[Short], lambda old: {"address": old["address"][::-1]}, first_phone)
+    assert read([HOME, Address("y")], customer(list[Address]), customer(list[Short]), last).phone != "123"
+
+
 def test_a_function_may_take_only_todays_fields():
     last = customer(Short, lambda old: {"address": Short(**old["address"])})
     assert read(HOME, customer(Address), last).address == Short("x")
