@@ -106,7 +106,7 @@ class HeldJob:
         has_room = True
         for failures in itertools.count(1):
             try:
-                data = await self.encode_result(result, lambda add, it: add(it, timeout=None)) if has_room else None
+                data = await self.encode_result(result, _send_alone) if has_room else None
                 if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
                     return
                 if self.is_kept:
@@ -165,6 +165,10 @@ def lacked_room(error: BaseException, queue_name: str) -> bool:
             return all(id(it) not in seen and lacked_room(it, queue_name) for it in parts)
         cause = cause.__cause__
     return False
+
+
+async def _send_alone(command: Any, argument: bytes) -> None:
+    await command(argument, timeout=None)
 
 
 def _describe(error: BaseException) -> str:
