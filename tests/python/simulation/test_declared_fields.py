@@ -149,6 +149,7 @@ async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_remo
 async def test_e14_a_replay_after_a_snapshot_drops_the_field_too(service):
     await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
     users = await service.deploy(Dict[Gone])
+    await users.put("b", Gone("b"))
     await service.world.machines[0].call(lambda node: node.snapshot())
     await users.put("a", Gone("b"))
     assert await (await service.deploy(Dict[Noted], crash=True)).get("a") == Noted("b")
