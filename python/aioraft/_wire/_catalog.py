@@ -47,8 +47,8 @@ def split_version(on_wire: int) -> tuple[int, int]:
 
 
 NEEDS_CATALOG: Final = (
-    "needs a ready-made object without commands of your own; if the cluster began with an earlier release of aioraft, "
-    "or without objects, run `aioraft switch` once all members are upgraded"
+    "needs a ready-made object without fields, commands or other state-changing methods of your own; if the cluster "
+    "began with an earlier release of aioraft, or without objects, run `aioraft switch` once all members are upgraded"
 )
 
 

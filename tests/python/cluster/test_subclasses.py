@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft.objects import Dict, Map, Queue, Set, Topic, watch_query
+from aioraft.objects import Dict, Map, Objects, Queue, Set, Topic, watch_query
 from deployments import Deployment, side_by_side
 from records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
 
@@ -33,6 +33,16 @@ class OwnQueue(Queue[int]):
     @aioraft.command
     def nothing(self) -> None:
         pass
+
+
+@pytest.mark.parametrize("name", ["_store", "wake", "clear"])
+async def test_a_method_that_entries_run_makes_a_class_of_its_own(name):
+    def method(self) -> None:
+        pass
+
+    kind = type("Stock", (stock(Item),), {name: aioraft.command(method) if name == "clear" else method})
+    with pytest.raises(aioraft.ConfigError, match="of your own"):
+        Objects({"it": kind(maxsize=1)})
 
 
 async def test_a_cache_and_a_topic_can_have_queries():
