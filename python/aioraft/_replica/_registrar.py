@@ -287,9 +287,11 @@ class Registrar:
             passed = self._passed.setdefault((name, lineage.links), set())
             problem = held.why_keys_misread() or held.why_misread(lineage, passed)
             self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
-        if self._verdicts[name][1] is not None or not (is_guess or self.has_caught_up):
-            return self._verdicts[name][1]
-        return self._why_members_misread(name, held, lineage) or self._fields.refusal(name, held)
+        return (
+            self._verdicts[name][1]
+            or (self._why_members_misread(name, held, lineage) if is_guess or self.has_caught_up else None)
+            or self._fields.refusal(name, held)
+        )
 
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
         for node in self._serving():
