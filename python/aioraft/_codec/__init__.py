@@ -2,6 +2,7 @@
 
 `_hints` reads annotations, `_shapes` describes the types in them. Where msgspec does not do, `_lowering` prepares
 values for it, `_validation` checks arguments, `_mirrors` and `_composite` decode, and `_records` makes the instances.
+`_keys` has the keys of a `Map` or `Set`, as replicas see them.
 `_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
 refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
 `_derived` updates the fields that a hook computes, if `_determinism` accepts the hook. For operators,
@@ -9,6 +10,7 @@ refuses the values or runs their `_migrations`. `_losses` says what another buil
 
 Ready-made objects store each value with the shape that wrote it: begin with `_lineage`. `_descent` identifies fields
 through the shapes, `_translation` shows a value in another one, `_migrating` adds a reader's functions, and `_merging`
-keeps what a writer does not know. They share `_pairing` with `_conversion`. `_stored_fields` shows a migration
+keeps what a writer does not know. `_defaults` finds the fields that need `aioraft.added`.
+They share `_pairing` with `_conversion`. `_stored_fields` shows a migration
 what today's types lack, and `_results` keeps the shapes of results for the same translation.
 """

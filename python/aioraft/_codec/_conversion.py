@@ -5,6 +5,7 @@ refuses values that would be misread.
 from __future__ import annotations
 
 import functools
+import itertools
 import operator
 import traceback
 from collections.abc import Callable, Mapping
@@ -29,9 +30,11 @@ from ._pairing import (
     over_parts,
     part_of,
     remedy_for,
+    remedy_for_added,
     swap_message,
 )
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, dump, is_labelled, load
+from ._traits import declared_fields, traits_in
 from ._values import checked_decoder, encoder, writer
 
 __all__ = ["Conversion", "TypeChanged", "builtin", "first_version_of", "migrate", "newer_version_message"]
@@ -150,7 +153,31 @@ class Conversion:
             (self._doubts if is_doubt else self.refusals).append(change_message(old, new, place))
             if not is_doubt:
                 return unchanged
-        return _chain(*self._plan_checks(old, new, place), self._plan_parts(old, new, place, is_loose=False))
+        checks = self._plan_checks(old, new, place)
+        return _chain(*checks, self._plan_parts(old, new, place, is_loose=False), *self._plan_declared(old, new))
+
+    def _plan_declared(self, old: Shape, new: Shape) -> list[Step]:
+        """Plan for `aioraft.added` and `aioraft.removed`."""
+        added, removed = declared_fields(new)
+        added = {key: it for key, it in added.items() if key not in old.parts or key in removed}
+        gone = {key for key in removed if key in old.parts and key not in new.parts}
+        if not (added or gone):
+            return []
+        self._has_steps = True
+
+        def step(value: Any) -> Any:
+            if is_map(value):
+                missing = {key: builtin(it) for key, it in added.items() if key not in value}
+                return {key: it for key, it in value.items() if key not in gone} | missing
+            if new.kind != "row" or value.__class__ is not list:
+                return value
+            start, defaults = "tag" in new.detail, traits_in(new)[0].get("defaults", {})
+            rest = [added.get(key, defaults.get(key)) for key in new.parts][len(value) - start :]
+            is_shorter = gone.issuperset([*old.parts][len(new.parts) :])
+            kept = value[: start + len(new.parts)] if is_shorter else value
+            return [*kept, *(builtin(it) for it in itertools.takewhile(bool, rest) if it)]
+
+        return [step]
 
     def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
         """Plan for one member of the former type `union`."""
@@ -241,12 +268,22 @@ class Conversion:
         return self._plan_field_checks(old, new) if new.is_record else []
 
     def _plan_field_checks(self, old: Shape, new: Shape) -> list[Step]:
-        gone = [key for key in old.parts if key not in new.parts]
+        declared, removed = declared_fields(new)
+        gone = [key for key in old.parts if key not in new.parts and key not in removed]
         added = [field for field in new.fields if field.key not in old.parts]
         checks: list[Step] = []
+        for key in removed if self._is_sure and old.traits else ():
+            if key in old.parts and key in new.parts and key not in declared_fields(old)[1]:
+                message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
+                # A snapshot has one shape. An entry does not name its sender's build, so it could mean either field.
+                refuse = self._refuse(message, lambda _: True)
+                is_reset = key in declared and new.kind == "record"
+                checks.append(functools.partial(_without, key) if is_reset else refuse)
         if new.kind == "row":
             pairs = zip(old.parts, new.parts, strict=False)
-            moved = [one for one, other in pairs if one != other and (one in new.parts or other in old.parts)]
+            moved = [
+                one for one, other in pairs if one != other and (one in (*new.parts, *removed) or other in old.parts)
+            ]
             if moved and self._is_sure:
                 message = f"{new}.{moved[0]} has another position than it was stored with: {remedy_for(new)}"
                 checks.append(self._refuse(message, lambda _: True))
@@ -258,12 +295,15 @@ class Conversion:
             checks.append(self._refuse(message, lambda it: is_map(it) and not it.keys().isdisjoint(gone)))
         for field in added:
             self._adds_fields = True
+            if field.key in declared:
+                continue
+            remedy = remedy_for_added(new, field.key)
             if field.default is None:
-                self.refusals.append(f"{new}.{field.key} is new and has no default: give it one, or {remedy_for(new)}")
+                self.refusals.append(f"{new}.{field.key} is new and has no default: give it one, or {remedy}")
             elif field.is_fresh:
                 self.refusals.append(
                     f"{new}.{field.key} is new, and its default_factory may give each node another value: give it a "
-                    f"constant default, or {remedy_for(new)}"
+                    f"constant default, or {remedy}"
                 )
         defaults = new.detail.get("defaults", {})
         for key, default in old.detail.get("defaults", {}).items() if self._is_sure else ():
@@ -363,6 +403,10 @@ def _any_decoder() -> Callable[[bytes], Any]:
 
 
 # Steps. They pass on values of an unexpected form, which the decoder then refuses.
+
+
+def _without(key: str, value: Any) -> Any:
+    return {it: item for it, item in value.items() if it != key} if is_map(value) else value
 
 
 def _lacks(key: str, value: Any) -> bool:

@@ -6,12 +6,14 @@ import functools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+from .._codec._descent import describe, mended, shape_in
+from .._codec._keys import key_form, why_keys_misread
 from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of, split
 from .._codec._shapes import shape_of
 from .._codec._translation import Misfit, NeedsReader
 from .._codec._values import decoder
 from .._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
-from ..objects._declarations import declaration_of, held_class, value_hint
+from ..objects._declarations import declaration_of, held_class, key_hint, value_hint
 from ..objects._kept import KeptValues, value_in
 from ..objects._replicated import Replicated, Schema, schema_of
 from ..objects._table import Table
@@ -21,8 +23,25 @@ from ._views import UntypedView, View
 __all__ = ["Held", "link_of"]
 
 
-def link_of(declaration: Declaration, parent: int) -> Link:
-    return Link(declaration.stamp, declaration.values, declaration.generation, parent)
+def link_of(declaration: Declaration, parent: int, *, is_mended: bool = True) -> Link:
+    return Link(declaration.stamp, mended(declaration.values, is_so=is_mended), declaration.generation, parent)
+
+
+def _extended(lineage: Lineage, parent: int, declarations: Iterable[Declaration]) -> Lineage:
+    for it in declarations:
+        if it.stamp not in lineage.numbers and len(lineage.links) < SHAPES_MAX:
+            lineage = lineage.extended(link_of(it, parent, is_mended=lineage.is_mended))
+        parent = lineage.numbers.get(it.stamp, parent)
+    return lineage
+
+
+@functools.lru_cache(256)
+def _as_meant(lineage: Lineage, parent: int, declarations: tuple[Declaration, ...]) -> Lineage:
+    plain = _extended(lineage, parent, declarations)
+    if plain is lineage or lineage.is_mended:
+        return plain
+    meant, new = _extended(lineage.mended(), parent, declarations), range(len(lineage.links), len(plain.links))
+    return plain if all(plain.meaning(it) == meant.meaning(it) for it in new) else meant
 
 
 @functools.lru_cache(1024)
@@ -34,13 +53,15 @@ def _view(kind: Any, held: Schema, lineage: Lineage, number: int, declared: Sche
 class Held:
     """Its state is in the application's own instance if that has this kind and these keys, and otherwise in another."""
 
-    __slots__ = ("current", "keys", "kind", "lineage", "own", "schema", "tables", "target")
+    __slots__ = ("current", "keys", "kind", "lineage", "members", "own", "schema", "tables", "target")
 
     def __init__(self, kind: str, keys: bytes, links: Iterable[Any], current: int, declared: Replicated | None) -> None:
         self.kind, self.keys = kind, keys
         self.lineage = lineage_of(tuple(Link(*it) for it in links))
         self.current = current
         """The shape of the node that has started last. It becomes the parent of the next new shape."""
+        self.members: tuple[int, ...] = ()
+        """The shapes of all members, or none. A write drops the fields whose removal each declares (rule E14)."""
         self.schema = schema_of(held_class(kind, keys))
         own = None if declared is None else declaration_of(declared._schema())
         self.own = own if own is not None and self.matches(own) else None
@@ -54,7 +75,7 @@ class Held:
         return self.kind, self.keys, self.lineage.links, self.current
 
     def matches(self, declaration: Declaration) -> bool:
-        return (declaration.kind, declaration.keys) == (self.kind, self.keys)
+        return (declaration.kind, key_form(declaration.keys)) == (self.kind, key_form(self.keys))
 
     @property
     def limits(self) -> Limits:
@@ -70,18 +91,25 @@ class Held:
         return self.lineage.links[self.current] if self.own is None else link_of(self.own, self.current)
 
     def with_shapes(self, declarations: Iterable[Declaration]) -> Lineage:
-        """Return the lineage after `Registration.declarations`."""
-        lineage, parent = self.lineage, self.current
-        for it in declarations:
-            if it.stamp not in lineage.numbers and len(lineage.links) < SHAPES_MAX:
-                lineage = lineage.extended(link_of(it, parent))
-            parent = lineage.numbers.get(it.stamp, parent)
-        return lineage
+        """Return the lineage after `Registration.declarations`, and after a mend if they need one."""
+        path = (*declarations,)
+        has_other_members = any(it.keys != self.keys and self.matches(it) for it in path)  # format 6 would skip it
+        return _as_meant(self.lineage.mended() if has_other_members else self.lineage, self.current, path)
 
     def register(self, declarations: Iterable[Declaration]) -> None:
-        self.lineage = self.with_shapes(declarations)
+        self.update(_extended(self.lineage, self.current, declarations), self.members)
+
+    def add_member(self, stamp: int) -> None:
+        """A member has started, perhaps with a build that needs a removed field. A shape that is not in the lineage
+        yet will inherit the removals of its parent.
+        """
+        if self.members and (number := self.lineage.numbers.get(stamp)) is not None:
+            self.update(self.lineage, tuple(sorted({*self.members, number})))
+
+    def update(self, lineage: Lineage, members: tuple[int, ...]) -> None:
+        self.lineage, self.members = lineage, members
         for values in self.tables.values():
-            values.lineage = self.lineage
+            values.lineage, values.members = lineage, members
 
     def view(self, lineage: Lineage, generation: int, *, preferred: int = 0) -> View | None:
         """Return the view for callers that name `generation`. Those without a stamp get the shape `preferred`, if that
@@ -94,6 +122,20 @@ class Held:
             numbers = lineage.numbers.get(preferred, self.current), *reversed(range(len(lineage.links)))
             kind, number = FormerView, next((it for it in numbers if lineage.links[it].generation == generation), None)
         return None if number is None else _view(kind, self.schema, lineage, number, declared)
+
+    @property
+    def has_outdated_keys(self) -> bool:
+        """Whether `keys` is of a build that was rolled back. It must follow `current`, to judge the next build."""
+        own = self.own
+        return own is not None and own.keys != self.keys and own.stamp == self.lineage.links[self.current].stamp
+
+    def why_keys_misread(self) -> str | None:
+        """Return why this build's enums or literals do not continue those in the keys of the nodes."""
+        if self.own is None or self.own.keys == self.keys:
+            return None
+        target: Any = self.target
+        stored = target.elements if self.kind == "Set" else (row[0] for _, row in target._items._under(""))
+        return why_keys_misread(self.keys, shape_in(describe(shape_of(key_hint(target._schema())))), stored)
 
     def values(self) -> Iterator[bytes]:
         for name in self.tables:

@@ -28,7 +28,7 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
-from .._wire._catalog import DECLARE, DROP, RELEASE, Registration
+from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
 from .._wire._levels import BEGIN_MENDS
@@ -147,7 +147,8 @@ class Objects(StateMachine[Any]):
         self._hooks: dict[str, Callable[[], None]] = {}
         for head, change, hint in (
             (DECLARE, self._declare, tuple[list[Registration]]),
-            (RELEASE, catalog.release, tuple[str]),
+            (MEND_TYPES, self._mend_types, tuple[Mend]),
+            (RELEASE, self._release, tuple[str]),
             (DROP, catalog.drop, tuple[str]),
         ):
             self._dispatch_info[head] = (
@@ -357,6 +358,12 @@ class Objects(StateMachine[Any]):
         if self.agreement is not None:
             self.agreement.registrar.share()
 
+    def _mend_types(self, mend: Mend) -> None:
+        self._known_commands.begin_mends(mend.salt)
+        self.catalog.mend(mend)
+        if self.agreement is not None:  # this build's shape may have waited for it
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
+
     def _declare(self, registrations: list[Registration]) -> None:
         if not self.catalog.is_in_use:
             self._ledger.begin_ranges()
@@ -371,6 +378,17 @@ class Objects(StateMachine[Any]):
         if self.agreement is not None and any(it.takes_rows for it in registrations):
             site = self.agreement.site
             site.unawaited(lambda: site.core.snapshot(None))  # so that no other build replays the entries before
+
+    def _release(self, name: str) -> None:
+        was_held = name in self.catalog.held
+        self.catalog.release(name)
+        if was_held and self._core is not None and self._core.leads:  # it may have left only to convert its keys
+            self._take_back_soon()
+
+    def _take_back_soon(self) -> None:
+        if self.orders is not None and self.agreement is not None and self.catalog.unswitched:
+            take_back = functools.partial(self.orders.take_back, self.agreement.registrar.strays)
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, take_back)
 
     def _on_catalog_change(self, name: str, has_left: bool) -> None:
         if has_left:
@@ -394,12 +412,15 @@ class Objects(StateMachine[Any]):
         if (method := self.lookup.logged_command(head)) is None:
             raise KeyError(head)
         self._dispatched[head], signature = method, method.signature
+        if method.is_kept and method.command in method.target._unlisted and not method.command.startswith("_"):
+            method.target._note_use(method.command)
         call = self.wrap_command(method, types.MethodType(signature.function, method.target))
         if (hook := self._hooks.get(method.target._name)) is not None:
             call = functools.partial(_after, hook, call)
         decode = signature.decode
         if not method.is_kept:
-            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=self.catalog.is_in_use)
+            has_catalog = self.catalog.is_in_use or self.catalog.is_new
+            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
         return call, decode, signature.plain, signature.reply
 
     def _forget_steps(self) -> None:
@@ -481,6 +502,7 @@ class Objects(StateMachine[Any]):
             agreement.registrar.on_own_note()
             if not agreement.site.is_group and (refusal := agreement.registrar.first_refusal()) is not None:
                 raise ObjectsMismatch(refusal)
+            self._take_back_soon()
         agreement.registrar.report()
         # One entry is enough for a new log. Beside a state machine it waits for a call: a rollback may have no objects.
         if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):

@@ -27,7 +27,7 @@ from ._staged_snapshot import StagedSnapshot
 if TYPE_CHECKING:
     from .._state_machine import StateMachine
 
-__all__ = ["SnapshotCodec"]
+__all__ = ["SnapshotCodec", "originals_of"]
 
 
 class SnapshotCodec:
@@ -67,7 +67,7 @@ class SnapshotCodec:
         position |= {} if migrated is None else {"migrated": migrated}
         position["catalog"] = self._catalog.save()
         position |= save_watches(self._targets)
-        originals = {name: found for name, it in self._targets.items() if (found := _originals_of(it))}
+        originals = {name: found for name, it in self._targets.items() if (found := originals_of(it))}
         position["originals"] = {
             name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
         }
@@ -109,7 +109,7 @@ class SnapshotCodec:
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
         self._catalog.restore((staged.head or {}).get("catalog", {}), staged.held)
-        entry = None if staged.head is None else self._restore_head(staged.head)
+        entry = None if staged.head is None else self._restore_head(staged.head, staged.changed_fields())
         self._known_commands.has_mends, self._known_commands.salt = staged.has_mends, staged.salt
         fields = staged.install(self._known_commands.initial_fields)
         machine, is_single_value = staged.machine, staged.is_single_value
@@ -135,8 +135,8 @@ class SnapshotCodec:
         initial, held = self._known_commands.initial_fields, self._catalog.held.get(name)
         return initial.logged_values[name] if held is not None and held.own is None else initial.fields[name]
 
-    def _restore_head(self, head: dict[str, Any]) -> Entry:
-        self._known_commands.restore(head)
+    def _restore_head(self, head: dict[str, Any], changed: dict[str, Fields]) -> Entry:
+        self._known_commands.restore(head, changed)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
         count, index = head.get("migrated", (0, 0))
         self.migrated = self.count_migrations((count, index))
@@ -151,7 +151,7 @@ def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
 
 
-def _originals_of(target: Replicated) -> dict[str, Originals]:
+def originals_of(target: Replicated) -> dict[str, Originals]:
     return {it: found for it in target._schema().tables if (found := getattr(target, it)._originals) and found.rows}
 
 

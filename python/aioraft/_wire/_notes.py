@@ -31,6 +31,8 @@ class Note(_FirstNote, total=False):
     """Former members, whose types no longer count."""
     stamps: dict[str, tuple[int, int]]
     """The stamp and the number of migrations of each object that the catalog can hold. Former releases lack this."""
+    defaults: dict[str, int]
+    """A digest of the defaults of each of those. Format 6 lacks this."""
     limits: dict[str, tuple[int, ...]]
     """The `Limits` of its caches and topics."""
     run: int
@@ -39,6 +41,10 @@ class Note(_FirstNote, total=False):
     """A random number, which asks each member for `copy` before a switch."""
     copy: tuple[int, dict[str, tuple[int, int]]]
     """That number, and for each object that would be switched, its stamp and a digest of its content."""
+    lossless: list[str]
+    """Beside `copy`: the objects that keep no fields beside their rows, which a switch would erase. Since format 7."""
+    heeds_uses: bool
+    """Whether the node refuses a new class that lacks something in use. Since format 7."""
     watches: str
     """The name of a `Dict` whose changes every replica records from now on."""
     state: bytes

@@ -28,12 +28,14 @@ ends them through `_running_job`.
 Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
 `_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
 arithmetic of `increment`. In the tables of other classes, `_originals` keeps the fields that a build lacks.
+`_unknown_keys` reports the keys that its enum lacks.
 """
 
 import importlib as _importlib
 import typing as _typing
 
-from .._codec._migrations import migration, rename, retire_migrations
+from .._codec._determinism import deterministic
+from .._codec._migrations import added, migration, removed, rename, retire_migrations
 from ._deadlines import Deadlines
 from ._dict import Dict
 from ._jobs import FailedJob, Job, JobCounts, JobStatus
@@ -86,10 +88,13 @@ __all__ = [
     "Update",
     "Waiters",
     "Watch",
+    "added",
     "command",
     "current_job",
+    "deterministic",
     "migration",
     "query",
+    "removed",
     "rename",
     "retire_migrations",
     "wait_until",

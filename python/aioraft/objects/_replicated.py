@@ -31,6 +31,7 @@ from .._codec._values import (
     check_encodable,
     decoder,
     plain_types,
+    raw,
     writer,
 )
 from .._config import DEFAULT_TIMEOUT, Timeout
@@ -339,6 +340,11 @@ class Replicated:
         cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
     ) -> Signature:
         return Signature(function, known, what, raises)
+
+    def _note_use(self, use: str) -> None:
+        """An entry has needed the catalog. See `Uses`."""
+        if use not in (uses := vars(self).get("_catalog_uses", ())):
+            vars(self)["_catalog_uses"] = *uses, use
 
     def _adopt_by(self, home: Home, name: str) -> None:
         self._home, self._name = home, name
@@ -670,8 +676,8 @@ class Schema:
         known = parameters(kind)
         self.kind, self.cls = kind, cls
         variables = [variable for base in cls.__mro__ for variable in getattr(base, "__parameters__", ())]
-        self.is_bare = bool(variables) and all(known.get(variable, Any) is Any for variable in variables)
-        """Whether the class has type parameters, and all of them are left open."""
+        self.is_bare = bool(variables) and all(known.get(variable, Any) in (Any, raw()) for variable in variables)
+        """Whether the class has type parameters, and all of them are left open, or left encoded."""
         self.fields: dict[str, Callable[[bytes], Any]] = {}
         self.writers: dict[str, Callable[[object], bytes]] = {}
         self.hints: dict[str, Any] = {}

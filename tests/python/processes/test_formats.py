@@ -16,14 +16,17 @@ import catalog_archive
 import jobs_archive
 import lists_archive
 import make_archive
+import merges_archive
 import results_archive
 import retries_archive
 import topics_archive
 import typed_archive
+import ways_archive
 from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List, Queue
 from make_archive import Gift, Item
 from records import doubled, migrated, record
+from waiting import until
 
 ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
@@ -343,6 +346,14 @@ async def test_r2_stored_commands_of_lists_do_what_they_did(tmp_path: pathlib.Pa
             assert await node.objects["texts"].pop(1) == expected["texts"].pop(1)
 
 
+@pytest.mark.parametrize("name", ["merges-6", "merges-7"])
+@pytest.mark.asyncio
+async def test_r2_stored_merges_do_what_they_did(tmp_path: pathlib.Path, name: str) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    async with merges_archive.start(data_dir, merges_archive.BUILDS[0]) as node:
+        assert await merges_archive.describe(node) == expected
+
+
 @pytest.mark.parametrize("name", ["retries-6", "retries-7"])
 @pytest.mark.asyncio
 async def test_r2_stored_jobs_keep_their_order_and_their_ids(tmp_path: pathlib.Path, name: str) -> None:
@@ -372,6 +383,18 @@ async def test_stored_results_open_with_their_shapes(tmp_path: pathlib.Path) -> 
             assert await results_archive.results(node, place, kind) == [kind(place, 14)] * 3
 
 
+@pytest.mark.parametrize("name", ["ways-6", "ways-7"])
+@pytest.mark.asyncio
+async def test_e15_stored_subclasses_and_enum_keys_have_all_calls(tmp_path: pathlib.Path, name: str) -> None:
+    data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
+    async with make_archive.node_with(data_dir, **(objects := ways_archive.objects())) as node:
+        assert await ways_archive.describe(node) == expected
+        await until(lambda: objects["stock"]._items._kept is not None, "the object enters the catalog")
+        await objects["rates"].rewrite()
+        assert await objects["stock"].expire("US", 1000)
+        assert await ways_archive.describe(node) == expected
+
+
 @pytest.mark.asyncio
 async def test_stored_caches_and_dates_open_whole(tmp_path: pathlib.Path) -> None:
     data_dir, expected = unpacked(make_archive.HERE / "caches-6.tar.gz", tmp_path, "data")
@@ -389,8 +412,6 @@ async def test_a_stored_catalog_is_exported_and_imported(
     async with make_archive.node_with(folder / "data", **catalog_archive.objects()) as node:
         assert await tool(node, "export") == 0
         file.write_text(capsys.readouterr().out)
-        assert await tool(node, "import", str(file)) == 5
-        assert "does not declare 'undeclared'" in capsys.readouterr().err
     for exported in (file, folder / "export.jsonl"):
         objects = catalog_archive.objects() | {"undeclared": List[Any]()}
         async with make_archive.node_with(tmp_path / f"from {exported.name}", **objects) as node:

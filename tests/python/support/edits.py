@@ -2,7 +2,8 @@
 """Releases of an application whose orders are counters, and the account that shows whether one is lost.
 
 A counter is known by its first name. Orders gain fields and their customers lose some, so no two edits look like a
-rename that was not declared, even if the cluster misses the release between them.
+rename that was not declared, even if the cluster misses the release between them. The lines in an order's list lose
+a note and gain a mark, which is declared.
 """
 
 import collections
@@ -16,7 +17,7 @@ from records import migrated, record
 
 CENTS = migrated(Annotated[int, "cents of an order"], lambda euros: 100 * euros)
 KEYS = "abcd"
-EDITS = ("add", "remove", "rename", "object")
+EDITS = ("add", "remove", "rename", "object", "declare")
 
 
 class Release:
@@ -29,7 +30,14 @@ class Release:
         self.of_customer = [f"visits_{n}" for n in range(0 if "restore" in edits else edits.count("remove"), 6)]
         customer = record("Customer", **dict.fromkeys(self.of_customer, (int, 0)))
         fields = dict.fromkeys(self.names.values(), (int, 0)) | {"price": (CENTS if self.has_cents else int, 0)}
-        self.order = record("Order", **fields, customer=(customer, customer()))
+        declared = edits.count("declare")
+        marks = {f"mark_{n}": 7 for n in range(declared)}
+        notes = {f"note_{n}": (str, "") for n in range(declared, 3)}
+        line = record("Line", **notes, **dict.fromkeys(marks, (int, 0)))
+        aioraft.removed(line, *(f"note_{n}" for n in range(declared)))
+        aioraft.added(line, **marks)
+        self.line, self.marks = line(**dict.fromkeys(notes, "gift"), **marks), marks
+        self.order = record("Order", **fields, customer=(customer, customer()), lines=(list[line], list))
         aioraft.rename(self.order, **dict(itertools.pairwise(former)))
 
     def objects(self):
@@ -37,14 +45,17 @@ class Release:
 
     @property
     def counters(self):
-        return [*self.names, *self.of_customer]
+        return [*self.names, *self.of_customer, "lines"]
 
     def counts(self, order):
         found = {it: getattr(order, name) for it, name in self.names.items()} | dataclasses.asdict(order.customer)
-        return found | {"price": order.price / (100 if self.has_cents else 1)}
+        assert all(vars(it).items() >= self.marks.items() for it in order.lines), "a line has lost its mark"
+        return found | {"lines": len(order.lines), "price": order.price / (100 if self.has_cents else 1)}
 
     def counted(self, order, counter):
         order = order or self.order()
+        if counter == "lines":
+            return dataclasses.replace(order, lines=[*order.lines, self.line])
         if counter in self.of_customer:
             customer = dataclasses.replace(order.customer, **{counter: getattr(order.customer, counter) + 1})
             return dataclasses.replace(order, customer=customer)

@@ -1,0 +1,124 @@
+# mypy: ignore-errors
+"""Rule E15: an object keeps what it can do, whatever class a deployment gives it."""
+
+import datetime
+import enum
+import functools
+from typing import Literal
+
+import pytest
+
+import aioraft
+from aioraft.objects import Dict, Map, Queue, Set, Topic
+from records import BOLT, Item, record
+from rollouts import play
+
+Paid = record(name=str, count=int, paid=(bool, False))
+Few, More = enum.StrEnum("Region", "EU"), enum.StrEnum("Region", "EU US")
+LATER = datetime.datetime(2200, 1, 1, tzinfo=datetime.UTC)
+nightly = functools.partial(pytest.param, marks=pytest.mark.nightly)
+
+
+class Jobs(Queue[Item]):
+    @aioraft.query
+    def total(self) -> int:
+        return sum(item.count for _, item in self._items.values())
+
+    async def consume(self, handler):
+        await super().consume(handler, concurrency=2)
+
+
+def with_command(kind):
+    class Own(kind):
+        @aioraft.command
+        def nothing(self) -> None:
+            pass
+
+    return Own
+
+
+def test_e15_a_query_ends_no_submit():
+    async def script(service):
+        for kind, number in (Jobs, 1), (Jobs, 2), (Queue[Item], 2):
+            await service(lambda it: it.submit(BOLT))
+            await service.deploy(kind, number)
+            await service(lambda it: it.submit(BOLT), number)
+        assert await service(lambda it: it.total()) == 6 * BOLT.count
+
+    play(script, Queue[Item], 2)
+
+
+@pytest.mark.parametrize(
+    ("kind", "use", "says"),
+    [
+        (Queue[int], lambda it: it.submit(1), "submit"),
+        (Dict[int], lambda it: it.put("a", 1, ttl="keep"), "keep"),
+        nightly(Dict[int], lambda it: it.put("a", 1, ttl=LATER), "date"),
+        nightly(Dict[int], lambda it: it.expire("a", 1), "expire"),
+        nightly(Topic[int], lambda it: it.publish(1), "publish"),
+    ],
+)
+def test_e15_the_first_node_refuses_a_class_that_lacks_what_is_in_use(kind, use, says):
+    async def script(service):
+        await service(use)
+        await service(lambda it: it.clear())
+        for _ in range(2):
+            with pytest.raises(aioraft.FatalError, match=says):
+                await service.deploy(functools.partial(own, keep=0) if says == "publish" else own, 1)
+        await service.deploy(kind, 1)
+        await service(use)
+
+    own = with_command(kind)
+    play(script, kind, 2)
+
+
+def test_e15_the_rollback_of_a_command_gives_everything_back_and_may_be_undone():
+    async def script(service):
+        await service(lambda it: it.put(BOLT))
+        await service.deploy(own)
+        await service(lambda it: it.nothing())
+        await service.deploy(Queue[Item])
+        await service(lambda it: it.submit(BOLT))
+        await service.deploy(own, 1)
+        assert await service(lambda it: it.size()) == 2
+
+    own = with_command(Queue[Item])
+    play(script, Queue[Item], 2)
+
+
+@pytest.mark.parametrize(
+    ("few", "more"),
+    [
+        (Few, More),
+        nightly(Literal["eu"], Literal["eu", "us"]),
+        nightly(Literal[More.EU], More),
+        nightly(Few, str),
+    ],
+)
+def test_e15_a_map_keeps_fields_and_keys_that_a_build_lacks(few, more):
+    async def script(service):
+        await service(lambda it: it.put("eu", BOLT))
+        await service.deploy(Map[more, Paid], 2)
+        await service(lambda it: it.update(dict.fromkeys(("eu", "us"), Paid("bolt", 7, True))), 2)
+        await service(lambda it: it.put("eu", Item("nut", 1)))
+        with pytest.raises(aioraft.UnreadableValueError) as unread:
+            await service(lambda it: it.items())
+        assert (unread.value.key, unread.value.rest) == ("us", {"eu": Item("nut", 1)})
+        assert await service(lambda it: it.items(), 2) == {"eu": Paid("nut", 1, True), "us": Paid("bolt", 7, True)}
+
+    play(script, Map[few, Item], 2)
+
+
+def test_e15_a_set_takes_members_and_loses_none_that_a_build_lacks():
+    async def script(service):
+        await service(lambda it: it.add(Few.EU))
+        await service.deploy(Set[More], 2)
+        await service(lambda it: it.add(More.US), 2)
+        for call, rest in (lambda it: it.all(), [Few.EU]), (lambda it: it.pop(), None):
+            with pytest.raises(aioraft.UnreadableValueError) as unread:
+                await service(call)
+            assert (unread.value.key, unread.value.rest) == ("us", rest)
+        assert unread.value.outcome is aioraft.Outcome.APPLIED
+        assert await service(lambda it: it.pop(), 2) is More.EU
+
+    play(script, Set[Few], 2)
