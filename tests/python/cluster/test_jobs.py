@@ -32,6 +32,10 @@ class OwnQueue(Queue[int]):
     def status(self) -> str:
         return "a method of the application"
 
+    @aioraft.command
+    def nothing(self) -> None:
+        """Keeps the queue out of the catalog."""
+
 
 @contextlib.asynccontextmanager
 async def shop(where="node", kind=Queue[int], **limits):
