@@ -12,6 +12,7 @@ from aioraft._codec._values import encoder
 from aioraft._wire._catalog import MEND_TYPES, Mend
 from aioraft._wire._entries import OBJECT
 from aioraft.objects import Dict
+from deployments import Deployment
 from records import OwnDict, added, record, removed, renamed
 from services import played
 
@@ -44,6 +45,7 @@ async def test_e13_a_wrong_default_ends_with_its_rollback_and_a_written_one_stay
         await service.deploy(Dict[Right], 0)
 
 
+@pytest.mark.nightly
 @played(3)
 async def test_e13_a_canary_is_not_corrected_by_its_default_alone(service):
     await service.deploy(Dict[Plain])
@@ -52,7 +54,7 @@ async def test_e13_a_canary_is_not_corrected_by_its_default_alone(service):
         await service.deploy(Dict[Right], 2)
 
 
-@pytest.mark.parametrize("crash", [False, True])
+@pytest.mark.parametrize("crash", [False, pytest.param(True, marks=pytest.mark.nightly)])
 @played(1)
 async def test_e13_a_changed_default_serves_new_values_and_its_build_always_starts_again(service, crash):
     await (await service.deploy(Dict[Plain])).put("old", Plain("a"))
@@ -143,6 +145,16 @@ async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_remo
     await lists.put("d", [Gone("b")])
 
 
+@played(1)
+async def test_e14_a_replay_after_a_snapshot_drops_the_field_too(service):
+    await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
+    users = await service.deploy(Dict[Gone])
+    await users.put("b", Gone("b"))
+    await service.world.machines[0].call(lambda node: node.snapshot())
+    await users.put("a", Gone("b"))
+    assert await (await service.deploy(Dict[Noted], crash=True)).get("a") == Noted("b")
+
+
 @played(2)
 async def test_e14_an_entry_that_a_rollback_has_overtaken_drops_nothing(service):
     await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
@@ -190,13 +202,14 @@ async def test_a_name_never_gets_the_values_of_its_removed_field(service, kind):
     assert [it.note for it in (await (await service.deploy(kind[again])).items()).values()] == ["", "new", ""]
 
 
-@played(1)
-async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_after_commands(service):
-    await (await service.deploy(OwnDict[Noted])).put("a", Noted("a", "gift"))
-    with pytest.raises(FatalError, match="another field"):
-        await service.deploy(OwnDict[Again], crash=True)
-    await service.deploy(OwnDict[Noted])
-    assert await (await service.deploy(OwnDict[Again])).get("a") == Again("a")
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_beside_the_former_build(tmp_path):
+    async with Deployment(tmp_path, 3, it=OwnDict[Noted]) as cluster:
+        await cluster[1].put("a", Noted("a", "gift"))
+        assert await (await cluster.deploy(it=OwnDict[Again])).get("a") == Again("a")
+        with pytest.raises(aioraft.NotCommittedError, match="another field"):
+            await cluster[1].put("a", Again("a", "new"))
 
 
 @played(1)
