@@ -359,7 +359,7 @@ class Objects(StateMachine[Any]):
             self.agreement.registrar.share()
 
     def _mend_types(self, mend: Mend) -> None:
-        self._known_commands.begin_mends(mend.salt)
+        self._begin_mends(mend.salt)
         self.catalog.mend(mend)
         if self.agreement is not None:  # this build's shape may have waited for it
             asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
