@@ -218,7 +218,7 @@ class HandlerCall:
             self._counts.lost[self] = self._what
             self._report(logging.ERROR, "still runs, and another process may have its work: restart this process")
         self._repeats += 1
-        body.insist(body.task)
+        body.insist()
 
     def _count_hang(self, problem: str) -> None:
         self._counts.hangs += not self._hangs

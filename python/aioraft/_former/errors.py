@@ -54,7 +54,7 @@ def says_never_fits(error: MemoryLimitError) -> bool:
     return NEVER_FITS in str(error)
 
 
-def says_another_queue_full(error: BaseException, own_name: str) -> bool:
+def says_another_queue_full(error: BaseException, own_name: str | None) -> bool:
     """Programs expect a plain OverflowError. Before format 7, it does not name its queue."""
     text = str(error) if type(error) is OverflowError else ""
     return text.startswith(QUEUE_FULL) and not text.endswith(f" of {own_name!r}")

@@ -54,6 +54,9 @@ __all__ = ["Ledger", "SavedLedger", "Step"]
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 """A command, and its decoded arguments."""
 
+_WORKERS_WAIT_MAX_S: Final = 0.5
+"""A favoured read of a whole queue holds up the calls about one job for this long at most. Verdicts depend on it."""
+
 _APPLIED: Final[Decision] = Verdict.APPLIED, None, None
 
 
@@ -187,7 +190,8 @@ class Ledger:
         for name, target in {it.target._name: it.target for it, _ in steps}.items():
             readers = [it for it in older if name in it.objects]
             if target._home.has_mends and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
-                readers = [it for it in readers if (name, WHOLE, None) not in it.reads]  # workers must get on
+                soon = entry.timestamp + _WORKERS_WAIT_MAX_S
+                readers = [it for it in readers if it.until <= soon or (name, WHOLE, None) not in it.reads]
             if readers and (keys := _put_keys(target, steps)) is not None:  # this may save the draft
                 readers = [it for it in readers if it.objects[name] or not it.reads.keys().isdisjoint(keys)]
             if readers:

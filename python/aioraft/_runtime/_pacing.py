@@ -65,6 +65,7 @@ def acted_for() -> Collection[object]:
 _bodies: ContextVar[tuple[weakref.ref[Body], ...]] = ContextVar("aioraft: bodies", default=())
 """Those in which this task runs, or was started."""
 
+_GRACE_S: Final = 1.0
 _TOO_LATE: Final = "the time to clean up is over"
 
 
@@ -78,11 +79,14 @@ class Body:
     The `async with` catches such a cancellation: see `leave`. A cancellation from elsewhere passes through.
 
     A call that fails in a `finally` replaces the cancellation by its error, which the body may catch and go on. Or it
-    goes on cleaning up. So it has `grace_s`; then it is cancelled again, and calls raise that in place of their errors.
+    goes on cleaning up. So it has some time; then it is cancelled again, and calls raise that in place of their errors.
     """
 
-    def __init__(self, what: str, grace_s: float = 1.0) -> None:
-        """Begin in the current task. `what` names the body in errors: "a lock can only be entered inside a task"."""
+    def __init__(self, what: str, own_grace_s: float | None = None) -> None:
+        """Begin in the current task. `what` names the body in errors: "a lock can only be entered inside a task".
+
+        With `own_grace_s`, the bodies around it do not count: its supervisor passes their cancellations on.
+        """
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError(f"{what} can only be entered inside a task")
@@ -91,8 +95,9 @@ class Body:
         self._cancelling = task.cancelling()
         self._is_cancelled = False
         self._has_ended = self._insists = False
-        self._grace_s = grace_s
-        _bodies.set((*map(weakref.ref, _running_bodies()), weakref.ref(self)))
+        self._erring: tuple[asyncio.Task[Any], ...] = ()
+        self._grace_s, outer = (_GRACE_S, _running_bodies()) if own_grace_s is None else (own_grace_s, [])
+        _bodies.set((*map(weakref.ref, outer), weakref.ref(self)))
 
     @property
     def task(self) -> asyncio.Task[Any]:
@@ -146,12 +151,14 @@ class Body:
         """A call is about to raise in a cancelled task: that of the body, or one that the body has started."""
         if self._insists:
             raise asyncio.CancelledError(_TOO_LATE)
-        if self._is_cancelled:
-            task.get_loop().call_later(self._grace_s, self.insist, task)
+        if self._is_cancelled and task not in self._erring and task.get_loop() is self._task.get_loop():
+            self._erring += (task,)
+            task.get_loop().call_later(self._grace_s, self.insist)
 
-    def insist(self, task: asyncio.Task[Any]) -> None:
-        if not self._has_ended:
-            self._insists = True
+    def insist(self) -> None:
+        """A task group would not pass a second cancellation on, so the tasks that have had errors get their own."""
+        self._insists = True
+        for task in () if self._has_ended else dict.fromkeys((*self._erring, self._task)):
             if task.cancel(_TOO_LATE) and task.cancelling() > 1:
                 task.uncancel()  # it is the same cancellation, which `leave` catches
 

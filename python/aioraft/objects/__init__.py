@@ -19,8 +19,8 @@ calls. They are built from `_table`, `_history`, `_deadlines` and `_scan`.
 the result of any query.
 
 A queue has its tables in `_queue_state`, and the types of its results in `_jobs`. `_turns` decides which of its waiters
-are woken, and `_job_results` waits for one job. `_consumer` is its loop, which leases jobs through `_intake`, and
-ends them through `_running_job`.
+are woken, and `_job_results` waits for one job. `_consumer` is its loop, which leases jobs through `_intake`,
+`_rests` after failures, and ends them through `_running_job`.
 
 `_topic` stores `_messages`. Each `_subscription` of a process gets them from one `_feed`, which waits in the
 `_audience` of a replica.

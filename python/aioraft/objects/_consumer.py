@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
@@ -18,28 +19,18 @@ from .._runtime._pacing import Body
 from .._runtime._tracing import Delivery, tracing
 from ._intake import Intake
 from ._query_watch import watch_query
-from ._queue_state import RETRIED
-from ._running_job import HELD_JOB, Finishing, HeldJob, lacked_room
+from ._rests import LEAST_REST_S, Rests
+from ._running_job import HELD_JOB, Finishing, HeldJob
 
 __all__ = ["Consumer"]
 
 _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
+_POSTPONE_MAX_S: Final = 30.0
 _LEASES_UNTIL_HANG: Final = 10
 
 _JITTER: Final = 0.25
 """A pause is shorter by up to this share, so that jobs which have failed together do not keep coming back together."""
-
-_RUN_JOBS: Final = 5
-"""Once this many different jobs have failed in a row, a consumer rests after each failure. Otherwise a broken one,
-which fails at once, would use up the attempts of the whole backlog (rule J3)."""
-
-_REST_S: Final = 0.01
-_REST_FROM_RETRIES_S: Final = 0.5
-"""A run of bad jobs looks the same, and good ones wait behind it. So only the rest from retries is long."""
-
-_REST_UNMARKED_S: Final = 0.25
-"""Where that protects no job, because it has only one attempt or its queue keeps no marks."""
 
 _SHORT_S: Final = 0.25
 """A job that ends within this time costs no task for its lease, and no wait for its cancellation."""
@@ -80,9 +71,7 @@ class Consumer:
         self.intake = Intake(queue, lease_s)
         self._finishing = Finishing(queue)
         self.taken = 0
-        self._failed: set[object] = set()
-        self._refusals = 0
-        """Since the last success: up to `_RUN_JOBS` jobs that have failed, and how often one has lacked room."""
+        self._rests = Rests(queue)
         self._following: asyncio.Task[None] | None = None
         self._cancelled: set[int] = set()
 
@@ -121,10 +110,7 @@ class Consumer:
             return 0.0
         if call.error is not None and not job.is_finished:
             return await self._fail(job, call.error)
-        if self._failed:
-            self._failed.clear()
-            self.intake.accept(RETRIED)
-        self._refusals = 0
+        self._rests.note_success()
         if job.is_finished:
             return 0.0
         if not worker.is_cancelled:
@@ -136,26 +122,17 @@ class Consumer:
         return 0.0
 
     async def _fail(self, job: HeldJob, error: BaseException) -> float:
-        is_postponed = lacked_room(error, self.queue._name) or not await job.fail(error, self._delay_s)
-        if is_postponed:
-            self._refusals += 1
-            await job.postpone(error, self._jittered(retry_delay_s(self._refusals // self.concurrency)))
+        if await job.lacked_room(error) or not await job.fail(error, self._delay_s):
+            await job.postpone(error, functools.partial(self._delay_s, max_s=_POSTPONE_MAX_S))
+            return LEAST_REST_S
         if job.is_lost or job.is_cancelled:
             return 0.0
-        if len(self._failed) < _RUN_JOBS:
-            self._failed.add(job.lease if job.terms is None else job.terms.id)
-            return 0.0
-        if is_postponed or (job.terms is not None and job.terms.attempt > 1):
-            self.intake.avoid(RETRIED, _REST_FROM_RETRIES_S)
-            return _REST_S
-        return _REST_S if job.is_marked else _REST_UNMARKED_S
+        return await self._rests.after_failure(job.lease if job.terms is None else job.terms.id)
 
-    def _delay_s(self, attempt: int) -> float:
-        return self._jittered(retry_delay_s(attempt, self._retry_s, _RETRY_MAX_S))
-
-    def _jittered(self, seconds: float) -> float:
+    def _delay_s(self, failures: int, max_s: float = _RETRY_MAX_S) -> float:
         """Never below `retry_after`, which may be a service's rate limit; nor above what a test has advanced."""
-        return max(self._retry_s, seconds * runtime.random.uniform(1 - _JITTER, 1))
+        doubled_s = retry_delay_s(failures, self._retry_s, max_s)
+        return max(self._retry_s, doubled_s * runtime.random.uniform(1 - _JITTER, 1))
 
     async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
         """Run the handler while the lease lasts. Return None if that has ended before."""

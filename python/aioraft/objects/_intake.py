@@ -56,7 +56,7 @@ class Intake:
         """How many ready jobs the last take has left."""
         self._is_kept = False
         """Whether the queue is known to be in the catalog, although this process has no stamp for it."""
-        self.avoid(SUSPECT, min(lease_s, _PROBATION_S))
+        self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
 
     def close(self) -> None:
         for timer in self._pauses.values():
@@ -140,15 +140,13 @@ class Intake:
         if self._waiting is not None and not self._waiting.expired():
             self._waiting.reschedule(0)
 
-    def avoid(self, mark: str, seconds: float) -> None:
-        if mark not in self._pauses:
-            self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, self.accept, mark)
+    def _avoid(self, mark: str, seconds: float) -> None:
+        def end() -> None:
+            del self._pauses[mark]
             self._end_wait()
 
-    def accept(self, mark: str) -> None:
-        if (timer := self._pauses.pop(mark, None)) is not None:
-            timer.cancel()
-            self._end_wait()
+        if mark not in self._pauses:
+            self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
 
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)
@@ -172,7 +170,7 @@ class Intake:
         except UnreadableValueError as error:
             items, terms, self._backlog = error.rest
             self._note_unreadable(error)
-            self.avoid(str(stamp), _REREAD_S)
+            self._avoid(str(stamp), _REREAD_S)
             await self._refuse([*error.values], stamp)
         except AppliedWithoutResultError:
             await self._refuse([*range(first, first + count)], None)

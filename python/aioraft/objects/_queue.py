@@ -506,14 +506,20 @@ class Queue(QueueState[V]):
     @since_level(MENDS_LEVEL)
     @grows(4, unless=_may_record_error)
     def _postpone_lease(self, lease: int, error: str, delay: float) -> None:
-        """As `_fail_lease`, but it uses no attempt. Call it only if `_can_postpone`."""
+        """As `_fail_lease`, but it uses no attempt. Call it only if `_count_refusals` has a number."""
         check_positive(delay)
         if (job := self._close_lease(lease)) is not None:
-            self._came_back(job[0], job[1]._replace(error=error), delay, None, RETRIED)
+            number, record = job
+            self._came_back(number, record._replace(error=error, refusals=record.refusals + 1), delay, None, RETRIED)
 
     @query
-    def _can_postpone(self) -> bool:
-        return self._home.has_mends
+    def _count_refusals(self, lease: int) -> int | None:
+        can_count = self._home.has_mends and self._items._kept is not None
+        return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
+
+    @query
+    def _count_done(self) -> int:
+        return self._jobs_done
 
     @command
     def _refuse_leases(self, leases: list[int], stamp: int | None) -> None:
@@ -531,6 +537,11 @@ class Queue(QueueState[V]):
     @query
     def _cancelled_leases(self) -> list[int]:
         return list(self._jobs_cancelled)
+
+    @query
+    def _count_leases(self) -> tuple[int, int]:
+        """Consumers of format 6 ask this. The answer keeps them from waiting for others."""
+        return 0, 0
 
     # Waiting
 

@@ -70,7 +70,7 @@ class JobRecord(NamedTuple):
     losses: int = 0
     """How many of its leases have run out."""
     refusals: int = 0
-    """How often a consumer could not read it."""
+    """How often a consumer could not read it, or its handler has lacked room."""
     error: str | None = None
     ending: Literal["done", "failed", "cancelled"] | None = None
     ended_at: float | None = None
@@ -173,6 +173,8 @@ class QueueState(Collection[V]):
     """The highest number that a job could have when this one's retry became due. It comes after these."""
     _job_salts: Table[int, str]
     """The end of the ids from this number on. Numbers alone recur in other queues, and after `clear` or a restore."""
+    _jobs_done: Local[int] = 0
+    """At this replica. Only its changes mean anything."""
     _ready: Local[ReadyItems]
     _restored_ready: Local[ReadyItems | None] = None
     """Those of a snapshot, from `_prepare_load` until `load`."""
@@ -421,6 +423,7 @@ class QueueState(Collection[V]):
         if (job := self._close_lease(lease)) is None:
             return False
         number, record = job
+        self._jobs_done += 1
         self._retire_job(number, self._as_ended(number, record, "done", 1, result) if record.keep_s else record)
         return True
 

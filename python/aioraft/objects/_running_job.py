@@ -28,11 +28,13 @@ __all__ = [
     "RunningJob",
     "current_job",
     "held_job",
-    "lacked_room",
 ]
 
 _ERROR_BYTES_MAX: Final = 500
 """It fits into an entry, whatever `Config.max_entry_bytes` is."""
+
+_UNCOUNTED_DELAY_S: Final = 2.0
+"""Where a queue cannot count refusals, their pauses do not grow."""
 
 SHORT_RESULT_BYTES: Final = 72
 """Such a result takes less memory than the end of its job frees."""
@@ -81,8 +83,6 @@ class HeldJob:
         self.is_kept = is_kept
         self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
         self.interrupt: Callable[[str], None] = lambda reason: None
-        self.is_marked = False
-        """Whether it has failed, and comes back with the mark `RETRIED`."""
         self.is_wanted_back = self.has_asked_to_end = False
         """For a handler on a thread, as those of a `Claim`."""
 
@@ -129,8 +129,6 @@ class HeldJob:
             try:
                 if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
                     log_set_aside(queue._name, terms.id, terms.attempt, text)
-                else:
-                    self.is_marked = True
             except MemoryLimitError:
                 return False
             except ConfigError:
@@ -141,17 +139,26 @@ class HeldJob:
             await queue.give_back(self.lease, delay_s(attempt), timeout=None)
         return True
 
-    async def postpone(self, error: BaseException, delay_s: float) -> None:
-        """As `fail`, but it uses no attempt."""
+    async def postpone(self, error: BaseException, delay_s: Callable[[int], float]) -> None:
+        """As `fail`, but it uses no attempt. `delay_s` gets the number of this refusal."""
+        queue = self.queue
         with contextlib.suppress(ConfigError, MemoryLimitError):
-            if self.is_kept and await self.queue._can_postpone(stale=True, timeout=None):
-                await self.queue._postpone_lease(self.lease, _describe(error), delay_s, timeout=None)
+            if (earlier := await queue._count_refusals(self.lease, stale=True, timeout=None)) is not None:
+                await queue._postpone_lease(self.lease, _describe(error), delay_s(earlier + 1), timeout=None)
                 return
-        await self.queue.give_back(self.lease, delay_s, counts=False, timeout=None)
+        await queue.give_back(self.lease, max(delay_s(1), _UNCOUNTED_DELAY_S), counts=False, timeout=None)
+
+    async def lacked_room(self, error: BaseException) -> bool:
+        """Whether its handler was refused room that others can make (rule J4).
+
+        Its own queue may be full of such jobs. If that has room, the name in the error was of another group's queue.
+        """
+        if _is_lack_of_room(error, self.queue._name):
+            return True
+        return _is_lack_of_room(error, None) and bool(await self.queue._has_room(stale=True, timeout=None))
 
 
-def lacked_room(error: BaseException, queue_name: str) -> bool:
-    """Whether a handler was refused room that others can make (rule J4). Its own queue may be full of such jobs."""
+def _is_lack_of_room(error: BaseException, queue_name: str | None) -> bool:
     seen: set[int] = set()
     cause: BaseException | None = error
     while cause is not None and id(cause) not in seen:
@@ -162,7 +169,7 @@ def lacked_room(error: BaseException, queue_name: str) -> bool:
             return True
         if isinstance(cause, BaseExceptionGroup):
             parts = cast("BaseExceptionGroup[BaseException]", cause).exceptions
-            return all(id(it) not in seen and lacked_room(it, queue_name) for it in parts)
+            return all(id(it) not in seen and _is_lack_of_room(it, queue_name) for it in parts)
         cause = cause.__cause__
     return False
 

@@ -15,7 +15,6 @@ from .._runtime import runtime
 from .._runtime._other_loops import on_loop
 from ..coordination._timer import Timer
 from ..objects._consumer import Consumer
-from ..objects._queue_state import RETRIED
 
 __all__ = ["POLL_S", "Followers"]
 
@@ -111,7 +110,6 @@ async def _activity(follower: Timer | Consumer, timers: list[Timer]) -> _Activit
 
 async def _of_consumer(consumer: Consumer) -> _Activity:
     intake = consumer.intake
-    intake.accept(RETRIED)  # its rests pass with the skipped time
     has_job = await consumer.queue._has_ready_without(intake.avoided)
     handled = [job.is_handled for job in intake.jobs.values()]
     will_take = has_job and len(handled) < consumer.concurrency

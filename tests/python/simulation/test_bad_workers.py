@@ -85,7 +85,7 @@ def test_j3_all_workers_go_on_after_an_outage_beside_a_long_job():
     play(script, *[consuming(functools.partial(work, it)) for it in range(3)], queue=Queue[int], items=range(41))
 
 
-@pytest.mark.parametrize(("work_s", "bad", "seconds"), [(0, 300, 6), (2, 20, 22)])
+@pytest.mark.parametrize(("work_s", "bad", "seconds"), [(0, 200, 7), (2, 20, 22)])
 def test_j3_a_run_of_bad_jobs_does_not_stop_sound_workers(work_s, bad, seconds):
     done = []
 

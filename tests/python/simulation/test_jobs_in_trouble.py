@@ -132,6 +132,21 @@ async def test_j3_a_retry_goes_behind_the_jobs_that_were_ready_before_it(*, endl
     assert order == [0, 1, 0, 2, 3, 4, 5, 1, 3, 6, 1]
 
 
+@pytest.mark.parametrize("name", ["jobs", "own"])
+@in_a_worker()
+async def test_j3_a_good_retry_gets_through_a_run_of_bad_jobs(name, *, worker):
+    async def work(mail):
+        if mail.number < 100 or current_job().attempt == 1:
+            raise LookupError
+        done.set()
+
+    jobs, done = worker.objects[name], asyncio.Event()
+    for number in range(101):
+        await jobs.put(Mail(number=number))
+    async with consumed(jobs, work):
+        await asyncio.wait_for(done.wait(), 15)
+
+
 @in_a_worker()
 async def test_retries_spread_within_their_bounds(*, endless):
     times = [[] for _ in range(4)]
@@ -202,10 +217,10 @@ def test_j4_a_job_waits_for_memory_without_an_attempt(way, monkeypatch):
         count = await fill(jobs, rows, 0)
         async with consumed(jobs, work):
             await asyncio.sleep(12)
-            assert count < len(calls) < 5 * count
+            assert count < len(calls) <= (7 if "former" in way else 5) * count
             assert "former" in way or "MemoryLimitError" in (await jobs.status(calls[0].id)).error
             await rows.clear()
-            await asyncio.wait_for(until_empty(jobs), 7)
+            await asyncio.wait_for(until_empty(jobs), 17)
         assert (await rows.size(), {it.attempt for it in calls}) == (count, {1})
 
     if "former" in way:
@@ -255,6 +270,16 @@ async def test_j4_items_that_never_fit_a_queue_use_attempts(*, jobs, narrow):
     await asyncio.gather(narrow.put(0), narrow.put(1))
     async with consumed(narrow, aioraft.transactional(lambda t, item: t.on(narrow).put(item))):
         assert "the queue is full" in (await wait_until(narrow.failed_jobs))[0].error
+
+
+@in_a_worker()
+async def test_j4_a_full_queue_of_the_same_name_in_another_group_is_another_queue(*, worker):
+    stages = worker.groups("stages", lambda: Queue[int](maxsize=2, attempts=1))
+    first, second = [(await stages.open(it)).state for it in "ab"]
+    await asyncio.gather(first.put(0), second.put(0), second.put(0))
+    async with consumed(first, second.put):
+        await asyncio.sleep(2)
+    assert (await first.size(), await first.failed()) == (1, [])
 
 
 # Ids
@@ -398,7 +423,38 @@ async def test_x4_a_reader_of_the_whole_queue_holds_up_no_worker(*, worker, endl
     await favoured
 
 
+@in_a_worker()
+async def test_x4_a_quick_reader_of_the_whole_queue_gets_its_turn_among_workers(*, worker, endless, rows):
+    async def report(t):
+        size = await t.on(endless).size()
+        await asyncio.sleep(0.05)
+        await t.on(rows).put("size", str(size))
+
+    await asyncio.gather(*map(endless.put, range(200)))
+    async with consumed(endless, aioraft.transactional(lambda *_: asyncio.sleep(0.01))):
+        await worker.transact(report)
+    assert int(await rows.get("size")) > 100
+
+
 # Stopping
+
+
+@in_a_worker()
+async def test_the_clean_up_of_a_cancelled_job_keeps_its_time_after_an_error_of_ours(*, endless):
+    async def work(_):
+        try:
+            await endless.cancel("a")
+            await asyncio.sleep(60)
+        finally:
+            with contextlib.suppress(aioraft.ApplyError):
+                await endless.submit(0, id="")
+            await asyncio.sleep(3)
+            is_clean.set()
+
+    is_clean = asyncio.Event()
+    await endless.submit(0, id="a")
+    async with consumed(endless, work):
+        await asyncio.wait_for(is_clean.wait(), 5)
 
 
 @pytest.mark.parametrize("where", ["a handler", "a task of a handler", "the body of a lock"])
