@@ -230,7 +230,8 @@ def test_a_command_takes_no_more_memory_than_estimated(name: str) -> None:
 
 ADD_NOTHING = {
     *("delete", "compare_and_delete", "delete_prefix", "pop", "discard", "remove", "clear"),
-    *("renew", "done", "give_back", "set_limits", "cancel", "retry", "_finish_leases", "_refuse_leases"),
+    *("renew", "give_back", "set_limits", "cancel", "retry", "_finish_leases", "_refuse_leases"),
+    "_add_result_shape",  # one row for each class of results
 }
 
 
