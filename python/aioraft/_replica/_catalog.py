@@ -19,7 +19,7 @@ from ..objects._replicated import Replicated, schema_of
 from ._accepted import AcceptedBuilds
 from ._fields import InitialFields, read_fields
 from ._held import Held, link_of
-from ._own_classes import hand_over
+from ._own_classes import hand_over, suspend_overrides
 from ._uses import Uses
 
 __all__ = ["Catalog", "has_rows"]
@@ -203,6 +203,8 @@ class Catalog:
     def _update_targets(self) -> None:
         self.targets.clear()  # others refer to this dict
         self.targets.update(self.targets_with(self.held))
+        for name, it in self._with_one_name.items():
+            suspend_overrides(it, is_held=name in self.held)
 
     # Snapshots
 

@@ -17,7 +17,7 @@ from .._codec._shapes import Shape, load, shape_of
 from .._codec._translation import WHOLE, Misfit
 from .._codec._values import decoder, encoder, raw
 from .._errors import ConfigError, UnreadableValueError
-from ..objects._declarations import declaration_of, key_hint, value_hint
+from ..objects._declarations import declaration_of, key_hint, overridden_helpers, value_hint
 from ..objects._kept import value_in, with_value
 from ..objects._replicated import Replicated
 from ..objects._signature import Signature
@@ -25,7 +25,16 @@ from ..objects._stored_types import types_of
 from ..objects._table import Table
 from ._held import Held
 
-__all__ = ["check_caller", "decoding", "hand_over", "why_no_heir", "why_unreadable"]
+__all__ = ["check_caller", "decoding", "hand_over", "suspend_overrides", "why_no_heir", "why_unreadable"]
+
+
+def suspend_overrides(target: Replicated, *, is_held: bool) -> None:
+    """In the catalog, an entry must do the same as on the members that lack this class."""
+    for name, function in overridden_helpers(target._schema()).items():
+        if is_held:
+            vars(target)[name] = types.MethodType(function, target)
+        else:
+            vars(target).pop(name, None)
 
 
 def why_no_heir(name: str, held: Held, heir: Replicated | None) -> str | None:
@@ -54,6 +63,7 @@ def hand_over(name: str, held: Held, heir: Replicated | None) -> None:
     """Convert all rows to the types of `heir`, which may be the instance that has them. Raises `TypeChanged`."""
     if (refusal := why_no_heir(name, held, heir)) is not None or heir is None:
         raise TypeChanged(f"the other members have a class of their own for it now: {refusal}")
+    suspend_overrides(heir, is_held=False)
     read_value, convert_key = _reader(held, heir), _key_conversion(name, held, heir).convert
     read_key = decoder(key_hint(heir._schema()))
     tables: dict[str, Table[Any, Any]] = {table: getattr(heir, table)._stage() for table in held.schema.tables}

@@ -24,7 +24,16 @@ from ._stored_types import types_of
 from ._topic import Topic
 from ._value_signature import K, V
 
-__all__ = ["declaration_of", "held_class", "is_plain", "key_hint", "ready_made_base", "value_hint", "was_always_plain"]
+__all__ = [
+    "declaration_of",
+    "held_class",
+    "is_plain",
+    "key_hint",
+    "overridden_helpers",
+    "ready_made_base",
+    "value_hint",
+    "was_always_plain",
+]
 
 _CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set, Topic)}
 
@@ -74,6 +83,15 @@ def _types_of_own_queries(schema: Schema) -> list[Shape]:
 def _overridden(schema: Schema) -> list[str]:
     functions = inspect.getmembers(ready_made_base(schema.cls), inspect.isfunction)
     return [name for name, it in functions if not name.startswith("__") and getattr(schema.cls, name) is not it]
+
+
+@functools.cache
+def overridden_helpers(schema: Schema) -> dict[str, Callable[..., Any]]:
+    """Return the ready-made class's own forms of the overridden methods through which entries change the state."""
+    if (base := ready_made_base(schema.cls)) is None:
+        return {}
+    found = {name: getattr(base, name) for name in _overridden(schema) if name.startswith("_") or name == "wake"}
+    return {name: it for name, it in found.items() if not hasattr(it, "made_by")}
 
 
 @functools.cache

@@ -1,6 +1,7 @@
 # mypy: ignore-errors
 """Rule E15: an object keeps what it can do, whatever class a deployment gives it."""
 
+import asyncio
 import datetime
 import enum
 import functools
@@ -122,3 +123,23 @@ def test_e15_a_set_takes_members_and_loses_none_that_a_build_lacks():
         assert await service(lambda it: it.pop(), 2) is More.EU
 
     play(script, Set[Few], 2)
+
+
+def test_e15_overridden_helpers_take_effect_with_the_last_node():
+    class Doubling(Dict[int]):
+        def _store(self, key, value):
+            super()._store(key, 2 * value)
+
+        def wake(self):
+            """Keep expired keys."""
+
+    async def script(service):
+        await service(lambda it: it.clear())
+        for number, expected in (1, {"a": 1}), (2, {"a": 2, "b": 2}):
+            await service.deploy(Doubling, number)
+            await service(lambda it: it.put("a", 1), 2)
+            await service(lambda it: it.put("b", 1, ttl=0.1), 2)
+            await asyncio.sleep(1)
+            assert [await service(lambda it: it.items(), at) for at in (1, 2)] == [expected] * 2
+
+    play(script, Dict[int], 2)
