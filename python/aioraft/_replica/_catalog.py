@@ -14,7 +14,7 @@ from .._codec._conversion import TypeChanged
 from .._errors import ConfigError
 from .._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Mend, Registration
 from .._wire._notes import Note
-from ..objects._declarations import declaration_of, held_class, is_plain
+from ..objects._declarations import declaration_of, held_class, is_plain, was_always_plain
 from ..objects._replicated import Replicated, schema_of
 from ._accepted import AcceptedBuilds
 from ._fields import InitialFields, read_fields
@@ -27,6 +27,16 @@ __all__ = ["Catalog", "has_rows"]
 
 def has_rows(target: Replicated) -> bool:
     return any(getattr(target, table) for table in target._schema().tables)
+
+
+def _shared_decoded(declared: Mapping[str, Replicated]) -> set[str]:
+    """Return the objects that another one refers to, and whose values format 6 has decoded for that one's commands."""
+    referred = {id(value) for it in declared.values() for value in vars(it).values()}
+    return {
+        name
+        for name, it in declared.items()
+        if id(it) in referred and hasattr(it, "_value_tables") and not was_always_plain(it._schema())
+    }
 
 
 class Catalog:
@@ -49,10 +59,12 @@ class Catalog:
         """Whether no former release has written into the log."""
         names = Counter(map(id, declared.values()))
         self._with_one_name = {name: it for name, it in declared.items() if names[id(it)] == 1}
+        shared = _shared_decoded(declared)
         self.plain: dict[str, Declaration] = {
             name: declaration
             for name, it in self._with_one_name.items()
             if is_plain(it._schema())
+            and name not in shared
             and len(name.encode()) <= NAME_BYTES_MAX
             and (declaration := declaration_of(it._schema()))
         }

@@ -44,7 +44,8 @@ class Uses:
         return (
             f"{name!r} would lose what the application uses: {', '.join(uses)}. A {held.kind} with commands or fields "
             "of its own, or with a second name, lacks that. Keep it as it was, and write the command as a transaction; "
-            "or give the new object another name. Queries of your own are no obstacle"
+            "or give the new object another name. Queries of your own are no obstacle, unless another object has this "
+            "one as an attribute"
         )
 
     def save(self, held: Mapping[str, Held]) -> dict[str, Any]:

@@ -10,7 +10,8 @@ from typing import Literal
 import pytest
 
 import aioraft
-from aioraft.objects import Dict, Map, Queue, Set, Topic
+from aioraft.objects import Dict, Local, Map, Queue, Set, Topic
+from aioraft.testing import World
 from records import BOLT, Item, record
 from rollouts import play
 
@@ -143,3 +144,33 @@ def test_e15_overridden_helpers_take_effect_with_the_last_node():
             assert [await service(lambda it: it.items(), at) for at in (1, 2)] == [expected] * 2
 
     play(script, Dict[int], 2)
+
+
+def test_e15_the_commands_of_another_object_still_get_decoded_values():
+    class Stock(Dict[int]):
+        @aioraft.query
+        def total(self) -> int:
+            return sum(self._items.values())
+
+    class Shop(aioraft.Replicated):
+        stock: Local[Stock]
+
+        def __init__(self, stock):
+            self.stock = stock
+
+        @aioraft.command
+        def restock(self) -> None:
+            self.stock._items["a"] = 5
+
+    async def main(_):
+        async with aioraft.Node.from_env(objects={"stock": (stock := Stock()), "shop": (shop := Shop(stock))}):
+            await stock.put("a", 1)
+            await shop.restock()
+            totals.put_nowait(await stock.total())
+            await asyncio.Event().wait()
+
+    async def script():
+        assert await totals.get() == 5
+
+    totals = asyncio.Queue()
+    World(1, processes=1, main=main).play(script, timeout=60)
