@@ -69,7 +69,7 @@ class Method:
         self.has_defect = False
         """Whether it has raised an exception that was logged as a defect of aioraft."""
         self.signature = signature
-        self.is_mended = is_mended(signature.function)
+        self.is_mended = is_mended(signature.function) or (signature.is_mended_if_decoded and not is_kept)
         is_own = not is_kept and not type(target).__module__.startswith("aioraft.")
         self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
         """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""

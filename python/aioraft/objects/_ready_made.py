@@ -4,6 +4,7 @@
 
 from __future__ import annotations
 
+import enum
 import functools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Any, Generic, TypeVar, Unpack, cast
@@ -72,8 +73,13 @@ _ELEMENT: Any = E
 """The same as a value, which it cannot be inside of `Set`."""
 
 
+def _as_key(element: object, *, has_mends: bool = True) -> Any:
+    """Outside of the catalog, a command gets the member of an enum. Format 6 could not store that (rule R2)."""
+    return element.value if has_mends and isinstance(element, enum.Enum) else element
+
+
 def _has_element(target: Set[Any], element: object) -> bool:
-    return element in target.elements
+    return _as_key(element) in target.elements
 
 
 class Set(Replicated, Generic[E]):
@@ -85,15 +91,20 @@ class Set(Replicated, Generic[E]):
     def _signature_of(
         cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
     ) -> Signature:
+        element = shape_of(fill_in(_ELEMENT, dict(known)))
         returns_elements = function.__module__ == __name__ and function.__name__ in ("all", "pop", "_scan_page")
-        if returns_elements and has_members(shape_of(fill_in(_ELEMENT, dict(known)))):
+        if returns_elements and has_members(element):
             return MembersSignature(function, known, what, _ELEMENT)
-        return Signature(function, known, what, raises)
+        signature = Signature(function, known, what, raises)
+        if function.__module__ == __name__ and function.__name__ in ("add", "discard", "update"):
+            signature.is_mended_if_decoded = any(it.kind == "enum" for it in element.walk())
+        return signature
 
     @command
     @grows(unless=_has_element)
     def add(self, element: E, **_: Unpack[Writes]) -> bool:
         """Add an element; return whether it is new."""
+        element = _as_key(element, has_mends=self._home.has_mends)
         is_new = element not in self.elements
         self.elements[element] = None
         return is_new
@@ -102,7 +113,7 @@ class Set(Replicated, Generic[E]):
     @looks_up("element")
     def discard(self, element: E, **_: Unpack[Writes]) -> bool:
         """Remove an element; return whether it was there."""
-        return self.elements.pop(element, False) is None
+        return self.elements.pop(_as_key(element, has_mends=self._home.has_mends), False) is None
 
     @command
     @grows(is_bulk=True)
@@ -110,7 +121,7 @@ class Set(Replicated, Generic[E]):
         """Add several elements; return how many of them are new."""
         size = len(self.elements)
         for element in elements:
-            self.elements[element] = None
+            self.elements[_as_key(element, has_mends=self._home.has_mends)] = None
         return len(self.elements) - size
 
     @command
@@ -127,7 +138,7 @@ class Set(Replicated, Generic[E]):
     @looks_up("element")
     def has(self, element: E, **_: Unpack[Reads]) -> bool:
         """Return whether the element is there."""
-        return element in self.elements
+        return _has_element(self, element)
 
     @query
     def size(self, **_: Unpack[Reads]) -> int:

@@ -71,6 +71,8 @@ class Signature:
     steps: Steps | None = None
     returns_values = False
     """Whether its result has stored values of a ready-made object."""
+    is_mended_if_decoded = False
+    """Whether it counts as `mended` outside of the catalog."""
     unfiltered: Signature | None = None
     """Set on the copy of a query that hides overdue keys."""
     ttl_at: int | None = None

@@ -174,3 +174,21 @@ def test_e15_the_commands_of_another_object_still_get_decoded_values():
 
     totals = asyncio.Queue()
     World(1, processes=1, main=main).play(script, timeout=60)
+
+
+@pytest.mark.parametrize("change", ["migration", nightly("command")])
+def test_e15_a_set_takes_members_also_outside_of_the_catalog(change):
+    async def use(it):
+        assert await it.has(new.S)
+        assert (await it.discard(new.S), await it.add(new.L), await it.update([new.L, new.S])) == (True, True, 1)
+        assert await it.all() == [new.L, new.S]
+
+    async def script(service):
+        await service(lambda it: it.add(old.S))
+        await service.deploy(with_command(Set[old]) if new is old else Set[new])
+        await service(use)
+
+    old = new = enum.Enum("Size", "S L")
+    if change == "migration":
+        aioraft.migration(new := enum.Enum("Size", "XS S L"), version=2)(lambda value: value + 1)
+    play(script, Set[old])
