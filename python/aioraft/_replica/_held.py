@@ -133,9 +133,15 @@ class Held:
         """Return why this build's enums or literals do not continue those in the keys of the nodes."""
         if self.own is None or self.own.keys == self.keys:
             return None
+        own = shape_in(describe(shape_of(key_hint(self.target._schema()))))
+        return why_keys_misread(self.keys, own, self.stored_keys())
+
+    def stored_keys(self) -> Iterator[Any]:
         target: Any = self.target
-        stored = target.elements if self.kind == "Set" else (row[0] for _, row in target._items._under(""))
-        return why_keys_misread(self.keys, shape_in(describe(shape_of(key_hint(target._schema())))), stored)
+        if self.kind == "Set":
+            yield from target.elements
+        elif self.kind == "Map":
+            yield from (row[0] for _, row in target._items._under(""))
 
     def values(self) -> Iterator[bytes]:
         for name in self.tables:

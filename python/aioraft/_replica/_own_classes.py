@@ -48,6 +48,19 @@ def why_no_heir(name: str, held: Held, heir: Replicated | None) -> str | None:
     return next(iter(_key_conversion(name, held, heir).refusals), None)
 
 
+def _why_keys_unreadable(name: str, held: Held, heir: Replicated) -> str | None:
+    """Return why `hand_over` would fail at a stored key, and so stop every node."""
+    convert, read = _key_conversion(name, held, heir).convert, decoder(key_hint(heir._schema()))
+    try:
+        for key in held.stored_keys():
+            converted = convert(encoder()(key))
+            if held.kind == "Map":
+                read(converted)
+    except (TypeChanged, ValueError) as problem:
+        return f"a stored key of {name!r} cannot be read: {problem}"
+    return None
+
+
 def why_unreadable(name: str, held: Held, heir: Replicated) -> str | None:
     """Return why `hand_over` would fail at a stored value, and so stop every node."""
     read_value = _reader(held, heir)
@@ -56,7 +69,7 @@ def why_unreadable(name: str, held: Held, heir: Replicated) -> str | None:
             read_value(value)
     except ValueError as problem:
         return f"a stored value of {name!r} cannot be read: {problem}"
-    return None
+    return _why_keys_unreadable(name, held, heir)
 
 
 def hand_over(name: str, held: Held, heir: Replicated | None) -> None:

@@ -192,3 +192,18 @@ def test_e15_a_set_takes_members_also_outside_of_the_catalog(change):
     if change == "migration":
         aioraft.migration(new := enum.Enum("Size", "XS S L"), version=2)(lambda value: value + 1)
     play(script, Set[old])
+
+
+def test_e15_a_key_that_a_new_class_cannot_read_stops_no_node():
+    async def script(service):
+        await service(lambda it: it.put(Few.EU, 1))
+        await service.deploy(Map[More, int])
+        await service(lambda it: it.put(More.US, 2))
+        await service.deploy(with_command(Map[Few, int]))
+        with pytest.raises(aioraft.RaftError, match="stored key"):
+            await service(lambda it: it.nothing())
+        assert await service(lambda it: it.get(Few.EU)) == 1
+        await service.deploy(Map[More, int])
+        assert await service(lambda it: it.items()) == {More.EU: 1, More.US: 2}
+
+    play(script, Map[Few, int])
