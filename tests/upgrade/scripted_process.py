@@ -27,6 +27,7 @@ FIELDS = {
     "list under from_env": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
+    "field": {"count": (int, ...)},
     "command": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
     "added": {"count": (int, ...), "paid": (bool, False)},
@@ -57,6 +58,9 @@ def rename_count(old):
 
 
 class Jobs(Queue[Order]):
+    if BUILD == "field":
+        extra: int = 0
+
     @(aioraft.command if BUILD == "command" else aioraft.query)
     def total(self) -> int:
         return sum(item.count for _, item in self._items.values())
@@ -77,7 +81,7 @@ objects = {
     "hits": Counter(),
     "tags": Set[str](),
 }
-if BUILD in ("query", "more regions", "command"):
+if BUILD in ("query", "more regions", "command", "field"):
     objects |= {"jobs": Jobs(), "sales": Sales(), "regions": Map[Region, Order]()}
 if BUILD == "events":
     objects["events"] = aioraft.objects.Topic[Order]()

@@ -50,19 +50,23 @@ async def test_a_new_member_of_the_enum_waits_for_the_last_upgrade(run):
     assert await run(1, put.format(30)) == 2
 
 
-async def test_a_class_that_has_run_under_format_6_is_not_refused(run):
+@pytest.mark.parametrize("build", ["command", "field"])
+async def test_a_class_that_has_run_under_format_6_is_not_refused(run, build):
     await run.start(NODES, FORMER)
     await run(1, "await jobs.submit(Order(count=1))")
-    await run.start([1], FORMER, "command")
-    await run.roll(THIS, "command")
+    await run.start([1], FORMER, build)
+    await run.roll(THIS, build)
     assert await run(1, "await jobs.total()") == 1
 
 
-async def test_the_rows_of_format_6_show_what_is_in_use(run, capfd):
-    await run.start(NODES, FORMER)
+@pytest.mark.parametrize(("before", "build"), [("first", "command"), ("query", "field")])
+async def test_a_class_that_format_6_has_not_run_is_refused(run, capfd, before, build):
+    await run.start(NODES, FORMER, before)
+    if before == "query":
+        await run.roll(THIS, before)
     await run(1, "await jobs.submit(Order(count=1))")
     with pytest.raises(AssertionError, match="has ended"):
-        await run.start([1], THIS, "command")
+        await run.start([1], THIS, build)
         await run(1, "await calls.wait_stopped()")
     await run.running.pop(1).communicate(b"\n")
     assert "would lose" in capfd.readouterr().err

@@ -123,7 +123,7 @@ class Catalog:
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)
-        self.uses.receive(note, self.held)
+        self.uses.receive(note, self.held, before)
         return stamps != before
 
     def declare(self, registrations: list[Registration]) -> None:
