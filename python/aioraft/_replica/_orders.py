@@ -94,6 +94,12 @@ class Orders:
         self._taking_back = asyncio.create_task(self._take_back(strays))
         return self._taking_back
 
+    def _take_back_again(self, strays: Callable[[], list[str]]) -> None:
+        if self._site.core.stopped is None and not all(it.connected for it in self._site.members().values()):
+            asyncio.get_running_loop().call_later(_ANSWER_S, self._take_back_again, strays)
+        else:
+            self.take_back(strays)
+
     async def _take_back(self, strays: Callable[[], list[str]]) -> None:
         try:
             answers = (await self._compare()).values()
@@ -105,7 +111,8 @@ class Orders:
             ]
             for entry in self._entries_for(names) if names else ():
                 await self._propose(entry, OBJECT)
-        except RaftError:  # a member is down, and tries again at its start
+        except RaftError:  # a member is down, cut off or busy
+            asyncio.get_running_loop().call_later(_ANSWER_S, self._take_back_again, strays)
             return
         for name in {*strays()} - {*names}:
             _log.warning(

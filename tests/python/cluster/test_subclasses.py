@@ -162,6 +162,19 @@ async def test_an_object_does_not_return_while_its_copies_differ(tmp_path):
         vars(cluster[1])["_maxsize"] = 0
 
 
+async def test_an_object_returns_once_a_member_is_in_touch_again(tmp_path):
+    async with Deployment(tmp_path, 3, it=OwnQueue) as cluster:
+        await cluster[1].put(1)
+        for number in 1, 2:
+            await (await cluster.deploy(number, it=Queue[int])).put(1)
+        cluster.isolate(1)
+        await cluster.deploy(3, it=Queue[int])
+        await asyncio.sleep(25)
+        cluster.heal()
+        await asyncio.sleep(15)
+        await cluster[1].submit(1)
+
+
 async def test_a_client_rewrites_an_object_that_has_just_returned(tmp_path):
     async with Deployment(tmp_path, it=OwnDict[Item]) as cluster, cluster.connect() as client:
         await (items := Dict[Item].on(client, "it")).put("a", BOLT)
