@@ -110,8 +110,10 @@ def _queue_records(stored: Stored) -> Iterator[Record]:
 
 def _job_of(record: Any) -> Record:
     job = {"id": record.id, "ordering_key": record.ordering_key, "keep": record.keep_s} if record.id else {}
+    if record.error is not None:
+        job["error"] = record.error
     if record.ended_at is not None:
-        job |= {"error": record.error, "failed_at": datetime.datetime.fromtimestamp(record.ended_at, datetime.UTC)}
+        job["failed_at"] = datetime.datetime.fromtimestamp(record.ended_at, datetime.UTC)
     return {"job": job} if job else {}
 
 

@@ -58,6 +58,8 @@ async def test_jobs_are_exported_with_their_ids_errors_and_order(typed, tmp_path
         for _ in range(2):
             await old.give_back((await old.take()).lease)
         await old.retry("0")
+        await old.set_limits(attempts=2)
+        await old.give_back((await old.take()).lease)
         (file := tmp_path / "lines").write_text(await typed("export", "--node", source.nodes[0].address))
         await typed("import", str(file), "--node", target.nodes[0].address)
         assert [await new.status(it) for it in "012"] == [await old.status(it) for it in "012"]
