@@ -30,7 +30,10 @@ _log: Final = logging.getLogger("aioraft.objects")
 _ORIGINS_MAX: Final = 1024
 """A command may read a whole table. The origin of a value that it has read earlier is the row that it replaces."""
 
-_KEPT: Final = "is stored as the command left it, though its hook gives another value, which former releases read"
+_KEPT: Final = (
+    "is stored as the command left it, though its hook gives another value, which former releases read. To store that "
+    "one, put @aioraft.deterministic above this class's hook"
+)
 _VARIES: Final = "is not updated by its hook, as it was in former releases: the result may differ between nodes or runs"
 _UNPROVEN: Final = f"{_VARIES}. If it cannot, vouch for that with @aioraft.deterministic above the hook"
 _GUESSED: Final = "of a new record was updated by its hook, since it had the value for empty lists and dicts"

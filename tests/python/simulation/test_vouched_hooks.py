@@ -12,7 +12,7 @@ from rollouts import play
 RATES = {"eu": 2}
 
 
-def shop(mark):
+def shop(mark, *, extends=False):
     @dataclasses.dataclass
     class Cart:
         prices: list[int]
@@ -21,6 +21,12 @@ def shop(mark):
         @mark
         def __post_init__(self):
             self.total = sum(self.prices) * RATES["eu"]
+
+    if extends:
+
+        class Cart(Cart):
+            def __post_init__(self):
+                super().__post_init__()
 
     class Shop(aioraft.Replicated):
         carts: Table[str, Cart]
@@ -57,3 +63,14 @@ def test_the_warning_names_the_remedy_which_also_corrects_the_stored_rows(caplog
 def test_only_a_hook_can_be_vouched_for():
     with pytest.raises(aioraft.ConfigError, match="__post_init__"):
         aioraft.deterministic(shop)
+
+
+def test_the_warning_names_the_remedy_for_a_hook_that_only_calls_a_vouched_one(caplog):
+    async def script(service):
+        await service(lambda it: it.add("a", 10))
+        await service.deploy(shop(aioraft.deterministic, extends=True))
+        caplog.clear()
+        await service(lambda it: it.add("a", 10))
+        assert "@aioraft.deterministic above this class" in caplog.text
+
+    play(script, shop(lambda hook: hook))
