@@ -188,7 +188,12 @@ async def test_calls_locks_groups_watches_and_transactions_continue_across_takeo
 
 
 def test_the_node_gets_objects_with_the_same_arguments_and_later_kinds_of_groups() -> None:
-    with aioraft.sync.Node.from_env(objects={"jobs": Queue[str](maxsize=1)}) as worker:
+    with (
+        reserved_addresses(1) as members,
+        aioraft.sync.Node.from_env(
+            id=1, members=members, data_dir="data", objects={"jobs": Queue[str](maxsize=1)}
+        ) as worker,
+    ):
         jobs = worker.object(Queue[str], "jobs")
         jobs.put("first")
         with pytest.raises(aioraft.ApplyError):

@@ -6,6 +6,7 @@ They come from the node's last `Notice`, so a worker that starts while its node 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from typing import Final
 
 from ..._errors import ReadTimeoutError
@@ -35,11 +36,10 @@ class Roaming:
 
     def refresh(self) -> None:
         """Any thread may call this."""
-        if not self._session.is_open:
-            return
         if asyncio._get_running_loop() is not self._loop:
-            self._loop.call_soon_threadsafe(self.refresh)
-        elif (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
+            with contextlib.suppress(RuntimeError):  # the loop has closed
+                self._loop.call_soon_threadsafe(self.refresh)
+        elif self._session.is_open and (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
             self._build.refresh()
             terms = notice.lineage, notice.peers, encode_question(HasCode(self._build.code))
             if terms != self._terms:
