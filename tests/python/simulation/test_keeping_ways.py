@@ -1,6 +1,7 @@
 # mypy: ignore-errors
 """Rule E15: an object keeps what it can do, whatever class a deployment gives it."""
 
+import asyncio
 import datetime
 import enum
 import functools
@@ -9,7 +10,8 @@ from typing import Literal
 import pytest
 
 import aioraft
-from aioraft.objects import Dict, Map, Queue, Set, Topic
+from aioraft.objects import Dict, Local, Map, Queue, Set, Topic
+from aioraft.testing import World
 from records import BOLT, Item, record
 from rollouts import play
 
@@ -122,3 +124,86 @@ def test_e15_a_set_takes_members_and_loses_none_that_a_build_lacks():
         assert await service(lambda it: it.pop(), 2) is More.EU
 
     play(script, Set[Few], 2)
+
+
+def test_e15_overridden_helpers_take_effect_with_the_last_node():
+    class Doubling(Dict[int]):
+        def _store(self, key, value):
+            super()._store(key, 2 * value)
+
+        def wake(self):
+            """Keep expired keys."""
+
+    async def script(service):
+        await service(lambda it: it.clear())
+        for number, expected in (1, {"a": 1}), (2, {"a": 2, "b": 2}):
+            await service.deploy(Doubling, number)
+            await service(lambda it: it.put("a", 1), 2)
+            await service(lambda it: it.put("b", 1, ttl=0.1), 2)
+            await asyncio.sleep(1)
+            assert [await service(lambda it: it.items(), at) for at in (1, 2)] == [expected] * 2
+
+    play(script, Dict[int], 2)
+
+
+def test_e15_the_commands_of_another_object_still_get_decoded_values():
+    class Stock(Dict[int]):
+        @aioraft.query
+        def total(self) -> int:
+            return sum(self._items.values())
+
+    class Shop(aioraft.Replicated):
+        stock: Local[Stock]
+
+        def __init__(self, stock):
+            self.stock = stock
+
+        @aioraft.command
+        def restock(self) -> None:
+            self.stock._items["a"] = 5
+
+    async def main(_):
+        async with aioraft.Node.from_env(objects={"stock": (stock := Stock()), "shop": (shop := Shop(stock))}):
+            await stock.put("a", 1)
+            await shop.restock()
+            totals.put_nowait(await stock.total())
+            await asyncio.Event().wait()
+
+    async def script():
+        assert await totals.get() == 5
+
+    totals = asyncio.Queue()
+    World(1, processes=1, main=main).play(script, timeout=60)
+
+
+@pytest.mark.parametrize("change", ["migration", nightly("command")])
+def test_e15_a_set_takes_members_also_outside_of_the_catalog(change):
+    async def use(it):
+        assert await it.has(new.S)
+        assert (await it.discard(new.S), await it.add(new.L), await it.update([new.L, new.S])) == (True, True, 1)
+        assert await it.all() == [new.L, new.S]
+
+    async def script(service):
+        await service(lambda it: it.add(old.S))
+        await service.deploy(with_command(Set[old]) if new is old else Set[new])
+        await service(use)
+
+    old = new = enum.Enum("Size", "S L")
+    if change == "migration":
+        aioraft.migration(new := enum.Enum("Size", "XS S L"), version=2)(lambda value: value + 1)
+    play(script, Set[old])
+
+
+def test_e15_a_key_that_a_new_class_cannot_read_stops_no_node():
+    async def script(service):
+        await service(lambda it: it.put(Few.EU, 1))
+        await service.deploy(Map[More, int])
+        await service(lambda it: it.put(More.US, 2))
+        await service.deploy(with_command(Map[Few, int]))
+        with pytest.raises(aioraft.RaftError, match="stored key"):
+            await service(lambda it: it.nothing())
+        assert await service(lambda it: it.get(Few.EU)) == 1
+        await service.deploy(Map[More, int])
+        assert await service(lambda it: it.items()) == {More.EU: 1, More.US: 2}
+
+    play(script, Map[Few, int])
