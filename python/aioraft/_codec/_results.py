@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import functools
+import logging
 import types
 import zlib
 from collections.abc import Callable, Mapping
@@ -21,7 +22,7 @@ from ._lowering import unchanged
 from ._migrating import Migrating, with_present_keys
 from ._pairing import Place, Step, is_map, member_of, places_in
 from ._shapes import TAG, UNSET_KEY, Shape, shape_of
-from ._translation import Manner
+from ._translation import WHOLE, Manner
 from ._values import PLAIN, decoder, encoder, raw, writer
 
 __all__ = [
@@ -162,10 +163,8 @@ def _fitted(value: Any, own: Shape, shapes: Mapping[bytes, Stamped]) -> Any:
                 return value
             items = decoder(types.GenericAlias(list, raw()))(data)
             value = [msgspec().msgpack.Ext(_INSTANCE, stamp + bytes(it)) for it in items]
-        elif (translate := _translator(shapes[stamp], own, value.code)) is not None:
-            return raw()(translate(data))
         else:
-            value = builtin(data)
+            return raw()(_translator(shapes[stamp], own, value.code)(data))
     member = member_of(own, value)[0]
     if member is not None and member.kind == "record" and is_map(value):
         with_present_keys(value, stored := _as_stored(member))
@@ -189,26 +188,37 @@ def _as_stored(own: Shape) -> Shape:
 
 
 @functools.lru_cache(1024)
-def _translator(shape: Stamped, own: Shape, code: int) -> Callable[[bytes], bytes] | None:
-    """Return None if the reader asks for a type that is no later or earlier build of the writer's."""
+def _translator(shape: Stamped, own: Shape, code: int) -> Callable[[bytes], bytes]:
     if own.kind == "Any" or shape[:STAMP_BYTES] == _stamped(own)[:STAMP_BYTES]:
         return unchanged
     lineage = lineage_of(
         (Link(0, mended(zlib.decompress(shape[STAMP_BYTES:])), 0, 0), Link(1, mended(describe(own)), 0, 0))
     )
     written = lineage.shapes[0]
-    if code == _INSTANCE and all(it.name != written.name for it in own.members):  # `Queue.result` takes any class
-        if all(it.version == 1 for it in own.walk()):
-            return None
-        if all(it.version != written.version for it in own.members if it.name):
-            raise ValueError(
-                f"it is a {written} of version {written.version}, and {own} has other migrations: read it as "
-                f"{written}, or without a type"
-            )
-    return lineage.migrating((0,), 1, own, Manner.PLAIN, _OfResult).of
+    if code == _DECLARED or any(it.name == written.name for it in own.members):
+        return lineage.migrating((0,), 1, own, Manner.PLAIN, _OfResult).of
+    # `Queue.result` takes any class with fitting fields, whose versions say nothing about those of the writer's.
+    names = {it.name for it in written.walk()}
+    if skipped := sorted({it.name for it in own.walk() if it.version > 1} - names):
+        logging.getLogger("aioraft.objects").warning(
+            "a result of the class %s is read as %s, without the migrations of %s: if that class was renamed, and its "
+            "results need them, keep its former name until those have expired",
+            *(written, own, " and ".join(skipped)),
+        )
+    has_versions = any(it.version > 1 for it in (*own.walk(), *written.walk()))
+    read = lineage.migrating((0,), 1, own, Manner.PLAIN, _OfOtherClass).builtin if has_versions else builtin
+    return lambda data: encoder()(_fitted(read(data), own, {}))
 
 
 class _OfResult(Migrating):
     def _plan_untyped(self, new: Shape, place: Place) -> Step:
         """Today's build may have written it: an instance of a generic class does not name its parameters."""
         return functools.partial(_fitted, own=self._declared[new], shapes={}) if new in self._declared else unchanged
+
+
+class _OfOtherClass(_OfResult):
+    """Converts only the inner types that the reader's class has too."""
+
+    def __init__(self, old: Shape, *rest: Any) -> None:
+        super().__init__(old, *rest)
+        self.step = self._plan(old, self._with_present_parts(old, None, {}), (WHOLE, None))

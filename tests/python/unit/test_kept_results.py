@@ -69,12 +69,19 @@ def test_a_result_is_read_by_the_classes_that_it_had(result, hint, expected):
 
 
 @pytest.mark.parametrize(
-    ("result", "hint", "says"),
-    [(TWICE, Item, "newer build"), (record("Bill", name=str, count=int)("a", 1), Doubled, "other migrations")],
+    ("result", "hint"), [(TWICE, Item), (record("Bill", item=Doubled)(TWICE), record("View", item=Item))]
 )
-def test_no_result_is_read_in_a_wrong_version(result, hint, says):
-    with pytest.raises(ValueError, match=says):
+def test_no_result_is_read_in_a_wrong_version(result, hint):
+    with pytest.raises(ValueError, match="newer build"):
         read(result, hint)
+
+
+@pytest.mark.parametrize("migrations", [(), (doubled,)])
+def test_another_class_runs_only_the_migrations_of_the_types_that_the_result_had(migrations, caplog):
+    bill = record("Bill", name=str, items=list[Item])
+    view = migrated(record("View", name=Loud, items=list[Doubled], tags=(list[int], lambda: [1])), *migrations)
+    assert read(bill("a", [BOLT]), view) == view("a", [TWICE])
+    assert "without the migrations" in caplog.text
 
 
 @pytest.mark.parametrize("size", range(7, 15))
