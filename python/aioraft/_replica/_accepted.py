@@ -6,10 +6,12 @@ entry's effect depends on this record: format 6 does not keep it.
 
 from __future__ import annotations
 
+import functools
 import zlib
 from collections.abc import Container, Mapping
 from typing import Any, Final
 
+from .._codec._defaults import without_moments
 from .._wire._catalog import Declaration
 from .._wire._notes import Note
 from ._held import Held
@@ -23,8 +25,9 @@ _UNKNOWN: Final = -1
 """The digest of a build under format 6, which may have had any defaults."""
 
 
+@functools.lru_cache(1024)
 def digest_of_defaults(declaration: Declaration) -> int:
-    return zlib.crc32(declaration.values)
+    return zlib.crc32(without_moments(declaration.values))
 
 
 class AcceptedBuilds:
@@ -46,6 +49,10 @@ class AcceptedBuilds:
 
     def is_of_format_6(self, name: str, stamp: int) -> bool:
         return _UNKNOWN in self._digests.get(name, {}).get(stamp, [_UNKNOWN])
+
+    def last_of(self, name: str, node: int) -> int | None:
+        """Return the stamp of a node's last accepted build."""
+        return self._running.get(name, {}).get(node)
 
     def beside(self, name: str, node: int, members: Container[int]) -> list[int]:
         """Return the stamps of the other members; if there are none, the one that this node has had."""

@@ -33,22 +33,25 @@ class FieldChanges:
     # Defaults (rule E13)
 
     def refusal(self, name: str, held: Held) -> str | None:
-        return None if held.own is None or self._catalog.accepted.has_run(name, held.own) else self._unclear(name, held)
+        accepted = self._catalog.accepted
+        if held.own is None or accepted.has_run(name, held.own):
+            return None
+        return self._unclear(name, held, may_be_restart=accepted.last_of(name, self._site.id) == held.own.stamp)
 
     def refusal_in_group(self, name: str, stamp: int) -> str | None:
         """A group's node goes on, so its calls are refused. Also its queries, which would return the wrong default."""
         held = self._catalog.held[name]
         return self.refusal(name, held) if self._site.is_group and held.own and held.own.stamp == stamp else None
 
-    def _unclear(self, name: str, held: Held) -> str | None:
+    def _unclear(self, name: str, held: Held, *, may_be_restart: bool = False) -> str | None:
         if held.own is None or len((lineage := held.with_shapes(self._lookup.path(held, held.own))).links) == 1:
             return None
         stamps = self._catalog.accepted.beside(name, self._site.id, self._site.members())
         running = [lineage.numbers[it] for it in stamps if it in lineage.numbers]
         if not running or (number := lineage.numbers.get(held.own.stamp)) is None:
             return None
-        problems = unclear_defaults(lineage, number, held.own.values, running)
-        return next((f"values of {name!r} may be misread, since {it}" for it in problems), None)
+        problems = unclear_defaults(lineage, number, held.own.values, running, may_be_restart=may_be_restart)
+        return f"values of {name!r} may be misread, since {reasons}" if (reasons := "; ".join(problems)) else None
 
     # The entry `MEND_TYPES` (rules R2 and E14)
 

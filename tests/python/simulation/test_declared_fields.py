@@ -3,6 +3,7 @@
 
 import asyncio
 import enum
+from datetime import date
 
 import pytest
 
@@ -67,6 +68,27 @@ async def test_e13_a_changed_default_serves_new_values_and_its_build_always_star
 async def test_e13_a_default_may_differ_in_every_process(service):
     for started in None, 1, 2, 3, None, 4:
         await service.deploy(Dict[user(started=(int, started)) if started else Plain])
+
+
+@played(2)
+async def test_e13_a_lone_canary_restarts_with_another_host_name(service, caplog):
+    await service.deploy(Dict[Plain])
+    for host in "ab":
+        await service.deploy(Dict[user(host=(str, host))], 1)
+    assert "aioraft.added(User, host" in caplog.text
+
+
+@played(1)
+async def test_e13_the_time_of_a_start_neither_makes_a_new_build_nor_hides_one(service):
+    def build(day, is_admin):
+        return Dict[user(created=(date, date(2027, 1, day)), is_admin=(bool, is_admin))]
+
+    for day in 1, 2, 3:
+        await service.deploy(Dict[Plain])
+        await service.deploy(build(day, True))
+    await service.deploy(Dict[Plain])
+    with pytest.raises(FatalError, match="is_admin"):
+        await service.deploy(build(4, False))
 
 
 @pytest.mark.parametrize("kind", [Dict, OwnDict])
