@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._conversion import TypeChanged, builtin, migrate
-from ._descent import fields_in, matching_keys
+from ._descent import fields_in, fingerprint, matching_keys
 from ._lowering import unchanged
 from ._migrations import base_with_migration, retired
 from ._pairing import Place, Step, change_message, counterpart, is_map, moved_members, over_records, part_of, remedy_for
@@ -101,7 +101,7 @@ class Migrating(Translation):
         self.has_doubts = True  # a function may fail
         last = {new.version: new}
         while (earlier := last[min(last)].earlier) is not None and earlier.version < min(last):
-            last[earlier.version] = earlier
+            last[earlier.version] = _with_additions(earlier, last[min(last)])
         given = _with_stray_fields(last.get(old.version, old), old, new)
         prepare = self._plan(old, self._with_present_parts(given, new if new.kind == given.kind else None, {}), place)
 
@@ -160,6 +160,18 @@ class Migrating(Translation):
                 is_named = beside is not None and beside.name and part.kind != "union"
                 made[old].parts[key] = beside if beside and is_named else self._with_present_parts(part, beside, made)
         return made[old]
+
+
+def _with_additions(earlier: Shape, later: Shape) -> Shape:
+    """Let `aioraft.added` also correct the default that a field had before a migration."""
+    declared = {
+        former: later.origins[key]._replace(key=earlier.origins[former].key)
+        for former, key in matching_keys(earlier, later).items()
+        if key in later.past.added and former in earlier.origins.keys() - earlier.past.added
+        if fingerprint(earlier.parts[former]) == fingerprint(later.parts[key])
+    }
+    past = earlier.past._replace(added=earlier.past.added.union(declared))
+    return dataclasses.replace(earlier, origins=earlier.origins | declared, past=past) if declared else earlier
 
 
 def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:

@@ -154,3 +154,17 @@ def test_a_subclass_has_the_declarations_of_its_base_but_keeps_a_field_that_has_
 def test_a_wrong_declaration_is_refused(declare, says):
     with pytest.raises(aioraft.ConfigError, match=says):
         describe(shape_of(declare(record(n=int, token=pydantic.SecretStr))))
+
+
+def test_a_declaration_corrects_a_default_from_before_a_migration():
+    plain, wrong = record(n=int), record(n=int, is_admin=(bool, True))
+    right = migrated(added(record(n=int, is_admin=(bool, False)), is_admin=False), dict, dict)
+    for between in [wrong], [migrated(record(n=int, is_admin=(bool, True)), dict)]:
+        assert Mended(plain, *between, right).put(0, plain(1)).get(2) == right(1, False)
+    assert Mended(plain, wrong, right).put(1, wrong(1)).get(2) == right(1, True)
+
+
+def test_a_declaration_from_before_a_migration_is_converted_once():
+    plain, euros = record(n=int), added(record(n=int, fee=int), fee=5)
+    cents = migrated(added(record(n=int, fee=int), fee=500), lambda old: {**old, "fee": 100 * old["fee"]})
+    assert Mended(plain, euros, cents).put(0, plain(1)).get(2) == cents(1, 500)
