@@ -119,6 +119,8 @@ class Migrating(Translation):
                     replaced |= (value := without(value, TAG, UNSET_KEY))
                 showing = Showing(value, last.get(version, old if version == old.version else Shape("Any", new.name)))
                 result = self._run(showing, own, version, is_last=is_outermost and version == versions[-1])
+                if new.past.added and is_map(result):
+                    result = without(result, *_left_out(showing.returned, value if is_record else {}, own, new))
                 if is_record and is_map(result) and (base := bases[version]) is not None:
                     result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
                 if is_map(result) and TAG not in result and version + 1 in last:
@@ -194,6 +196,20 @@ def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
         origins=last.origins | stray,
         traits={**last.traits, "defaults": last.traits.get("defaults", {}) | dict.fromkeys(stray)},
     )
+
+
+def _left_out(instance: Any, argument: Any, own: Shape, record: Shape) -> list[str]:
+    """Return the declared fields for which a function's result has its class's default, which is for new values."""
+    if instance.__class__ not in own.cls.__mro__:
+        return []
+    given = getattr(instance, "model_fields_set", None)
+    return [
+        it.key
+        for it in own.fields
+        if it.key in record.past.added and it.default and hasattr(instance, it.name)
+        if argument.keys().isdisjoint((it.key, *_former_names(record, it.key)))
+        if (getattr(instance, it.name) == it.default() if given is None else it.name not in given)
+    ]
 
 
 def _former_fields(result: Any, argument: Any, given: Shape, record: Shape) -> set[str]:

@@ -66,9 +66,15 @@ class Showing:
         """By `_PLACE`: a former key, its successor, and the value that was shown."""
         self.keys: set[str] = set()
         """Those that it has added to some record."""
+        self.returned: Any = None
+        """The function's result, before it is encoded."""
 
     def call(self, function: Callable[[Any], Any], _: object) -> Any:
         self._twins.clear()  # the first value is tried twice
+        self.returned = self._result_of(function)
+        return self.returned
+
+    def _result_of(self, function: Callable[[Any], Any]) -> Any:
         try:
             return function(over_records(_copied(self._value), self._last, self._show))
         except Exception:

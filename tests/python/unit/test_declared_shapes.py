@@ -168,3 +168,23 @@ def test_a_declaration_from_before_a_migration_is_converted_once():
     plain, euros = record(n=int), added(record(n=int, fee=int), fee=5)
     cents = migrated(added(record(n=int, fee=int), fee=500), lambda old: {**old, "fee": 100 * old["fee"]})
     assert Mended(plain, euros, cents).put(0, plain(1)).get(2) == cents(1, 500)
+
+
+@pytest.mark.parametrize("default", [list, lambda: [1]])
+def test_an_instance_from_a_migration_gets_the_declared_value_of_a_later_field(default):
+    first, second = record(n=int), migrated(record(n=int), dict)
+    last = added(record(n=int, roles=(list[int], default)), roles=[2])
+    migrated(last, lambda old: last(1, [3]) if old["n"] else last(0))
+    assert [Mended(first, second, last).put(0, first(it)).get(2).roles for it in (0, 1)] == [[2], [3]]
+
+
+def test_an_instance_from_a_migration_keeps_a_stored_value_that_equals_the_default():
+    first, last = record(is_odd=bool), added(record(is_odd=(bool, False)), is_odd=True)
+    migrated(last, lambda old: last(**old))
+    assert Mended(first, last).put(0, first(False)).get(1) == last(False)
+
+
+def test_a_model_from_a_migration_keeps_a_default_that_was_given():
+    first, last = record(n=int), added(pydantic.create_model("Item", a=(int, 0), b=(int, 0)), a=1, b=1)
+    migrated(last, lambda old: last(a=0))
+    assert Mended(first, last).put(0, first(2)).get(1) == last(a=0, b=1)
