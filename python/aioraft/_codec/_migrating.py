@@ -12,7 +12,7 @@ from ._descent import fields_in, fingerprint, matching_keys
 from ._lowering import unchanged
 from ._migrations import base_with_migration, retired
 from ._pairing import Place, Step, change_message, counterpart, is_map, moved_members, over_records, part_of, remedy_for
-from ._shapes import TAG, UNSET_KEY, Shape, shape_of
+from ._shapes import SPARE, TAG, UNSET_KEY, Shape, shape_of
 from ._stored_fields import Showing, with_beyond
 from ._translation import Manner, Misfit, Rivals, Translation, values_of, without
 
@@ -71,6 +71,8 @@ class Migrating(Translation):
             beyond: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra else {}
             for key in lost.keys() & stored:
                 beyond[key] = beyond[old.origins[key].key] = lost[key](stored[key])
+                if key in new.parts and new.past.disowns(key, old.origins[key].key):
+                    beyond[old.origins[key].key + SPARE] = beyond[key]
             present = {name: key for name, key in renamed.items() if key in result}
             return with_beyond(result, beyond | {name: result[key] for name, key in present.items()}, present)
 
@@ -109,6 +111,7 @@ class Migrating(Translation):
             new in part.walk() for it in self._declared if it.version > 1 for part in it.parts.values()
         )
         has_renames = any(_former_names(it, key) for it in new.walk() for key in it.origins)
+        may_reuse = any(it.parts.keys() & (it.past.removed | it.past.targets) for it in new.walk() if it is not new)
         is_strict = any(it.is_tagged or "unknown" in it.traits for it in new.walk())
         bases = {version: base_with_migration(own.cls, version + 1) for version in versions}
 
@@ -119,6 +122,9 @@ class Migrating(Translation):
                     replaced |= (value := without(value, TAG, UNSET_KEY))
                 showing = Showing(value, last.get(version, old if version == old.version else Shape("Any", new.name)))
                 result = self._run(showing, own, version, is_last=is_outermost and version == versions[-1])
+                if may_reuse and (former := showing.with_former_fields()) is not None:
+                    meant = self._run(former, own, version, is_last=False)
+                    result = showing.with_present_fields(meant, result, last.get(version + 1, new))
                 if new.past.added and is_map(result):
                     result = without(result, *_left_out(showing.returned, value if is_record else {}, own, new))
                 if is_record and is_map(result) and (base := bases[version]) is not None:

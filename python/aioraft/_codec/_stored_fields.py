@@ -8,7 +8,8 @@ from typing import Any, Final
 from ._conversion import TypeChanged, builtin
 from ._lowering import encoder
 from ._pairing import is_map, over_records
-from ._shapes import Shape
+from ._shapes import SPARE, Shape
+from ._translation import Misfit
 
 __all__ = ["Fields", "Showing", "with_beyond"]
 
@@ -64,6 +65,8 @@ class Showing:
         self._value, self._last = value, last
         self._twins: list[list[tuple[str, str | None, Any]]] = []
         """By `_PLACE`: a former key, its successor, and the value that was shown."""
+        self._reused: dict[str, set[str]] = {}
+        """The keys that stand for another field than in `last`, by the name of their record."""
         self.keys: set[str] = set()
         """Those that it has added to some record."""
         self.returned: Any = None
@@ -81,6 +84,45 @@ class Showing:
             if not self.keys:
                 raise
         return function(_copied(self._value))  # it may take only today's fields, as `Address(**fields)` does
+
+    def with_former_fields(self) -> Showing | None:
+        """Return the call in which a name that is used again has its field of `last`. None if there is no such name."""
+
+        def reveal(fields: Any, record: Shape) -> Any:
+            for key, origin in record.origins.items():
+                if (spare := origin.key + SPARE) in fields:
+                    fields[key] = fields[spare]
+                    self._reused.setdefault(record.name, set()).add(key)
+            return fields
+
+        value = over_records(_copied(self._value), self._last, reveal)
+        return Showing(value, self._last) if self._reused else None
+
+    def with_present_fields(self, result: Any, own: Any, shape: Shape) -> Any:
+        """Give such names in that call's `result` their values in this call's `own`. Raises `Misfit`."""
+
+        def records(value: Any) -> list[tuple[Any, str]]:
+            found = list[tuple[Any, str]]()
+
+            def note(fields: Any, record: Shape) -> Any:
+                found.extend((fields, key) for key in self._reused.get(record.name, ()))
+                return fields
+
+            over_records(value, shape, note, self.keys)
+            return found
+
+        if len(former := records(result)) != len(present := records(own)):
+            raise Misfit(
+                f"a migration of {self._last} depends on a former field of {min(self._reused)}, whose name is used "
+                "again: call rewrite() in the former build, or use another name",
+                self._last.name,
+            )
+        for (fields, key), (todays, _) in zip(former, present, strict=True):
+            if key in todays.keys():  # noqa: SIM118 (`in` also finds those that are not listed)
+                fields[key] = todays[key]
+            else:
+                fields.pop(key, None)
+        return result
 
     def _show(self, fields: Any, record: Shape) -> Any:
         listed, beyond, successors = fields.keys(), getattr(fields, "beyond", {}), getattr(fields, "successors", {})

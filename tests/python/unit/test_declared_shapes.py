@@ -188,3 +188,18 @@ def test_a_model_from_a_migration_keeps_a_default_that_was_given():
     first, last = record(n=int), added(pydantic.create_model("Item", a=(int, 0), b=(int, 0)), a=1, b=1)
     migrated(last, lambda old: last(a=0))
     assert Mended(first, last).put(0, first(2)).get(1) == last(a=0, b=1)
+
+
+def moved_from_a_copy(old):
+    inner = dict(old["inner"])
+    return {"phone": inner.pop("phone"), "inner": inner}
+
+
+@pytest.mark.parametrize("earlier", [(), (dict,)])
+@pytest.mark.parametrize("move", [moved_from_a_copy, lambda old: {**old, "phone": old["inner"]["phone"]}])
+def test_a_migration_keeps_seeing_a_nested_field_whose_name_is_used_again(move, earlier):
+    first, gone = record(n=int, phone=str), removed(record(n=int), "phone")
+    again = added(removed(record(n=int, phone=(str, "")), "phone"), phone="")
+    before, between = record("Outer", inner=first), migrated(record("Outer", inner=first), *earlier)
+    after = [migrated(record("Outer", inner=it, phone=str), *earlier, move) for it in (gone, again)]
+    assert Mended(before, between, *after).put(0, before(first(1, "123"))).get(3) == after[1](again(1), "123")
