@@ -203,3 +203,8 @@ def test_a_migration_keeps_seeing_a_nested_field_whose_name_is_used_again(move, 
     before, between = record("Outer", inner=first), migrated(record("Outer", inner=first), *earlier)
     after = [migrated(record("Outer", inner=it, phone=str), *earlier, move) for it in (gone, again)]
     assert Mended(before, between, *after).put(0, before(first(1, "123"))).get(3) == after[1](again(1), "123")
+
+
+def test_a_removal_from_an_open_model_needs_the_mend_since_the_field_would_read_as_an_extra():
+    make = STYLES["open model"]
+    assert Builds(make({"note": (str, "")}), removed(make({}), "note")).lineage.needs_mend
