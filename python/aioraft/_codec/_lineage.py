@@ -138,7 +138,8 @@ class Lineage:
             keys = matching_keys(old, new)
             swapped = [it for it in unmatched_keys(old, new) if (f"{old}.{it[0]}", f"{new}.{it[1]}") in self._rivals]
             found += keys, swapped, [it[:2] for it in new.origins.values()]
-            found += new.past.targets & (old.parts.keys() - keys), new.traits.get("derives") and new.past.added
+            has_code = new.traits.get("derives") or new.version > 1  # a hook or migration, which may set a field too
+            found += new.past.targets & (old.parts.keys() - keys), has_code and new.past.added
             if new.traits.get("unknown") == "kept":
                 found += (it for it in old.parts if it not in keys and is_removed(old, it, new))
         return found

@@ -14,7 +14,7 @@ from aioraft._wire._catalog import MEND_TYPES, Mend
 from aioraft._wire._entries import OBJECT
 from aioraft.objects import Dict
 from deployments import Deployment
-from records import OwnDict, added, record, removed, renamed
+from records import OwnDict, added, migrated, record, removed, renamed
 from services import played
 
 Role, FewRoles = enum.StrEnum("Role", "GUEST USER"), enum.StrEnum("Role", "USER")
@@ -68,6 +68,14 @@ async def test_e13_a_changed_default_serves_new_values_and_its_build_always_star
 async def test_e13_a_default_may_differ_in_every_process(service):
     for started in None, 1, 2, 3, None, 4:
         await service.deploy(Dict[user(started=(int, started)) if started else Plain])
+
+
+@played(1)
+async def test_e13_the_release_that_corrects_a_default_may_have_a_migration(service):
+    fixed = migrated(added(user(is_admin=(bool, False)), is_admin=False), dict)
+    await (await service.deploy(Dict[Plain])).put("old", Plain("a"))
+    await service.deploy(Dict[Wrong])
+    assert await (await service.deploy(Dict[fixed])).get("old") == fixed("a", False)
 
 
 @played(2)
