@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from ._conversion import TypeChanged, builtin, migrate
-from ._descent import fields_in, matching_keys
+from ._descent import fields_in, fingerprint, matching_keys
 from ._lowering import unchanged
 from ._migrations import base_with_migration, retired
 from ._pairing import Place, Step, change_message, counterpart, is_map, moved_members, over_records, part_of, remedy_for
-from ._shapes import TAG, UNSET_KEY, Shape, shape_of
+from ._shapes import SPARE, TAG, UNSET_KEY, Shape, shape_of
 from ._stored_fields import Showing, with_beyond
 from ._translation import Manner, Misfit, Rivals, Translation, values_of, without
 
@@ -71,6 +71,8 @@ class Migrating(Translation):
             beyond: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra else {}
             for key in lost.keys() & stored:
                 beyond[key] = beyond[old.origins[key].key] = lost[key](stored[key])
+                if key in new.parts and new.past.disowns(key, old.origins[key].key):
+                    beyond[old.origins[key].key + SPARE] = beyond[key]
             present = {name: key for name, key in renamed.items() if key in result}
             return with_beyond(result, beyond | {name: result[key] for name, key in present.items()}, present)
 
@@ -101,7 +103,7 @@ class Migrating(Translation):
         self.has_doubts = True  # a function may fail
         last = {new.version: new}
         while (earlier := last[min(last)].earlier) is not None and earlier.version < min(last):
-            last[earlier.version] = earlier
+            last[earlier.version] = _with_additions(earlier, last[min(last)])
         given = _with_stray_fields(last.get(old.version, old), old, new)
         prepare = self._plan(old, self._with_present_parts(given, new if new.kind == given.kind else None, {}), place)
 
@@ -109,6 +111,7 @@ class Migrating(Translation):
             new in part.walk() for it in self._declared if it.version > 1 for part in it.parts.values()
         )
         has_renames = any(_former_names(it, key) for it in new.walk() for key in it.origins)
+        may_reuse = any(it.parts.keys() & (it.past.removed | it.past.targets) for it in new.walk() if it is not new)
         is_strict = any(it.is_tagged or "unknown" in it.traits for it in new.walk())
         bases = {version: base_with_migration(own.cls, version + 1) for version in versions}
 
@@ -119,6 +122,11 @@ class Migrating(Translation):
                     replaced |= (value := without(value, TAG, UNSET_KEY))
                 showing = Showing(value, last.get(version, old if version == old.version else Shape("Any", new.name)))
                 result = self._run(showing, own, version, is_last=is_outermost and version == versions[-1])
+                if may_reuse and (former := showing.with_former_fields()) is not None:
+                    meant = self._run(former, own, version, is_last=False)
+                    result = showing.with_present_fields(meant, result, last.get(version + 1, new))
+                if new.past.added and is_map(result):
+                    result = without(result, *_left_out(showing.returned, value if is_record else {}, own, new))
                 if is_record and is_map(result) and (base := bases[version]) is not None:
                     result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
                 if is_map(result) and TAG not in result and version + 1 in last:
@@ -162,6 +170,18 @@ class Migrating(Translation):
         return made[old]
 
 
+def _with_additions(earlier: Shape, later: Shape) -> Shape:
+    """Let `aioraft.added` also correct the default that a field had before a migration."""
+    declared = {
+        former: later.origins[key]._replace(key=earlier.origins[former].key)
+        for former, key in matching_keys(earlier, later).items()
+        if key in later.past.added and former in earlier.origins.keys() - earlier.past.added
+        if fingerprint(earlier.parts[former]) == fingerprint(later.parts[key])
+    }
+    past = earlier.past._replace(added=earlier.past.added.union(declared))
+    return dataclasses.replace(earlier, origins=earlier.origins | declared, past=past) if declared else earlier
+
+
 def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
     """Add the stored fields that the last build before a migration has never had: those of a client, or of a release
     that was rolled back. Also those that the migration brings back.
@@ -182,6 +202,20 @@ def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
         origins=last.origins | stray,
         traits={**last.traits, "defaults": last.traits.get("defaults", {}) | dict.fromkeys(stray)},
     )
+
+
+def _left_out(instance: Any, argument: Any, own: Shape, record: Shape) -> list[str]:
+    """Return the declared fields for which a function's result has its class's default, which is for new values."""
+    if instance.__class__ not in own.cls.__mro__:
+        return []
+    given = getattr(instance, "model_fields_set", None)
+    return [
+        it.key
+        for it in own.fields
+        if it.key in record.past.added and it.default and hasattr(instance, it.name)
+        if argument.keys().isdisjoint((it.key, *_former_names(record, it.key)))
+        if (getattr(instance, it.name) == it.default() if given is None else it.name not in given)
+    ]
 
 
 def _former_fields(result: Any, argument: Any, given: Shape, record: Shape) -> set[str]:

@@ -154,3 +154,57 @@ def test_a_subclass_has_the_declarations_of_its_base_but_keeps_a_field_that_has_
 def test_a_wrong_declaration_is_refused(declare, says):
     with pytest.raises(aioraft.ConfigError, match=says):
         describe(shape_of(declare(record(n=int, token=pydantic.SecretStr))))
+
+
+def test_a_declaration_corrects_a_default_from_before_a_migration():
+    plain, wrong = record(n=int), record(n=int, is_admin=(bool, True))
+    right = migrated(added(record(n=int, is_admin=(bool, False)), is_admin=False), dict, dict)
+    for between in [wrong], [migrated(record(n=int, is_admin=(bool, True)), dict)]:
+        assert Mended(plain, *between, right).put(0, plain(1)).get(2) == right(1, False)
+    assert Mended(plain, wrong, right).put(1, wrong(1)).get(2) == right(1, True)
+
+
+def test_a_declaration_from_before_a_migration_is_converted_once():
+    plain, euros = record(n=int), added(record(n=int, fee=int), fee=5)
+    cents = migrated(added(record(n=int, fee=int), fee=500), lambda old: {**old, "fee": 100 * old["fee"]})
+    assert Mended(plain, euros, cents).put(0, plain(1)).get(2) == cents(1, 500)
+
+
+@pytest.mark.parametrize("default", [list, lambda: [1]])
+def test_an_instance_from_a_migration_gets_the_declared_value_of_a_later_field(default):
+    first, second = record(n=int), migrated(record(n=int), dict)
+    last = added(record(n=int, roles=(list[int], default)), roles=[2])
+    migrated(last, lambda old: last(1, [3]) if old["n"] else last(0))
+    assert [Mended(first, second, last).put(0, first(it)).get(2).roles for it in (0, 1)] == [[2], [3]]
+
+
+def test_an_instance_from_a_migration_keeps_a_stored_value_that_equals_the_default():
+    first, last = record(is_odd=bool), added(record(is_odd=(bool, False)), is_odd=True)
+    migrated(last, lambda old: last(**old))
+    assert Mended(first, last).put(0, first(False)).get(1) == last(False)
+
+
+def test_a_model_from_a_migration_keeps_a_default_that_was_given():
+    first, last = record(n=int), added(pydantic.create_model("Item", a=(int, 0), b=(int, 0)), a=1, b=1)
+    migrated(last, lambda old: last(a=0))
+    assert Mended(first, last).put(0, first(2)).get(1) == last(a=0, b=1)
+
+
+def moved_from_a_copy(old):
+    inner = dict(old["inner"])
+    return {"phone": inner.pop("phone"), "inner": inner}
+
+
+@pytest.mark.parametrize("earlier", [(), (dict,)])
+@pytest.mark.parametrize("move", [moved_from_a_copy, lambda old: {**old, "phone": old["inner"]["phone"]}])
+def test_a_migration_keeps_seeing_a_nested_field_whose_name_is_used_again(move, earlier):
+    first, gone = record(n=int, phone=str), removed(record(n=int), "phone")
+    again = added(removed(record(n=int, phone=(str, "")), "phone"), phone="")
+    before, between = record("Outer", inner=first), migrated(record("Outer", inner=first), *earlier)
+    after = [migrated(record("Outer", inner=it, phone=str), *earlier, move) for it in (gone, again)]
+    assert Mended(before, between, *after).put(0, before(first(1, "123"))).get(3) == after[1](again(1), "123")
+
+
+def test_a_removal_from_an_open_model_needs_the_mend_since_the_field_would_read_as_an_extra():
+    make = STYLES["open model"]
+    assert Builds(make({"note": (str, "")}), removed(make({}), "note")).lineage.needs_mend
