@@ -187,7 +187,10 @@ async def test_calls_locks_groups_watches_and_transactions_continue_across_takeo
         assert seen == sorted(seen)
 
 
-def test_the_node_gets_objects_with_the_same_arguments_and_later_kinds_of_groups() -> None:
+def test_the_node_gets_objects_with_the_same_arguments_and_later_kinds_of_groups(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("aioraft.sync._names.close_at_sigterm", lambda: None)  # it would stay for all later tests
     with (
         reserved_addresses(1) as members,
         aioraft.sync.Node.from_env(
