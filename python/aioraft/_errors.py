@@ -143,6 +143,9 @@ class RaftError(Exception):
     """What became of the proposal; None if the call proposed nothing. Any call to a node that is not running has
     `NOT_COMMITTED`, since it has changed nothing."""
 
+    _group: int | None = None
+    """If a command has raised the cause of this error: in which group."""
+
     def __str__(self) -> str:
         # Subclasses keep further attributes in `args`, so that pickling and copying work. The first is the message.
         return str(self.args[0]) if self.args else ""

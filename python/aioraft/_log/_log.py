@@ -148,7 +148,7 @@ class Log:
                 except ApplyError as error:
                     if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
                         raise error.__cause__ from None
-                    error.__cause__ = route.cause_of(error, version)
+                    error.__cause__, error._group = route.cause_of(error, version), self.id.group
                     raise
                 except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
                     if budget is not None and kind == OBJECT:

@@ -264,7 +264,9 @@ class Run:
             self._counts.conflicts += 1
             return False
         if error is not None:
-            raise failed_step_error(error_of(error))
+            failure = failed_step_error(error_of(error))
+            failure._group = self._log.id.group
+            raise failure
         if about is not None:
             if verdict is Verdict.GIVES_WAY:
                 await self._give_way(attempt, about)

@@ -254,8 +254,9 @@ class QueueState(Collection[V]):
 
     def _place_among_marked(self, record: JobRecord, priority: int, number: int) -> str:
         """A job that no build can read falls behind, so that consumers try the others again."""
+        unread = 0 if {*record.marks} <= {RETRIED, SUSPECT} else record.refusals
         turn = "".join(f"{it:016x}" for it in self._turn_of_job(number))
-        return f"{','.join(record.marks)} {record.refusals:08x}{2**64 - priority:017x}{turn}"
+        return f"{','.join(record.marks)} {unread:08x}{2**64 - priority:017x}{turn}"
 
     def _first_marked(self, avoided: Sequence[str]) -> Iterator[tuple[str, str]]:
         """Yield each combination of marks that is not avoided, as a prefix; and the first place that has it."""

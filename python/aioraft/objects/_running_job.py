@@ -151,25 +151,28 @@ class HeldJob:
     async def lacked_room(self, error: BaseException) -> bool:
         """Whether its handler was refused room that others can make (rule J4).
 
-        Its own queue may be full of such jobs. If that has room, the name in the error was of another group's queue.
+        Its own queue may be full of such jobs. If that has room, the error may be from another cluster.
         """
-        if _is_lack_of_room(error, self.queue._name):
+        group = self.queue._home.log.id.group
+        if _is_lack_of_room(error, group, self.queue._name):
             return True
-        return _is_lack_of_room(error, None) and bool(await self.queue._has_room(stale=True, timeout=None))
+        return _is_lack_of_room(error, group, None) and bool(await self.queue._has_room(stale=True, timeout=None))
 
 
-def _is_lack_of_room(error: BaseException, queue_name: str | None) -> bool:
+def _is_lack_of_room(error: BaseException, group: int, queue_name: str | None) -> bool:
     seen: set[int] = set()
     cause: BaseException | None = error
     while cause is not None and id(cause) not in seen:
         seen.add(id(cause))
         if isinstance(cause, MemoryLimitError):
             return not says_never_fits(cause)
+        if isinstance(cause, RaftError) and cause._group not in (None, group):
+            queue_name = None
         if says_another_queue_full(cause, queue_name):
             return True
         if isinstance(cause, BaseExceptionGroup):
             parts = cast("BaseExceptionGroup[BaseException]", cause).exceptions
-            return all(id(it) not in seen and _is_lack_of_room(it, queue_name) for it in parts)
+            return all(id(it) not in seen and _is_lack_of_room(it, group, queue_name) for it in parts)
         cause = cause.__cause__
     return False
 

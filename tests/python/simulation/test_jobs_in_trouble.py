@@ -282,6 +282,30 @@ async def test_j4_a_full_queue_of_the_same_name_in_another_group_is_another_queu
     assert (await first.size(), await first.failed()) == (1, [])
 
 
+@pytest.mark.parametrize("is_transaction", [False, True])
+@in_a_worker()
+async def test_j4_a_full_queue_waits_for_a_full_one_of_its_name_in_another_group(is_transaction, *, worker):
+    async def pass_on(item):
+        await (second.transact(lambda t: t.on(second.state).put(item)) if is_transaction else second.state.put(item))
+
+    stages = worker.groups("stages", lambda: Queue[int](maxsize=1, attempts=1))
+    first, second = [await stages.open(it) for it in "ab"]
+    await asyncio.gather(first.state.put(0), second.state.put(0))
+    async with consumed(first.state, pass_on):
+        await asyncio.sleep(2)
+    assert (await first.state.size(), await first.state.failed()) == (1, [])
+
+
+@in_a_worker()
+async def test_j4_a_job_that_has_lacked_room_keeps_its_priority(*, endless, narrow):
+    await asyncio.gather(narrow.put(0), narrow.put(0), endless.put(0), endless.put(9, priority=9))
+    async with consumed(endless, lambda item: narrow.put(9 // item), retry_after=2):
+        await asyncio.sleep(1)
+    await endless.put(5, priority=5)
+    await asyncio.sleep(2)
+    assert [(await endless.take()).item for _ in range(3)] == [9, 5, 0]
+
+
 # Ids
 
 
