@@ -19,7 +19,7 @@ from .._runtime._pacing import Body
 from .._runtime._tracing import Delivery, tracing
 from ._intake import Intake
 from ._query_watch import watch_query
-from ._rests import LEAST_REST_S, Rests
+from ._rests import Rests
 from ._running_job import HELD_JOB, Finishing, HeldJob
 
 __all__ = ["Consumer"]
@@ -28,6 +28,9 @@ _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
 _POSTPONE_MAX_S: Final = 30.0
 _LEASES_UNTIL_HANG: Final = 10
+
+_REST_FOR_ROOM_S: Final = 0.05
+"""Without it, a consumer would postpone its whole backlog at once, and the next queue would then run empty."""
 
 _JITTER: Final = 0.25
 """A pause is shorter by up to this share, so that jobs which have failed together do not keep coming back together."""
@@ -124,7 +127,7 @@ class Consumer:
     async def _fail(self, job: HeldJob, error: BaseException) -> float:
         if await job.lacked_room(error) or not await job.fail(error, self._delay_s):
             await job.postpone(error, functools.partial(self._delay_s, max_s=_POSTPONE_MAX_S))
-            return LEAST_REST_S
+            return _REST_FOR_ROOM_S
         if job.is_lost or job.is_cancelled:
             return 0.0
         return await self._rests.after_failure(job.lease if job.terms is None else job.terms.id)

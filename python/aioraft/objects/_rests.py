@@ -12,13 +12,13 @@ from typing import Any, Final
 from .._errors import ConfigError
 from .._runtime import runtime
 
-__all__ = ["LEAST_REST_S", "Rests"]
+__all__ = ["Rests"]
 
 _RUN_JOBS: Final = 5
 """The rests begin once this many different jobs have failed in a row."""
 
 _REST_S: Final = 0.25
-LEAST_REST_S: Final = 0.01
+_LEAST_REST_S: Final = 0.01
 
 _STANDSTILL_S: Final = 2.0
 """They end when the queue has finished no job for this long."""
@@ -44,5 +44,5 @@ class Rests:
             if (done := await self._queue._count_done(stale=True, timeout=None)) != self._done:
                 self._done, self._until = done, runtime.monotonic() + _STANDSTILL_S
             if runtime.monotonic() > self._until:
-                return LEAST_REST_S
+                return _LEAST_REST_S
         return _REST_S
