@@ -134,9 +134,7 @@ class Gate:
     def _judge(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
         calls = [(method, data[len(method.head) :]) for method, data in commands]
         entry_bytes = sum(len(arguments) for _, arguments in calls)
-        growth, transient, values, waits = zip(
-            *(it.growth.need(it.target, data)[:4] for it, data in calls), strict=True
-        )
+        growth, transient, values, waits, _ = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
         need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=any(waits) or extra_bytes > 0)
         try:
             verdict = self.budget.judge(what, need, self._voters)
