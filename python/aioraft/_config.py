@@ -90,7 +90,8 @@ class Config:
     """The longest command; a longer one is refused with `ProposalTooLargeError`."""
     max_state_bytes: int | None = None
     """Commands of ready-made objects raise `MemoryLimitError` if they would make the state larger than this on a voter.
-    `MemoryStatus.state_bytes` says what counts. The process's memory limit applies in any case."""
+    `MemoryStatus.state_bytes` says what counts. The process's memory limit applies in any case. So that a backlog can
+    drain, the leases and errors of jobs may go beyond it, and transactions that end a job by up to 3 %."""
     max_pending_proposals: int = 65_536
     """`propose` waits while this node has this many pending commands."""
     max_pending_bytes: int = 64 * _MIB

@@ -234,7 +234,8 @@ class Queue(QueueState[V]):
 
         The item is done when the handler returns. If the handler raises, the exception is logged, and the item comes
         back after `retry_after` seconds, about doubled with each attempt up to ten minutes, behind the items that are
-        ready by then. Outages, a full store and a full next queue use no attempt. `current_job` has the id and attempt.
+        ready by then. Outages only delay the loop. A handler that meets a full store or a full next queue uses no
+        attempt, and runs again until there is room. `current_job` has the id and attempt.
 
         The lease is renewed while the handler runs: another consumer gets the item `lease` seconds after this process
         has died or lost contact. So an item can be handled twice, but see `aioraft.transactional`. A handler whose
