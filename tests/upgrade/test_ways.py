@@ -21,6 +21,14 @@ async def until_switched(run):
                 pass
 
 
+async def until_taken_back(run):
+    """Format 6 refuses the calls that are under way when an object leaves the catalog."""
+    async with asyncio.timeout(DEADLINE_S):
+        for node in NODES:
+            while {"sales", "regions"} & {*await run(node, "[*sales._home.catalog.held]")}:
+                pass
+
+
 async def test_they_enter_the_catalog_after_the_upgrade_and_can_go_back(run):
     await run.start([*NODES, "old"], FORMER, "query")
     await run.start(["new"], THIS, "query")
@@ -29,6 +37,8 @@ async def test_they_enter_the_catalog_after_the_upgrade_and_can_go_back(run):
     for release in THIS, FORMER, THIS:
         for node in NODES:
             await run.start([node], release, "query")
+            if (release, node) == (FORMER, NODES[-1]):
+                await until_taken_back(run)
             for caller in (*NODES, "old", "new"):
                 await run(caller, WRITE)
                 assert await run(caller, READ) == [count := count + 1, {"EU": count}]
