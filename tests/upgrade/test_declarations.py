@@ -52,10 +52,11 @@ async def test_a_declaration_that_a_former_host_has_entered_counts_after_the_upg
     assert await run(1, PAID)
 
 
-async def test_an_unchanged_program_with_several_shapes_keeps_its_way_back(run):
+async def test_a_default_that_the_former_release_has_written_outlasts_an_overwrite(run):
     await run.start(NODES, FORMER, "paid")
-    await run(1, "await orders.put('a', Order(count=1))")
-    for release in FORMER, THIS, FORMER:
+    await run(1, "await orders.put('a', Order(count=1, paid=False))")
+    for release in FORMER, THIS:
         await run.roll(release)
-        await run(1, "await orders.put('a', Order(count=2))")
-    assert len(await stored(run)) == 1
+    await run(1, "await orders.put('a', Order(count=2))")
+    await run.start([1], THIS, "added")
+    assert (await run(1, PAID), len(await stored(run))) == (False, 1)

@@ -417,7 +417,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Wait until there is a leader and this node has applied all that was committed before this call.
 
         Until it has returned once, it also waits for the copies of groups that are assigned to this node, except those
-        of groups without a majority. `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
+        of groups without a majority, and until a new type has been tried on the stored values.
+
+        `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
 
         async def has_copies() -> bool:

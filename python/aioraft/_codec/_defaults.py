@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -11,7 +12,7 @@ from ._descent import describe_stored, fingerprint, matching_keys, matching_reco
 from ._lineage import Lineage
 from ._shapes import Origin, Shape
 
-__all__ = ["unclear_defaults", "without_moments"]
+__all__ = ["added_otherwise", "has_defaults", "lost_declarations", "without_moments"]
 
 _MOMENTS: Final = frozenset(("datetime", "date", "time", "UUID"))
 """The kinds whose defaults do not tell one build from another: `datetime.now()` differs in every process."""
@@ -30,28 +31,54 @@ def without_moments(described: bytes) -> bytes:
     return describe_stored(root)
 
 
-def unclear_defaults(
-    lineage: Lineage, number: int, described: bytes, running: Sequence[int], *, may_be_restart: bool = False
-) -> Iterator[str]:
-    """Yield each problem with its remedy. The build has the shape `number`, and joins builds with the shapes `running`.
+@functools.lru_cache(1024)
+def has_defaults(described: bytes) -> bool:
+    return any(it.traits.get("defaults") for it in shape_in(described).walk())
 
-    `described` has its own defaults. The lineage has only those of the first build with that shape.
-    `may_be_restart`: its node has last run with this shape, so perhaps only the process is new.
+
+def added_otherwise(
+    lineage: Lineage,
+    number: int,
+    described: bytes,
+    running: Sequence[int],
+    ever: Sequence[int],
+    *,
+    may_be_restart: bool,
+) -> Iterator[str]:
+    """Yield a problem for each field that the shapes `running` lack, and one of `ever` has with another default.
+
+    The build has the shape `number`, and its own defaults in `described`. The lineage has only those of the first build
+    with that shape.
     """
     root = lineage.shapes[number]
-    in_use, ever = _fields_of(root, [lineage.shapes[it] for it in running]), _fields_of(root, lineage.shapes)
+    in_use, before = (_fields_of(root, [lineage.shapes[it] for it in numbers]) for numbers in (running, ever))
     for record, own in zip(root.walk(), shape_in(described).walk(), strict=True):
-        for key, origin in record.origins.items():
-            if key in own.traits.get("added", ()):
-                continue
-            if may_be_restart and not all(it.kind in _CHOICES for it in record.parts[key].members):
-                continue
-            remedy = f"declare what older values read as, by aioraft.added({record}, {key}=...)"
-            if others := in_use[record, key]:
-                if all((is_declared or key in record.past.added) and _differ(origin, it) for it, is_declared in others):
-                    yield f"this build has lost the declaration of {record}.{key}: {remedy}"
-            elif not record.traits.get("derives") and any(_differ(own.origins[key], it) for it, _ in ever[record, key]):
-                yield f"an earlier build has added {record}.{key} with another default: {remedy}"
+        for key in () if record.traits.get("derives") else _undeclared(record, may_be_restart=may_be_restart):
+            if not in_use[record, key] and any(_differ(own.origins[key], it) for it, _ in before[record, key]):
+                yield f"an earlier build has added {record}.{key} with another default: {_remedy(record, key)}"
+
+
+def lost_declarations(lineage: Lineage, number: int, running: Sequence[int], *, may_be_restart: bool) -> Iterator[str]:
+    """Yield a problem for each field that the shape `number` reads otherwise than the shapes `running` declare."""
+    root = lineage.shapes[number]
+    in_use = _fields_of(root, [lineage.shapes[it] for it in running])
+    for record in root.walk():
+        for key in _undeclared(record, may_be_restart=may_be_restart):
+            others, origin = in_use[record, key], record.origins[key]
+            if others and all((is_so or key in record.past.added) and _differ(origin, it) for it, is_so in others):
+                yield f"this build has lost the declaration of {record}.{key}: {_remedy(record, key)}"
+
+
+def _undeclared(record: Shape, *, may_be_restart: bool) -> Iterator[str]:
+    """`may_be_restart`: perhaps only the process is new, and not the build."""
+    for key in record.origins:
+        is_telling = not may_be_restart or all(it.kind in _CHOICES for it in record.parts[key].members)
+        if is_telling and key not in record.traits.get("added", ()):
+            yield key
+
+
+def _remedy(record: Shape, key: str) -> str:
+    return f"declare what older values read as, by aioraft.added({record}, {key}=...)"
 
 
 def _fields_of(root: Shape, shapes: Sequence[Shape]) -> dict[tuple[Shape, str], list[tuple[Origin, bool]]]:

@@ -79,6 +79,8 @@ class Translation:
         """The changes that no value survives which has that part, each with its remedy."""
         self.has_doubts = False
         """Whether some values may not fit."""
+        self.missing_classes: list[str] = []
+        """The records that have left a union."""
         self.drops_fields = self.has_swap = False
         self.lacks_migration = False
         """Whether a part of `old` has a later version than in `new`."""
@@ -165,6 +167,8 @@ class Translation:
 
     def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
         if (found := counterpart(union, old, new)) is None:
+            if old.is_record:
+                self.missing_classes.append(old.name)
             kept = f"{place[0]} was {union} and is {new} now: keep {old} in the union"
             return self._refuse(kept if old.is_record and new.records else change_message(union, new, place), place)
         step = self._plan(old, found, place)

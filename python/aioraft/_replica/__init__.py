@@ -10,6 +10,7 @@
 | `_catalog`, `_held` | the ready-made objects that every replica holds as bytes; one of them |
 | `_views`, `_former_callers` | run their methods for callers of each shape, and of former releases |
 | `_registrar`, `_orders`, `_own_classes` | add objects and shapes; switch and drop; give an object to a subclass |
+| `_trials`, `_field_changes`, `_accepted` | judge a new build by the stored values, and by earlier defaults |
 | `_uses` | refuses a subclass that would take away what is in use |
 | `_gate`, `_admission` | refuse commands and transactions that a voter could not apply |
 | `_answers`, `_lookup`, `_imported` | answer the questions of clients |

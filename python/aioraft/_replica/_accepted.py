@@ -47,14 +47,15 @@ class AcceptedBuilds:
         known = self._digests.get(name, {}).get(stamp, ())
         return digest in known or _UNKNOWN in known or len(known) >= _VARIANTS_MAX
 
-    def is_of_format_6(self, name: str, stamp: int) -> bool:
-        return _UNKNOWN in self._digests.get(name, {}).get(stamp, [_UNKNOWN])
+    def judged(self, name: str) -> list[int]:
+        """Return the stamps that nodes have run since format 7, and not before."""
+        return [stamp for stamp, digests in self._digests.get(name, {}).items() if _UNKNOWN not in digests]
 
     def last_of(self, name: str, node: int) -> int | None:
         """Return the stamp of a node's last accepted build."""
         return self._running.get(name, {}).get(node)
 
-    def beside(self, name: str, node: int, members: Container[int]) -> list[int]:
+    def beside(self, name: str, node: int | None, members: Container[int]) -> list[int]:
         """Return the stamps of the other members; if there are none, the one that this node has had."""
         running = self._running.get(name, {})
         others = [stamp for it, stamp in running.items() if it != node and it in members]

@@ -68,6 +68,7 @@ class Agreement:
         self.on_end: list[Callable[[], None]] = []
         self.gate = Gate(site, known_commands.catalog.targets, receipts)
         self.registrar = Registrar(site, known_commands, lookup, lambda: self._serving(None)[0])
+        self.registrar.on_late_refusal = self._propose_note_after_election  # a node stops only at an entry
         self.watches = WatchAnnouncer(site, lambda it: known_commands.note(site.id, asks=False, more={"watches": it}))
         self.waiting = WaitingCommands()
         self.run = runtime.random.getrandbits(63)
@@ -99,6 +100,7 @@ class Agreement:
 
     def _fail_waiters(self, applied: asyncio.Future[None]) -> None:
         self.gate.end()
+        self.registrar.outdate_trials()
         self.registrar.report()
         while self.on_end:
             self.on_end.pop()()

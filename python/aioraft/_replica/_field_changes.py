@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
-from .._codec._defaults import unclear_defaults
-from .._wire._catalog import Mend
+from .._codec._defaults import added_otherwise, lost_declarations
+from .._wire._catalog import Declaration, Mend
 from ..objects._kept import value_in
 from ..objects._table import Table
 from ._held import Held
@@ -36,21 +36,49 @@ class FieldChanges:
         accepted = self._catalog.accepted
         if held.own is None or accepted.has_run(name, held.own):
             return None
-        return self._unclear(name, held, may_be_restart=accepted.last_of(name, self._site.id) == held.own.stamp)
+        may_be_restart = accepted.last_of(name, self._site.id) == held.own.stamp
+        return self._unclear(name, held.own, self._site.id, may_be_restart=may_be_restart)
+
+    def judge_client(self, name: str, declaration: Declaration) -> None:
+        """Raise `TypeError` if a client would read the default of a canary that was rolled back.
+
+        The builds of clients are not recorded. So one that may only have changed its own default draws a warning.
+        """
+        accepted = self._catalog.accepted
+        if accepted.has_run(name, declaration) or (problem := self._unclear(name, declaration, None)) is None:
+            return
+        if refusal := self._unclear(name, declaration, None, may_be_restart=True, earlier=accepted.judged(name)):
+            raise TypeError(f"{refusal}; nothing was sent")
+        self._warn_once(f"in a client, {problem}")
 
     def refusal_in_group(self, name: str, stamp: int) -> str | None:
         """A group's node goes on, so its calls are refused. Also its queries, which would return the wrong default."""
         held = self._catalog.held[name]
         return self.refusal(name, held) if self._site.is_group and held.own and held.own.stamp == stamp else None
 
-    def _unclear(self, name: str, held: Held, *, may_be_restart: bool = False) -> str | None:
-        if held.own is None or len((lineage := held.with_shapes(self._lookup.path(held, held.own))).links) == 1:
+    def _unclear(
+        self,
+        name: str,
+        build: Declaration,
+        node: int | None,
+        *,
+        may_be_restart: bool = False,
+        earlier: Container[int] | None = None,
+    ) -> str | None:
+        """`node` is None for a client. `earlier` has the stamps whose defaults count, unless all do."""
+        held = self._catalog.held[name]
+        if len((lineage := held.with_shapes(self._lookup.path(held, build))).links) == 1:
             return None
-        stamps = self._catalog.accepted.beside(name, self._site.id, self._site.members())
+        stamps = self._catalog.accepted.beside(name, node, self._site.members())
         running = [lineage.numbers[it] for it in stamps if it in lineage.numbers]
-        if not running or (number := lineage.numbers.get(held.own.stamp)) is None:
+        if node is None and not running:  # only clients have this object
+            running = [0]
+        if not running or (number := lineage.numbers.get(build.stamp)) is None:
             return None
-        problems = unclear_defaults(lineage, number, held.own.values, running, may_be_restart=may_be_restart)
+        ever = [at for stamp, at in lineage.numbers.items() if earlier is None or stamp in earlier]
+        problems = [*added_otherwise(lineage, number, build.values, running, ever, may_be_restart=may_be_restart)]
+        if node is not None:  # a client may be older than the nodes
+            problems += lost_declarations(lineage, number, running, may_be_restart=may_be_restart)
         return f"values of {name!r} may be misread, since {reasons}" if (reasons := "; ".join(problems)) else None
 
     # The entry `MEND_TYPES` (rules R2 and E14)
@@ -67,12 +95,8 @@ class FieldChanges:
             return self.mend(name, members)
         if lineage.is_mended:
             return None
-        if lineage.needs_mend:
-            return self.mend(name)
-        if writer is None or held.kind not in _OVERWRITING or not lineage.lacks_fields(writer):
-            return None
-        is_unchanged = all(self._catalog.accepted.is_of_format_6(name, it) for it in lineage.numbers)
-        return None if is_unchanged else self.mend(name)  # an unchanged program keeps its way back
+        may_drop_defaults = writer is not None and held.kind in _OVERWRITING and lineage.lacks_fields(writer)
+        return self.mend(name) if may_drop_defaults or lineage.needs_mend else None
 
     def awaits_members(self, name: str, writer: int) -> bool:
         """Whether an entry may become due without a note, when a member is removed."""
@@ -95,10 +119,23 @@ class FieldChanges:
         """This build is accepted."""
         if held.own is None or held.lineage.numbers.keys() == {held.own.stamp}:
             return
-        if (problem := self._unclear(name, held)) is not None:
+        if (problem := self._unclear(name, held.own, self._site.id)) is not None:
             self._warn_once(problem)
         if held.kind in _OVERWRITING:
             self._search(name, 0)
+        elif held.has_passing_values:
+            self._warn_of_missing_classes(name, held, held.own)
+
+    def _warn_of_missing_classes(self, name: str, held: Held, own: Declaration) -> None:
+        """A refusal would keep a class in its union for ever: some member has it until the last one is replaced."""
+        lineage = held.with_shapes(self._lookup.path(held, own))
+        for node in self._serving():
+            if (writer := lineage.numbers.get(self._catalog.stamps.get(node, {}).get(name, (0, 0))[0])) is not None:
+                for missing in lineage.translation((writer,), lineage.numbers[own.stamp]).missing_classes:
+                    self._warn_once(
+                        f"other members may still add a {missing} to {name!r}, which this build cannot read: unless "
+                        f"they have stopped that, keep {missing} in the union for one more release"
+                    )
 
     def _search(self, name: str, cursor: int) -> None:
         """Look for a value that this build cannot edit, in steps: there may be millions, and none of that kind."""

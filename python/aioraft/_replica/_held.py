@@ -8,10 +8,8 @@ from typing import Any
 
 from .._codec._descent import describe, mended, shape_in
 from .._codec._keys import key_form, why_keys_misread
-from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of, split
+from .._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of
 from .._codec._shapes import shape_of
-from .._codec._translation import Misfit, NeedsReader
-from .._codec._values import decoder
 from .._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
 from ..objects._declarations import declaration_of, held_class, key_hint, value_hint
 from ..objects._kept import KeptValues, value_in
@@ -144,41 +142,18 @@ class Held:
             yield from (row[0] for _, row in target._items._under(""))
 
     def values(self) -> Iterator[bytes]:
-        for name in self.tables:
-            table: Table[Any, Any] = getattr(self.target, name)
-            yield from (bytes(value_in(row)) for _, row in table._under(""))
-
-    def why_misread(self, lineage: Lineage, passed: set[int]) -> str | None:
-        """Return why this build, whose shape is the last of `lineage`, cannot read a value that the nodes can.
-
-        `passed` collects the hashes of the values that it has read, so that a second verdict takes little time.
-        """
-        number, hint = len(lineage.links) - 1, value_hint(self.target._schema())
-        own, read = shape_of(hint), decoder(hint)
-        if not any(lineage.migrating((it,), number, own).has_doubts for it in range(len(self.lineage.links))):
-            return None
-        for stored in self.values():
-            tag, data = split(stored)
-            try:
-                if hash(stored) not in passed and (translation := lineage.migrating(tag, number, own)).has_doubts:
-                    read(translation.of(data))
-                    passed.add(hash(stored))
-            except ValueError as problem:
-                if self._was_readable(tag, data):
-                    return str(problem)
-        return None
+        """Return the present ones. Later changes do not affect them."""
+        tables: list[Table[Any, Any]] = [getattr(self.target, name) for name in self.tables]
+        return (bytes(value_in(row)) for rows in [it._under("") for it in tables] for _, row in rows)
 
     def why_writes_misread(self, lineage: Lineage, stamp: int) -> str | None:
-        """As `why_misread`, for the values that the build with this stamp has yet to write."""
+        """Return why this build, whose shape is the last of `lineage`, cannot read what another one may yet write."""
         if (writer := self.lineage.numbers.get(stamp)) is None:  # it was refused, or is being judged too
             return None
         reading = lineage.migrating((writer,), len(lineage.links) - 1, shape_of(value_hint(self.target._schema())))
-        # Jobs and messages pass through, so the stored ones do not show which values are in use.
-        return next(iter(reading.refusals + (reading.narrowings if self.kind in ("Queue", "Topic") else [])), None)
+        return next(iter(reading.refusals + (reading.narrowings if self.has_passing_values else [])), None)
 
-    def _was_readable(self, tag: tuple[int, ...], data: bytes) -> bool:
-        try:
-            self.lineage.translation(tag, self.current).of(data)
-        except Misfit as problem:
-            return isinstance(problem, NeedsReader)
-        return True
+    @property
+    def has_passing_values(self) -> bool:
+        """Jobs and messages pass through, so the stored ones do not show which values are in use."""
+        return self.kind in ("Queue", "Topic")

@@ -72,6 +72,7 @@ class Lookup:
         """Whether an object outside of the catalog is empty, and about to enter it."""
         self.members: Callable[[], Iterable[int]] = tuple
         self.refusal: Callable[[str, int], str | None] = lambda name, stamp: None
+        self.judge_client: Callable[[str, Declaration], None] = lambda name, declaration: None
         self.wrap_query: Callable[[Replicated, str, Signature], Signature] = lambda target, query, signature: signature
 
     def forget(self) -> None:
@@ -141,6 +142,8 @@ class Lookup:
             return declaration.stamp + is_untyped * UNCHECKED if is_open else declaration.generation
         if is_untyped and declaration.kind == held.kind:
             return held.usual.stamp + UNCHECKED
+        if held.matches(declaration) and declaration != held.own:
+            self.judge_client(name, declaration)
         if declaration.stamp in (*held.lineage.numbers, held.usual.stamp):
             return declaration.stamp
         lineage = held.with_shapes(self.path(held, declaration))

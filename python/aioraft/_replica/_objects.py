@@ -498,9 +498,11 @@ class Objects(StateMachine[Any]):
         if note["asks"]:
             agreement.answer(note["node"])
         self.orders.receive(note)
-        if note.get("run") == agreement.run and not agreement.registrar.has_caught_up:
-            agreement.registrar.on_own_note()
-            if not agreement.site.is_group and (refusal := agreement.registrar.first_refusal()) is not None:
+        registrar = agreement.registrar
+        if note.get("run") == agreement.run and (not registrar.has_caught_up or registrar.has_failed_trial):
+            if not registrar.has_caught_up:
+                registrar.on_own_note()
+            if (refusal := registrar.verdict()) is not None:
                 raise ObjectsMismatch(refusal)
             self._take_back_soon()
         agreement.registrar.report()

@@ -38,6 +38,7 @@ from ._known_commands import KnownCommands
 from ._lookup import Lookup
 from ._own_classes import why_no_heir, why_unreadable
 from ._site import CopySite
+from ._trials import Trial
 from ._views import ViewSignature
 
 __all__ = ["Registrar"]
@@ -61,13 +62,14 @@ class Registrar:
         )
         self._fields = FieldChanges(site, known, lookup, serving)
         self._proposed: dict[bytes, asyncio.Future[Any]] = {}
-        self._verdicts: dict[str, tuple[Lineage, str | None]] = {}
-        self._passed: dict[tuple[str, object], set[int]] = {}
+        self._trials: dict[str, Trial] = {}
+        self.on_late_refusal: Callable[[], None] = lambda: None
         self._obstacles: dict[str, tuple[float, str]] = {}
         self._too_large: ProposalTooLargeError | None = None
         self.has_caught_up = False
         """Whether this run's note is applied. Before that, the catalog may be outdated."""
         lookup.is_awaited, lookup.members, lookup.refusal = self.is_awaited, site.members, self._fields.refusal_in_group
+        lookup.judge_client = self._fields.judge_client
         if site.is_group:
             lookup.relatives = site.catalogs.lineages
         else:
@@ -76,6 +78,9 @@ class Registrar:
 
     def share(self) -> None:
         """The catalog has changed."""
+        for name, held in self._catalog.held.items() if self._trials else ():
+            if held.own is not None and held.own.stamp in held.lineage.numbers:
+                self._forget_trial(name)
         self._site.catalogs.is_in_use |= self._catalog.is_in_use
         if self._site.is_group:
             self._site.catalogs.lineages |= {it.lineage: None for it in self._catalog.held.values()}
@@ -206,6 +211,8 @@ class Registrar:
 
     def why_shape_waits(self, method: Method) -> str | None:
         held, signature = self._catalog.held.get(method.target._name), method.signature
+        if (trial := self._trials.get(method.target._name)) is not None and trial.is_running:
+            return "this node is still trying its new type on the stored values: wait for ready()"
         if held is None or held.lineage.is_mended or not isinstance(signature, ViewSignature):
             return None
         if not (signature.view.lineage.is_mended and (former := self._site.nodes_below(MENDS_LEVEL))):
@@ -283,15 +290,48 @@ class Registrar:
         own, current = held.own.stamp, held.lineage.links[held.current].stamp
         if any(it.numbers.get(own, SHAPES_MAX) < it.numbers.get(current, 0) for it in self._lookup.relatives):
             return None  # a rollback, to a build that is older than this group
-        if name not in self._verdicts or self._verdicts[name][0].links != lineage.links:
-            passed = self._passed.setdefault((name, lineage.links), set())
-            problem = held.why_keys_misread() or held.why_misread(lineage, passed)
-            self._verdicts[name] = lineage, problem and f"a stored value of {name!r} cannot be read: {problem}"
-        return (
-            self._verdicts[name][1]
-            or (self._why_members_misread(name, held, lineage) if is_guess or self.has_caught_up else None)
-            or self._fields.refusal(name, held)
-        )
+        if (problem := self._trial(name, held, lineage).problem) is not None:
+            return f"a stored value of {name!r} cannot be read: {problem}"
+        problem = self._why_members_misread(name, held, lineage) if is_guess or self.has_caught_up else None
+        return problem or self._fields.refusal(name, held)
+
+    def _trial(self, name: str, held: Held, lineage: Lineage) -> Trial:
+        trial = self._trials.get(name)
+        if trial is None or trial.is_outdated or trial.lineage.links != lineage.links:
+            self._forget_trial(name)
+            trial = self._trials[name] = Trial(held, lineage, trial)
+            self._site.catalogs.trials.run(trial, self._after_trial)
+        return trial
+
+    def _forget_trial(self, name: str) -> None:
+        if name in self._trials:
+            self._trials.pop(name).is_outdated = True
+
+    def outdate_trials(self) -> None:
+        for trial in self._trials.values():
+            trial.is_outdated = True
+
+    def _after_trial(self) -> None:
+        if self.has_caught_up and self._site.core.stopped is None:
+            if self.verdict() is not None:
+                self.on_late_refusal()
+            self.review()
+
+    @property
+    def is_trying(self) -> bool:
+        """Whether `refusal` may still find a value."""
+        return any(it.is_running for it in self._trials.values())
+
+    @property
+    def has_failed_trial(self) -> bool:
+        return any(it.problem is not None for it in self._trials.values())
+
+    @property
+    def may_refuse(self) -> bool:
+        """Whether a deployment should wait for this node's verdict, before it replaces the next one."""
+        if self.has_caught_up:
+            return self._site.catalogs.trials.running > 0 or (self.has_failed_trial and bool(self.first_refusal()))
+        return any(it.own and it.own.stamp not in it.lineage.numbers for it in self._catalog.held.values())
 
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
         for node in self._serving():
@@ -305,22 +345,26 @@ class Registrar:
 
     def on_own_note(self) -> None:
         self.has_caught_up = True
-        self._verdicts.clear()
+        self.outdate_trials()
         for name, held in self._catalog.held.items():
             if self.refusal(name) is None:
                 self._fields.warn(name, held)
         for name in self._catalog.own_limits:
             if name not in self._catalog.held and not self._catalog.is_new and not self.is_awaited(name):
                 _log.warning("the size limit of %r takes effect only after `aioraft switch`", name)
-        if self._site.is_group and (refusal := self.first_refusal()) is not None:
-            _log.error("this node's calls to a group fail: %s", refusal)
-            self._lookup.forget()
+
+    def verdict(self) -> str | None:
+        """Return why the node must stop. That of a group goes on."""
+        if (refusal := self.first_refusal()) is None or not self._site.is_group:
+            return refusal
+        _log.error("this node's calls to a group fail: %s", refusal)
+        self._lookup.forget()
+        return None
 
     def review(self) -> asyncio.Future[Any] | None:
         """Propose what is due."""
         if not self.has_caught_up or self._site.core.stopped is not None:
             return None
-        self._passed.clear()
         catalog, registrations = self._catalog, list[Registration]()
         for name in catalog.declared:
             held, fields = catalog.held.get(name), self._known.initial_fields.fields[name]
@@ -330,7 +374,7 @@ class Registrar:
                         self._propose(RELEASE, name)
                 elif self._is_wanted() and not self._silent():
                     registrations.append(Registration(name, [catalog.plain[name]], fields, limits=self._limits(name)))
-            elif self.refusal(name) is None:
+            elif self.refusal(name) is None and not (name in self._trials and self._trials[name].is_running):
                 if held.own is not None and held.own.stamp not in held.lineage.numbers:
                     if self._is_ready_for(name, held, path := self._lookup.path(held, held.own)):
                         registrations.append(Registration(name, path, fields))

@@ -27,6 +27,8 @@ from ._site import CopySite, NodeCatalogs
 __all__ = ["NodeParts", "Placement", "Replica"]
 
 
+_TRIAL_POLL_S: Final = 0.02
+
 _ELECTIONS_UNTIL_VERDICT: Final = 5
 
 
@@ -117,18 +119,26 @@ class Replica(LocalRoute):
 
         This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
         """
-        if (
-            not isinstance(self.machine, Objects)
-            or (registrar := self._agreement.registrar).first_refusal(is_guess=True) is None
-        ):
+        if not isinstance(self.machine, Objects) or await self._refusal(is_guess=True) is None:
             return
-        core = self.started_core()
+        core, registrar = self.started_core(), self._agreement.registrar
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self.config.election_timeout):
                 while not registrar.has_caught_up:
                     await core.wait_applied(core.applied)
-        if (refusal := registrar.first_refusal()) is not None:
+        if (refusal := await self._refusal(is_guess=False)) is not None:
             raise FatalError(refusal, False)
+
+    async def _refusal(self, *, is_guess: bool) -> str | None:
+        registrar = self._agreement.registrar
+        while (refusal := registrar.first_refusal(is_guess=is_guess)) is None and registrar.is_trying:
+            await asyncio.sleep(_TRIAL_POLL_S)
+            self.running_core()
+        return refusal
+
+    @property
+    def may_refuse_build(self) -> bool:
+        return isinstance(self.machine, Objects) and self._agreement.registrar.may_refuse
 
     def answer(self, question: bytes) -> object:
         """Answer a client. Called by `_outcomes.ask`."""

@@ -15,6 +15,7 @@ from .._errors import RaftError
 from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_core
+from ._trials import Trials
 
 __all__ = ["CopySite", "NodeCatalogs"]
 
@@ -29,6 +30,7 @@ class NodeCatalogs:
         """Whether this release has founded the cluster. None while that is not known."""
         self.lineages: dict[Lineage, None] = {}
         self.warnings: set[str] = set()
+        self.trials = Trials()
         self._unswitched: dict[Callable[[], bool], bool] = {}
         self._count = 0
         self._counted_with: tuple[bool, bool | None] | None = None

@@ -2,6 +2,7 @@
 
 It introduces its types, and the host answers with the number to use. Queries try the object's stamp first, which the
 nodes know if they run the same build. Commands do not: later ones would overtake those that the host declines.
+Nor do the queries of a type with defaults, which a stamp leaves out (rule E13).
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
+from .._codec._defaults import has_defaults
 from .._codec._values import raw
 from .._errors import ConfigError, RemoteError
 from .._runtime import runtime
@@ -38,6 +40,8 @@ class Generations:
         self._known: dict[_Key, int] = {}
         self._unconfirmed: dict[_Key, Introduce] = {}
         """The objects whose stamp no host has seen."""
+        self.unjudged: dict[str, _Key] = {}
+        """Those of them whose reads have to `show_defaults` first."""
         self.queued = Queued()
         self._doubted: dict[_Key, Introduce] = {}
         """The objects that have a stamp, and cannot use it yet."""
@@ -51,6 +55,8 @@ class Generations:
         if key not in self._known:
             if (own := _introduction(*key)) is not None:
                 self._unconfirmed[key] = own
+                if has_defaults(own.declaration.values):
+                    self.unjudged[target._name] = key
             self._known[key] = (
                 types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
             )
@@ -63,6 +69,11 @@ class Generations:
         if self._unconfirmed and (own := self._unconfirmed.get(key := (target._name, target._schema()))) is not None:
             self.queued.hold_for(key, functools.partial(self._introduce, key, own, _REVIEW_S))
         return self.queued.is_holding
+
+    async def show_defaults(self, name: str, seconds: float | None) -> None:
+        """Raises `TypeError` if the host refuses the type."""
+        if (key := self.unjudged.get(name)) is not None:
+            await self._introduce(key, self._unconfirmed[key], seconds)
 
     async def follow(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
         """Raise `error`, the host's answer to the generation `sent`, unless the call is worth repeating."""
@@ -91,6 +102,10 @@ class Generations:
             generation = await self._ask(own, seconds)
         except (ConfigError, RemoteError):  # the host runs a former release
             generation = own.declaration.generation
+        except TypeError:
+            if key not in self._doubted:
+                self._set(key, STAMP_MIN)  # no host knows this one, so each call asks again, and gets the error
+            raise
         if generation >= STAMP_MIN:
             self._doubted.pop(key, None)
             self._set(key, generation)
@@ -98,6 +113,7 @@ class Generations:
             self._doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
             self._set(key, generation)
         self._unconfirmed.pop(key, None)
+        self.unjudged.pop(key[0], None)
 
     def _set(self, key: _Key, generation: int) -> None:
         if self._known.get(key) != generation:

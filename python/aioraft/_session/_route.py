@@ -279,6 +279,10 @@ class RemoteRoute(Route):
             left = Deadline(seconds, began).seconds()
         while True:
             generation = self._generations.of(target)
+            if target._name in self._generations.unjudged:
+                await self._generations.show_defaults(target._name, left)
+                left = Deadline(seconds, began).seconds()
+                continue
             question = encode_query(target._name, name, arguments, generation)
             try:
                 _, encoded = await await_query(core.query_in_task(question, OBJECT, stale, left))
@@ -302,6 +306,7 @@ class RemoteRoute(Route):
         signature = target._schema().queries[name]
         while True:
             generation = self.generation(target)
+            await self._generations.show_defaults(target._name, None)
             try:
                 index, encoded = await send(encode_query(target._name, name, arguments, generation))
             except RemoteError as error:
@@ -402,6 +407,8 @@ class RemoteRoute(Route):
         if answers is not None:
             reading = answers.read_together(question)
         else:
+            for ask in asks if self._generations.unjudged else ():
+                await self._generations.show_defaults(ask.name, deadline.seconds())
             reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
         return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
 

@@ -265,3 +265,42 @@ async def test_the_target_of_a_rename_never_gets_the_values_of_its_former_field(
     assert await (await service.deploy(Dict[last])).items() == {"a": last("a", 0), "b": last("b", 500)}
     await service[0].put("b", last("b", 600))
     assert await (await service.deploy(Dict[both])).get("b") == both("b", 5, 600)
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_e13_a_client_never_reads_the_default_of_a_canary_that_was_rolled_back(tmp_path, caplog):
+    def reads(client, it):
+        yield lambda: it.get("old")
+        yield lambda: client.transact(lambda t: t.on(it).get("old"))
+        yield lambda: aioraft.objects.wait_until(it.get, "old")
+        yield lambda: it.setdefault("old", Right("b"))
+
+    async def read(build, way=0):
+        async with cluster.connect(objects={"it": Dict[build]()}) as client:
+            return await [*reads(client, client.objects["it"])][way]()
+
+    async with Deployment(tmp_path, it=Dict[Plain]) as cluster:
+        await cluster[1].put("old", Plain("a"))
+        for way in range(3):  # the canary is a client
+            assert [await read(Wrong, way), await read(Right, way)] == [Wrong("a", True), Right("a", False)]
+        await cluster.deploy(it=Dict[Wrong])
+        await cluster[1].put("root", Wrong("a"))
+        await cluster.deploy(it=Dict[Plain])
+        await cluster[1].put("root", Plain("a"))
+        for way in range(4):
+            with pytest.raises(TypeError, match=r"aioraft.added\(User, is_admin"):
+                await read(Right, way)
+        assert [await read(Wrong), await read(Declared)] == [Wrong("a", True), Declared("a", False)]
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_e13_a_client_that_changes_the_default_of_its_own_field_draws_a_warning(tmp_path, caplog):
+    async with Deployment(tmp_path, it=Dict[Plain]) as cluster:
+        await cluster[1].put("old", Plain("a"))
+        for build in Wrong, Right:
+            assert "another default" not in caplog.text
+            async with cluster.connect(objects={"it": Dict[build]()}) as client:
+                await client.objects["it"].put("new", build("a"))
+        assert "another default" in caplog.text

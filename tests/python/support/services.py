@@ -44,8 +44,6 @@ class Service(dict):
                 async with aioraft.Node.from_env(objects={} if self.in_group else {"it": make()}) as worker:
                     group = await worker.groups("tenants", make).open("a") if self.in_group else None
                     await worker.ready(timeout=30)
-                    await asyncio.sleep(1)  # a node may be refused only once it has caught up
-                    await worker.ready(timeout=30)
                     started.set_result(Remote(process, worker, group.state if group else worker.objects["it"]))
                     await worker.wait_stopped()
             except aioraft.FatalError as error:

@@ -1,4 +1,6 @@
-"""A node is ready only once it has its copies of groups (src/core/node/groups/arrival.rs)."""
+"""A node is ready only once it has its copies of groups (src/core/node/groups/arrival.rs), and has judged its new types
+(rule E8).
+"""
 
 from __future__ import annotations
 
@@ -31,11 +33,11 @@ class Arrival:
         self._index: int | None = None
         self._is_complete = False
 
-    def is_complete(self, core: Core) -> bool:
+    def is_complete(self, core: Core, may_refuse_build: Callable[[], bool]) -> bool:
         """Return whether they have arrived. Call this after a read barrier."""
         if not self._is_complete:
             index = self._index = self._index or core.status()["applied"]
-            self._is_complete = core.has_copies_through(index)
+            self._is_complete = core.has_copies_through(index) and not may_refuse_build()
         return self._is_complete
 
 
@@ -53,5 +55,7 @@ async def wait_for_copies(node: str, has_copies: Callable[[], Awaitable[bool]], 
         # The last question must have time for its answer, or the error would blame the leader.
         if left_s is not None and left_s < 4 * _POLL_S:
             await asyncio.sleep(left_s)
-            raise CopiesMissingError(f"{node} is still receiving its copies of groups: wait longer")
+            raise CopiesMissingError(
+                f"{node} is still receiving its copies of groups, or trying a new type on its values: wait longer"
+            )
         await asyncio.sleep(_POLL_S)

@@ -294,7 +294,7 @@ class NodeGroups:
 
     def has_copies(self) -> bool:
         """See `Arrival.is_complete`."""
-        return self._arrival.is_complete(self.node._log.running_core())
+        return self._arrival.is_complete(self.node._log.running_core(), lambda: self.first.may_refuse_build)
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""

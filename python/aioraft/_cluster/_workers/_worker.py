@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
 from ..._config import DEFAULT_TIMEOUT, Timeout, check_cluster, check_id, check_timeout, resolve_timeout
@@ -60,6 +60,7 @@ class Worker(Client, ChangesMembers):
         self._keeper: Keeper | None = None
         self._marks: SessionMarks | None = None
         self._roaming: Roaming | None = None
+        self._was_ready = False
         super().__init__(found.addresses, objects=objects, cluster=found.cluster, config=found.config)
 
     async def start(self) -> None:
@@ -119,6 +120,7 @@ class Worker(Client, ChangesMembers):
     def _renew(self) -> None:
         super()._renew()
         self._keeper = self._marks = None
+        self._was_ready = False
 
     def _serve(self) -> None:
         self._declaration.is_main = True
@@ -147,12 +149,18 @@ class Worker(Client, ChangesMembers):
             node._leaves = True
 
     async def ready(self, *, timeout: float | None = None) -> None:
-        """As `Node.ready`, for the machine's node."""
-        deadline = Deadline(check_timeout(timeout))
-        await super().ready(timeout=timeout)
+        """As `Node.ready`, for the machine's node. Until it has returned once, it raises what `start` would have
+        raised after a longer wait, such as the refusal of a new type.
+        """
+        waiting = self._wait_until_ready(Deadline(check_timeout(timeout)))
+        await (waiting if self._was_ready else self._unless_node_fails(waiting))
+        self._was_ready = True
+
+    async def _wait_until_ready(self, deadline: Deadline) -> None:
+        await super().ready(timeout=deadline.timeout)
         if self._environment.has_peers:
             await wait_for_own_node(self._session, deadline)
-        if self._declaration.kinds and self._environment.node is not None:
+        if self._environment.node is not None:
             await wait_for_copies("the node", lambda: host_has_copies(self._session, deadline.seconds()), deadline)
 
     async def wait_stopped(self) -> None:
@@ -161,17 +169,20 @@ class Worker(Client, ChangesMembers):
         The workers then try to start it again. After a failure of the disk that needs another process, so this one
         exits with status 1, unless it closes the worker within two seconds.
         """
-        keeper, closed = self._keeper, asyncio.ensure_future(super().wait_stopped())
+        await self._unless_node_fails(super().wait_stopped())
+
+    async def _unless_node_fails(self, waiting: Coroutine[object, object, None]) -> None:
+        if self._keeper is None or self._keeper.task.get_loop() is not asyncio.get_running_loop():
+            return await waiting
+        failure, task = self._keeper.failure, asyncio.ensure_future(waiting)
         try:
-            if keeper is not None:
-                failure = keeper.failure
-                ends: list[asyncio.Future[Any]] = [closed, failure]
-                await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-                if failure.done():
-                    raise failure.result()
-            await closed
+            ends: list[asyncio.Future[Any]] = [task, failure]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+            if failure.done():
+                raise failure.result()
+            await task
         finally:
-            closed.cancel()
+            task.cancel()
 
     def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`. Call it in every process, best at import time."""

@@ -1,0 +1,82 @@
+# mypy: ignore-errors
+"""Rule E8 with many values: a node tries its new type in steps, and is not ready before its verdict."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+import aioraft
+from aioraft._replica import _trials
+from aioraft.objects import Dict, Queue
+from records import Item, migrated, record
+from services import played
+
+ITEMS = {str(n): Item("1", n) for n in range(80)}
+Parsed = migrated(record(n=int), lambda old: {"n": int(old["name"])})
+
+
+@pytest.fixture
+def slow_trials(monkeypatch):
+    """Each value takes a tenth of a virtual second, so that a trial outlasts the start of a worker."""
+
+    class SlowJobs:
+        def __init__(self, loop):
+            self.loop = loop
+
+        def add(self, jobs):
+            with contextlib.suppress(StopIteration):
+                next(jobs)()
+                self.loop.call_later(0.1, self.add, jobs)
+
+    monkeypatch.setattr(_trials, "JobQueue", SlowJobs)
+
+
+@played(1)
+async def test_the_event_loop_turns_during_a_trial_which_reads_each_value_once(service):
+    events = []
+
+    def migration(old):
+        events.append("value")
+        asyncio.get_running_loop().call_soon(events.append, "turn")
+        return old
+
+    await (await service.deploy(Dict[Item])).update(ITEMS)
+    await service.deploy(Dict[migrated(record(name=str), migration)])
+    assert events.index("turn") < len(ITEMS) <= events.count("value") < len(ITEMS) + 5
+
+
+@pytest.mark.parametrize("must_catch_up", [pytest.param(False, marks=pytest.mark.nightly), True])
+@played(3)
+async def test_ready_raises_a_refusal_that_comes_after_the_start(service, slow_trials, must_catch_up):
+    items = await service.deploy(Dict[Item])
+    await items.clear()
+    if must_catch_up:
+        await service.world.machines[0].stop()
+    await items.update(ITEMS | {"last": Item("x", 0)})
+    for _ in range(2):  # its shape has not entered the log
+        with pytest.raises(aioraft.FatalError, match="ValueError in line"):
+            await service.deploy(Dict[Parsed], 0)
+    await items.delete("last")
+    await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
+
+
+@played(1)
+async def test_a_group_writes_only_after_its_trial(service, slow_trials):
+    service.in_group = True
+    await (await service.deploy(Dict[Item])).update(ITEMS | {"last": Item("x", 0)})
+    with pytest.raises(aioraft.RaftError, match="ValueError in line"):
+        await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
+    await (await service.deploy(Dict[Item])).delete("last")
+    await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
+
+
+@played(2)
+async def test_a_class_leaves_the_union_of_a_queue_with_a_warning_while_others_have_it(service, caplog):
+    mail, fax = record("Mail", to=str), record("Fax", number=int)
+    await (await service.deploy(Queue[mail | fax])).clear()
+    await service.deploy(Queue[mail], 0)
+    assert "keep Fax in the union" in caplog.text
+    caplog.clear()
+    await service.deploy(Queue[mail], 1, 0)
+    assert "Fax" not in caplog.text
