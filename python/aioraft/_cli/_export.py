@@ -141,7 +141,7 @@ class _BackupObjects:
 
         The class is recognised by its commands: `versions` must list exactly those of one of its releases.
         """
-        from aioraft._codec._conversion import builtin
+        from aioraft._codec._values import builtin
         from aioraft._wire._catalog import GENERATION
         from aioraft.objects._methods import Methods
 

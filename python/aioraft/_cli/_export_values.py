@@ -8,10 +8,9 @@ from collections.abc import Iterable
 from types import GenericAlias
 from typing import Any
 
-from aioraft._codec._conversion import builtin
 from aioraft._codec._lineage import Tag, split
 from aioraft._codec._shapes import dump, load
-from aioraft._codec._values import encoder, raw
+from aioraft._codec._values import builtin, encoder, raw
 from aioraft._replica._held import Held
 from aioraft._wire._transactions import decoder_of
 

@@ -69,8 +69,7 @@ def share_lineages(lines: Sequence[TypedLine]) -> None:
 
 async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choices: Choices) -> None:
     """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
-    from aioraft._codec._conversion import builtin
-    from aioraft._codec._values import encoder
+    from aioraft._codec._values import builtin, encoder
     from aioraft._wire._questions import Exported
 
     command, parts = KINDS[kind].typed

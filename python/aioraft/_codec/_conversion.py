@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import operator
 import traceback
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -17,7 +16,7 @@ from .._state_machine import LOCAL_ERRORS
 from ._composite import Reading
 from ._hints import style_of
 from ._lowering import revealing_encoder, unchanged
-from ._migrations import Migrations
+from ._migrations import Migrations, TypeChanged, base_with_migration
 from ._pairing import (
     Place,
     Step,
@@ -28,20 +27,19 @@ from ._pairing import (
     member_of,
     moved_members,
     over_parts,
+    over_records,
     part_of,
     remedy_for,
     remedy_for_added,
     swap_message,
+    without,
 )
-from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, dump, is_labelled, load
+from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Origin, Shape, dump, is_labelled, load, shape_of
+from ._stored_fields import Showing, as_subclass, with_beyond, without_shown
 from ._traits import declared_fields, traits_in
-from ._values import checked_decoder, encoder, writer
+from ._values import builtin, checked_decoder, encoder, writer
 
-__all__ = ["Conversion", "TypeChanged", "builtin", "first_version_of", "migrate", "newer_version_message"]
-
-
-class TypeChanged(ConfigError):
-    """Stored data does not fit the types of this build."""
+__all__ = ["Conversion", "first_version_of", "migrate", "newer_version_message"]
 
 
 def first_version_of(shape: Shape) -> Shape:
@@ -83,6 +81,7 @@ class Conversion:
         """Whether decoding and encoding is not enough for these values."""
         self._adds_fields = False
         self._new, self._what, self._named, self._is_sure = new, what, named, is_sure
+        self._is_loose = is_loose
         self._steps: dict[tuple[Shape, Shape | None, bool], Step] = {}
         self._checked: set[Callable[[Any], Any]] = set()
         self._step = self._plan(old, new, (what, None), is_loose=is_loose)
@@ -168,7 +167,8 @@ class Conversion:
         def step(value: Any) -> Any:
             if is_map(value):
                 missing = {key: builtin(it) for key, it in added.items() if key not in value}
-                return {key: it for key, it in value.items() if key not in gone} | missing
+                lost = {key: value[key] for key in gone if key in value}
+                return with_beyond(without(value, *gone) | missing, lost, {})
             if new.kind != "row" or value.__class__ is not list:
                 return value
             start, defaults = "tag" in new.detail, traits_in(new)[0].get("defaults", {})
@@ -209,7 +209,7 @@ class Conversion:
                 return value  # written by a build that has the union already
             value = step(value)
             is_own = is_map(value) and value.get(TAG, old.name) == old.name
-            return {**value, TAG: found.name} if is_own else value
+            return {TAG: found.name} | without(value, TAG) if is_own else value
 
         return tag
 
@@ -225,20 +225,30 @@ class Conversion:
     def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
         self._has_steps = True
         inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_loose=True)
+        listed = load(dump(old, {}), [])
+        for record in (it for it in listed.walk() if it.is_record):
+            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
+        is_outermost = new is self._new and not (self._is_loose or any(new in it.walk() for it in new.parts.values()))
 
         def step(value: Any) -> Any:
             value = inner(value)
             stored: dict[str, Any] = value if is_map(value) else {}
-            if old.kind == "record" and is_map(value):
-                value = {key: item for key, item in value.items() if key not in (TAG, UNSET_KEY)}
-            value = migrate(
-                value,
-                new.name,
-                new.migrations,
-                range(old.version, new.version),
-                self._checked,
-                is_secret=new.has_secrets,
-            )
+            if is_record := old.kind == "record" and is_map(value):
+                value = without(value, TAG, UNSET_KEY)
+            replaced, shown = dict[str, Any](), set[str]()
+            for version in range(old.version, new.version):
+                if version > old.version and is_map(value):
+                    value.pop(TAG, None)
+                if is_record := is_record and is_map(value) and new.kind == "record":
+                    replaced |= value
+                showing = Showing(value, listed if version == old.version else Shape("Any"))
+                result = migrate(showing, new.name, new.migrations, version, self._checked, is_secret=new.has_secrets)
+                result = showing.settled(result, is_last=is_outermost and version + 1 == new.version)
+                if is_record and is_map(result) and (base := base_with_migration(new.cls, version + 1)) is not None:
+                    result = as_subclass(result, value, shape_of(base), new)
+                value, shown = result, shown | showing.keys
+            if shown:
+                value = over_records(value, new, functools.partial(without_shown, shown), shown)
             if not is_map(value):
                 return value
             if UNSET_KEY in stored:  # a new field with its default may be one of these under another name
@@ -247,7 +257,8 @@ class Conversion:
                 value[UNSET_KEY] = [
                     key for key in may_be_unset if encoder()(value.get(key)) == revealing_encoder()(defaults[key])
                 ]
-            return {TAG: new.name} | value if TAG in stored else value
+            replaced = {} if is_outermost else without(replaced, *new.parts)
+            return with_beyond({TAG: new.name} | value if TAG in stored else value, replaced, dict.fromkeys(replaced))
 
         return step
 
@@ -330,41 +341,29 @@ class Conversion:
 
 
 def migrate(
-    value: Any,
-    name: str,
-    migrations: Migrations,
-    versions: range,
-    checked: set[Any],
-    *,
-    is_secret: bool,
-    call: Callable[..., Any] = operator.call,
+    showing: Showing, name: str, migrations: Migrations, version: int, checked: set[Any], *, is_secret: bool
 ) -> Any:
-    """Run the migrations from each of `versions` to the next. A function that is not in `checked` runs twice, to find
-    one that would give each node another result, and is added. If `is_secret`, errors have no cause.
+    """Run the migration from `version` to the next. A function that is not in `checked` runs twice, to find one that
+    would give each node another result, and is added. If `is_secret`, errors have no cause.
     """
-    for version in versions:
-        function = migrations.get(version + 1)
-        if function is None:
-            raise TypeChanged(f"{name} was stored in version {version}: declare its migration to version {version + 1}")
-        what = f"the migration of {name} to version {version + 1}"
-        try:
-            given = encoder()(value)
-            data = _encode_result(call(function, value))
-            is_stable = function in checked or data == _encode_result(call(function, builtin(given)))
-        except LOCAL_ERRORS:
-            raise
-        except Exception as error:
-            raise TypeChanged(f"{what} failed with {_failure(error)}: correct it") from None if is_secret else error
-        if not is_stable:
-            raise TypeChanged(
-                f"{what} returns different results for one value, so the nodes would differ: derive new fields from "
-                "the value, for example with uuid.uuid5, and use no clock"
-            )
-        checked.add(function)
-        value = builtin(data)
-        if version + 1 < versions.stop and is_map(value):
-            value.pop(TAG, None)
-    return value
+    function = migrations.get(version + 1)
+    if function is None:
+        raise TypeChanged(f"{name} was stored in version {version}: declare its migration to version {version + 1}")
+    what = f"the migration of {name} to version {version + 1}"
+    try:
+        data = _encode_result(showing.call(function))
+        is_stable = function in checked or data == _encode_result(showing.call(function))
+    except LOCAL_ERRORS:
+        raise
+    except Exception as error:
+        raise TypeChanged(f"{what} failed with {_failure(error)}: correct it") from None if is_secret else error
+    if not is_stable:
+        raise TypeChanged(
+            f"{what} returns different results for one value, so the nodes would differ: derive new fields from "
+            "the value, for example with uuid.uuid5, and use no clock"
+        )
+    checked.add(function)
+    return builtin(data)
 
 
 def _failure(error: Exception) -> str:
@@ -392,21 +391,11 @@ def _writer_of(kind: type) -> Callable[[object], bytes]:
     return writer(kind)
 
 
-def builtin(data: bytes) -> Any:
-    """Decode a value as builtin types."""
-    return _any_decoder()(data)
-
-
-@functools.cache
-def _any_decoder() -> Callable[[bytes], Any]:
-    return Reading().builtin
-
-
 # Steps. They pass on values of an unexpected form, which the decoder then refuses.
 
 
 def _without(key: str, value: Any) -> Any:
-    return {it: item for it, item in value.items() if it != key} if is_map(value) else value
+    return without(value, key) if is_map(value) else value
 
 
 def _lacks(key: str, value: Any) -> bool:

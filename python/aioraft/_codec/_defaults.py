@@ -7,10 +7,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from ._conversion import builtin
 from ._descent import describe_stored, fingerprint, matching_keys, matching_records, shape_in
 from ._lineage import Lineage
 from ._shapes import Origin, Shape
+from ._values import builtin
 
 __all__ = ["added_otherwise", "has_defaults", "lost_declarations", "without_moments"]
 

@@ -14,11 +14,10 @@ import hashlib
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ._conversion import builtin
 from ._pairing import counterpart, is_map, part_of
 from ._shapes import Origin, Past, Shape, dump, load
 from ._traits import add_traits, traits_in
-from ._values import encoder
+from ._values import builtin, encoder
 
 __all__ = [
     "describe",

@@ -10,10 +10,10 @@ import types
 from collections.abc import Hashable, Iterable
 from typing import Any, Union, cast
 
-from ._conversion import builtin
 from ._losses import SCALARS, losses
 from ._pairing import moved_members
 from ._shapes import Shape, load
+from ._values import builtin
 
 __all__ = ["builtin_hint", "has_members", "is_holdable", "key_form", "why_keys_misread"]
 

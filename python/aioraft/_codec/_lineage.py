@@ -12,7 +12,6 @@ import struct
 import zlib
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ._conversion import builtin
 from ._descent import (
     fingerprint,
     inherit,
@@ -29,7 +28,7 @@ from ._merging import BlockedEdit, Editing, Merging, combined, removed_by
 from ._migrating import Migrating
 from ._shapes import Shape
 from ._translation import Manner, Translation
-from ._values import encoder
+from ._values import builtin, encoder
 
 __all__ = [
     "NIL",

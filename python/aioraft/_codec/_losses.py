@@ -11,10 +11,9 @@ import uuid
 from collections.abc import Iterator
 from typing import Annotated, Any, Final, Literal, NamedTuple, cast
 
-from ._conversion import builtin
 from ._hints import msgspec
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
-from ._values import decoder, encoder
+from ._values import builtin, decoder, encoder
 
 __all__ = ["SCALARS", "Loss", "losses"]
 

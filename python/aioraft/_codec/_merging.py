@@ -11,13 +11,12 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence, Set
 from typing import Any, TypeAlias
 
-from ._conversion import builtin
 from ._descent import fields_in, is_removed, matching_keys, matching_records, record_of
 from ._lowering import as_key
 from ._pairing import counterpart, is_map, member_of
 from ._shapes import SPARE, TAG, UNSET_KEY, Past, Shape
 from ._translation import Manner, Misfit, Rivals, Translation
-from ._values import encoder
+from ._values import builtin, encoder
 
 __all__ = ["BlockedEdit", "Editing", "Merging", "combined", "removed_by"]
 

@@ -7,16 +7,28 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ._conversion import TypeChanged, builtin, migrate
+from ._conversion import migrate
 from ._descent import fields_in, fingerprint, matching_keys
 from ._lowering import unchanged
-from ._migrations import base_with_migration, retired
-from ._pairing import Place, Step, change_message, counterpart, is_map, moved_members, over_records, part_of, remedy_for
+from ._migrations import TypeChanged, base_with_migration, retired
+from ._pairing import (
+    Place,
+    Step,
+    change_message,
+    counterpart,
+    is_map,
+    moved_members,
+    over_records,
+    part_of,
+    remedy_for,
+    without,
+)
 from ._shapes import SPARE, TAG, UNSET_KEY, Shape, shape_of
-from ._stored_fields import Showing, with_beyond
-from ._translation import Manner, Misfit, Rivals, Translation, values_of, without
+from ._stored_fields import Showing, as_subclass, former_names, with_beyond, with_present_keys, without_shown
+from ._translation import Manner, Misfit, Rivals, Translation, values_of
+from ._values import builtin
 
-__all__ = ["Migrating", "with_present_keys"]
+__all__ = ["Migrating"]
 
 
 class Migrating(Translation):
@@ -60,7 +72,7 @@ class Migrating(Translation):
     def _plan_record(self, old: Shape, new: Shape) -> Step:
         translate, keys = super()._plan_record(old, new), matching_keys(old, new)
         lost = {key: self._plan_lost(part) for key, part in old.parts.items() if key not in keys}
-        names = {name: key for key in new.parts for name in _former_names(new, key)} | keys
+        names = {name: key for key in new.parts for name in former_names(new, key)} | keys
         renamed: dict[str, Any] = {name: key for name, key in names.items() if name not in new.parts}
         has_extra = old.traits.get("unknown") == "kept"
         if new.kind != "record" or not (lost or renamed or has_extra):
@@ -110,12 +122,18 @@ class Migrating(Translation):
         is_outermost = not any(
             new in part.walk() for it in self._declared if it.version > 1 for part in it.parts.values()
         )
-        has_renames = any(_former_names(it, key) for it in new.walk() for key in it.origins)
+        has_renames = any(former_names(it, key) for it in new.walk() for key in it.origins)
         may_reuse = any(it.parts.keys() & (it.past.removed | it.past.targets) for it in new.walk() if it is not new)
         is_strict = any(it.is_tagged or "unknown" in it.traits for it in new.walk())
         bases = {version: base_with_migration(own.cls, version + 1) for version in versions}
 
         def step(value: Any) -> Any:
+            try:
+                return run_all(value)
+            except TypeChanged as error:
+                raise Misfit(str(error), own.name) from error.__cause__
+
+        def run_all(value: Any) -> Any:
             value, replaced, shown = prepare(value), dict[str, Any](), set[str]()
             for version in versions:
                 if is_record := is_map(value) and last.get(version, old).kind == "record":
@@ -128,14 +146,14 @@ class Migrating(Translation):
                 if new.past.added and is_map(result):
                     result = without(result, *_left_out(showing.returned, value if is_record else {}, own, new))
                 if is_record and is_map(result) and (base := bases[version]) is not None:
-                    result = _as_subclass(result, value, shape_of(base), last.get(version + 1, new))
+                    result = as_subclass(result, value, shape_of(base), last.get(version + 1, new))
                 if is_map(result) and TAG not in result and version + 1 in last:
                     for key in _former_fields(result, value if is_record else {}, given, last[version + 1]):
                         del result[key]
                 value = _completed(result, last.get(version + 1))
                 shown |= showing.keys
             if has_renames or (shown and (is_strict or not is_outermost)):
-                value = over_records(value, new, functools.partial(_without_shown, shown), shown)
+                value = over_records(value, new, functools.partial(without_shown, shown), shown)
             if is_outermost:  # no further function gets it
                 return value
             replaced = without(replaced, *new.parts)
@@ -144,14 +162,8 @@ class Migrating(Translation):
         return step
 
     def _run(self, showing: Showing, own: Shape, version: int, *, is_last: bool) -> Any:
-        try:
-            one = range(version, version + 1)
-            result = migrate(
-                None, own.name, own.migrations, one, self._checked, is_secret=own.has_secrets, call=showing.call
-            )
-            return showing.settled(result, is_last=is_last)
-        except TypeChanged as error:
-            raise Misfit(str(error), own.name) from error.__cause__
+        result = migrate(showing, own.name, own.migrations, version, self._checked, is_secret=own.has_secrets)
+        return showing.settled(result, is_last=is_last)
 
     def _with_present_parts(self, old: Shape, new: Shape | None, made: dict[Shape, Shape]) -> Shape:
         if old not in made:
@@ -213,7 +225,7 @@ def _left_out(instance: Any, argument: Any, own: Shape, record: Shape) -> list[s
         it.key
         for it in own.fields
         if it.key in record.past.added and it.default and hasattr(instance, it.name)
-        if argument.keys().isdisjoint((it.key, *_former_names(record, it.key)))
+        if argument.keys().isdisjoint((it.key, *former_names(record, it.key)))
         if (getattr(instance, it.name) == it.default() if given is None else it.name not in given)
     ]
 
@@ -243,34 +255,3 @@ def _completed(value: Any, record: Shape | None) -> Any:
         if key not in listed and origin.default is not None and not is_derived:
             value[key] = builtin(origin.default)
     return value
-
-
-def _former_names(record: Shape, key: str) -> list[str]:
-    return [
-        it for it in (*record.traits.get("renames", {}).get(key, ()), record.origins[key].key) if it not in record.parts
-    ]
-
-
-def with_present_keys(fields: Any, record: Shape) -> Any:
-    """Follow the renames of a record, in a map whose shape is not known."""
-    listed = fields.keys()
-    for key in record.parts:
-        if key not in listed and (former := [it for it in _former_names(record, key) if it in listed]):
-            fields[key] = fields.pop(former[0])
-    return fields
-
-
-def _without_shown(shown: set[str], fields: Any, record: Shape) -> Any:
-    """Take back the former fields that a function has passed on: some classes would refuse or keep them."""
-    if fields.get(TAG, record.name) != record.name:
-        return fields
-    passed = (shown & with_present_keys(fields, record).keys()) - record.parts.keys()
-    return with_beyond(fields, {key: fields.pop(key) for key in passed}, {})
-
-
-def _as_subclass(result: Any, argument: Any, base: Shape, record: Shape) -> Any:
-    """The function of a base class may return only the fields that it knows, or an instance of that class."""
-    if result.get(TAG, base.name) != base.name:
-        return result
-    further = {name for key in record.parts.keys() - base.parts for name in (key, *_former_names(record, key))}
-    return {key: it for key, it in argument.items() if key in further} | without(result, TAG)

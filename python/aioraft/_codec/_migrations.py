@@ -14,6 +14,7 @@ from ._hints import field_names, style_of
 
 __all__ = [
     "Migrations",
+    "TypeChanged",
     "added",
     "additions_of",
     "base_with_migration",
@@ -43,6 +44,10 @@ _removals: dict[type, set[str]] = {}
 
 _in_use: set[Any] = set()
 """The types whose versions have been looked up. A later migration would come too late for the objects that use them."""
+
+
+class TypeChanged(ConfigError):
+    """Stored data does not fit the types of this build."""
 
 
 def migration(kind: object, /, *, version: int) -> Callable[[F], F]:

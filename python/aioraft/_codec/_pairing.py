@@ -28,6 +28,7 @@ __all__ = [
     "remedy_for",
     "remedy_for_added",
     "swap_message",
+    "without",
 ]
 
 Step: TypeAlias = Callable[[Any], Any]
@@ -125,6 +126,13 @@ def part_of(new: Shape, old: Shape, key: str, position: int) -> Shape | None:
     if {old.kind, new.kind} <= {"row", "tuple"}:
         return [*new.parts.values()][position] if position < len(new.parts) else None
     return None
+
+
+def without(record: Any, *keys: str) -> Any:
+    record = record.copy()
+    for key in keys:
+        record.pop(key, None)
+    return record
 
 
 def over_parts(old: Shape, steps: dict[str, Step]) -> Step:

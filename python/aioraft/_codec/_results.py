@@ -14,16 +14,16 @@ import zlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias
 
-from ._conversion import builtin
 from ._descent import describe, fingerprint, mended, shape_in
 from ._hints import msgspec, style_of
 from ._lineage import Link, lineage_of
 from ._lowering import unchanged
-from ._migrating import Migrating, with_present_keys
+from ._migrating import Migrating
 from ._pairing import Place, Step, is_map, member_of, places_in
 from ._shapes import TAG, UNSET_KEY, Shape, shape_of
+from ._stored_fields import with_present_keys
 from ._translation import WHOLE, Manner
-from ._values import PLAIN, decoder, encoder, raw, writer
+from ._values import PLAIN, builtin, decoder, encoder, raw, writer
 
 __all__ = [
     "STAMP_BYTES",

@@ -5,16 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from ._conversion import TypeChanged, builtin
 from ._lowering import encoder
-from ._pairing import is_map, over_records
-from ._shapes import SPARE, Shape
-from ._translation import Misfit
+from ._migrations import TypeChanged
+from ._pairing import is_map, over_records, without
+from ._shapes import SPARE, TAG, Shape
+from ._values import builtin
 
-__all__ = ["Fields", "Showing", "with_beyond"]
+__all__ = ["Showing", "as_subclass", "former_names", "with_beyond", "with_present_keys", "without_shown"]
 
 _PLACE: Final = "_place"
 """Identifies a record through the copies that a function makes, if it has a field under two names."""
+
+_UNKNOWN: Final = Shape("Any")
 
 
 class Fields(dict[Any, Any]):
@@ -61,7 +63,7 @@ def with_beyond(record: Any, beyond: dict[str, Any], successors: dict[str, str |
 class Showing:
     """One call of a migration. Its records also list the fields that they had in `last`, the build before it."""
 
-    def __init__(self, value: Any, last: Shape) -> None:
+    def __init__(self, value: Any, last: Shape = _UNKNOWN) -> None:
         self._value, self._last = value, last
         self._twins: list[list[tuple[str, str | None, Any]]] = []
         """By `_PLACE`: a former key, its successor, and the value that was shown."""
@@ -72,7 +74,7 @@ class Showing:
         self.returned: Any = None
         """The function's result, before it is encoded."""
 
-    def call(self, function: Callable[[Any], Any], _: object) -> Any:
+    def call(self, function: Callable[[Any], Any]) -> Any:
         self._twins.clear()  # the first value is tried twice
         self.returned = self._result_of(function)
         return self.returned
@@ -99,7 +101,7 @@ class Showing:
         return Showing(value, self._last) if self._reused else None
 
     def with_present_fields(self, result: Any, own: Any, shape: Shape) -> Any:
-        """Give such names in that call's `result` their values in this call's `own`. Raises `Misfit`."""
+        """Give such names in that call's `result` their values in this call's `own`. Raises `TypeChanged`."""
 
         def records(value: Any) -> list[tuple[Any, str]]:
             found = list[tuple[Any, str]]()
@@ -112,10 +114,9 @@ class Showing:
             return found
 
         if len(former := records(result)) != len(present := records(own)):
-            raise Misfit(
+            raise TypeChanged(
                 f"a migration of {self._last} depends on a former field of {min(self._reused)}, whose name is used "
-                "again: call rewrite() in the former build, or use another name",
-                self._last.name,
+                "again: call rewrite() in the former build, or use another name"
             )
         for (fields, key), (todays, _) in zip(former, present, strict=True):
             if key in todays.keys():  # noqa: SIM118 (`in` also finds those that are not listed)
@@ -191,3 +192,33 @@ def _copied(value: Any) -> Any:
         return value
     copy = {key: _copied(it) if isinstance(it, (dict, list)) else it for key, it in value.items()}
     return with_beyond(copy, _copied(value.beyond), value.successors) if value.__class__ is Fields else copy
+
+
+def former_names(record: Shape, key: str) -> list[str]:
+    first = record.origins[key].key if record.origins else key
+    return [it for it in (*record.traits.get("renames", {}).get(key, ()), first) if it not in record.parts]
+
+
+def with_present_keys(fields: Any, record: Shape) -> Any:
+    """Follow the renames of a record, in a map whose shape is not known."""
+    listed = fields.keys()
+    for key in record.parts:
+        if key not in listed and (former := [it for it in former_names(record, key) if it in listed]):
+            fields[key] = fields.pop(former[0])
+    return fields
+
+
+def without_shown(shown: set[str], fields: Any, record: Shape) -> Any:
+    """Take back the former fields that a function has passed on: some classes would refuse or keep them."""
+    if fields.get(TAG, record.name) != record.name:
+        return fields
+    passed = (shown & with_present_keys(fields, record).keys()) - record.parts.keys()
+    return with_beyond(fields, {key: fields.pop(key) for key in passed}, {})
+
+
+def as_subclass(result: Any, argument: Any, base: Shape, record: Shape) -> Any:
+    """The function of a base class may return only the fields that it knows, or an instance of that class."""
+    if result.get(TAG, base.name) != base.name:
+        return result
+    further = {name for key in record.parts.keys() - base.parts for name in (key, *former_names(record, key))}
+    return {key: it for key, it in argument.items() if key in further} | without(result, TAG)

@@ -9,7 +9,7 @@ import functools
 from collections.abc import Callable, Set
 from typing import Any, Final, TypeAlias
 
-from ._conversion import builtin, first_version_of, newer_version_message
+from ._conversion import first_version_of, newer_version_message
 from ._descent import fields_in, fingerprint, is_removed, matching_keys, record_of, unmatched_keys
 from ._losses import SCALARS, losses
 from ._lowering import unchanged
@@ -27,11 +27,12 @@ from ._pairing import (
     remedy_for,
     remedy_for_added,
     swap_message,
+    without,
 )
 from ._shapes import SPARE, TAG, UNSET_KEY, VALUE_KEY, Shape
-from ._values import decoder, encoder
+from ._values import builtin, decoder, encoder
 
-__all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation", "values_of", "without"]
+__all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation", "values_of"]
 
 WHOLE: Final = "the value"
 """The place of a value that is no field."""
@@ -289,13 +290,6 @@ class Translation:
     def _refuse(self, message: str, place: Place, applies: Callable[[Any], bool] = lambda _: True) -> Step:
         self.has_doubts = True
         return unchanged if Manner.LENIENT in self._manner else _raising(message, place, applies)
-
-
-def without(record: Any, *keys: str) -> Any:
-    record = record.copy()
-    for key in keys:
-        record.pop(key, None)
-    return record
 
 
 def _raising(message: str, place: Place, applies: Callable[[Any], bool]) -> Step:

@@ -27,6 +27,7 @@ __all__ = [
     "ARGUMENT_LEVELS_MAX",
     "PLAIN",
     "argument_writer",
+    "builtin",
     "check_encodable",
     "checked_decoder",
     "decoder",
@@ -54,6 +55,16 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
 
 _mirrored_decoder: Final = functools.lru_cache(1024)(mirrored_decoder)
 """Shared, because every table of every group asks for one."""
+
+
+def builtin(data: bytes) -> Any:
+    """Decode a value as builtin types."""
+    return _any_decoder()(data)
+
+
+@functools.cache
+def _any_decoder() -> Callable[[bytes], Any]:
+    return Reading().builtin
 
 
 def checked_decoder(hint: Any) -> Callable[[bytes], Any]:

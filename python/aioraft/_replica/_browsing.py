@@ -6,12 +6,11 @@ import contextlib
 import functools
 from typing import Any, Final, cast
 
-from .._codec._conversion import builtin
 from .._codec._json import to_json
 from .._codec._lineage import split
 from .._codec._masking import Mask
 from .._codec._shapes import shape_of
-from .._codec._values import decoder, raw
+from .._codec._values import builtin, decoder, raw
 from .._errors import ConfigError, safe_repr
 from .._wire._contents import InGroup, ListedJobs, ListedObject, Page, Row
 from .._wire._questions import Browse

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from .._codec._conversion import TypeChanged
+from .._codec._migrations import TypeChanged
 from .._errors import ConfigError
 from .._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Mend, Registration
 from .._wire._notes import Note

@@ -6,7 +6,7 @@ import functools
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
-from .._codec._conversion import TypeChanged
+from .._codec._migrations import TypeChanged
 from .._codec._values import checked_decoder, decoder, encoder, writer
 from .._errors import describe_type
 from ..objects._replicated import Replicated

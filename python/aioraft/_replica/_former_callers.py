@@ -5,12 +5,11 @@ from __future__ import annotations
 import functools
 from typing import Any
 
-from .._codec._conversion import builtin
 from .._codec._lineage import prefix_of, split, tagged
 from .._codec._pairing import is_map, member_of, over_parts
 from .._codec._shapes import TAG, UNSET_KEY, Shape
 from .._codec._translation import Manner
-from .._codec._values import encoder
+from .._codec._values import builtin, encoder
 from ._views import UntypedView
 
 __all__ = ["FormerView"]

@@ -11,7 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from .._codec._conversion import TypeChanged, builtin
+from .._codec._migrations import TypeChanged
+from .._codec._values import builtin
 from ..objects._builds import describe_loss, losses_of_call
 from ..objects._declarations import was_always_plain
 from ..objects._stored_types import (

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from .._codec._conversion import builtin
 from .._codec._descent import mended
 from .._codec._keys import why_keys_misread
 from .._codec._lineage import Lineage, Link
 from .._codec._shapes import load
+from .._codec._values import builtin
 from .._errors import ConfigError
 from .._transactions._scopes import ready_made_methods
 from .._wire._catalog import NEEDS_CATALOG, STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire

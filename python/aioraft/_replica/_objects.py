@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from .._codec._conversion import TypeChanged
+from .._codec._migrations import TypeChanged
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from .._importing import publish_errors

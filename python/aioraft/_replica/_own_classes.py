@@ -11,11 +11,12 @@ import types
 from collections.abc import Callable
 from typing import Any
 
-from .._codec._conversion import Conversion, TypeChanged, builtin
+from .._codec._conversion import Conversion
 from .._codec._lineage import Lineage, Tag, prefix_of, split
+from .._codec._migrations import TypeChanged
 from .._codec._shapes import Shape, load, shape_of
 from .._codec._translation import WHOLE, Misfit
-from .._codec._values import decoder, encoder, raw
+from .._codec._values import builtin, decoder, encoder, raw
 from .._errors import ConfigError, UnreadableValueError
 from ..objects._declarations import declaration_of, key_hint, overridden_helpers, value_hint
 from ..objects._kept import value_in, with_value

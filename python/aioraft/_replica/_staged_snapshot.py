@@ -6,8 +6,8 @@ from collections.abc import Container, Iterator, Mapping
 from itertools import chain
 from typing import Any, Final, cast
 
-from .._codec._conversion import TypeChanged
 from .._codec._lineage import prefix_of
+from .._codec._migrations import TypeChanged
 from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used

@@ -12,13 +12,12 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Union, cast
 
-from .._codec._conversion import builtin
 from .._codec._lineage import NIL, Lineage, is_tagged, prefix_of, split, tagged
 from .._codec._losses import SCALARS, losses
 from .._codec._lowering import unchanged
 from .._codec._shapes import Shape
 from .._codec._translation import WHOLE, Manner, Misfit, NeedsReader
-from .._codec._values import decoder, encoder, raw, trusting_writer
+from .._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from .._wire._outcomes import Encoded
 from ..objects._declarations import declaration_of
 from ..objects._kept import TOKEN, unreadable_error

@@ -8,8 +8,8 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from .._codec._conversion import builtin
 from .._codec._offsets import ZONED
+from .._codec._values import builtin
 from .._core import Core
 from .._errors import ConfigError, FatalError, NodeClosedError, NotCommittedError, Outcome, ReadTimeoutError
 from .._former.errors import from_node

@@ -10,7 +10,8 @@ import functools
 from collections.abc import Callable
 from typing import Any
 
-from .._codec._conversion import Conversion, TypeChanged, first_version_of
+from .._codec._conversion import Conversion, first_version_of
+from .._codec._migrations import TypeChanged
 from .._codec._shapes import Shape, shape_of
 from .._codec._values import decoder, encoder
 from ..objects._history import shortened

@@ -14,9 +14,8 @@ import types
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from .._codec._conversion import builtin
 from .._codec._offsets import in_utc
-from .._codec._values import encoder, raw
+from .._codec._values import builtin, encoder, raw
 from .._errors import ConfigError, KeyReusedError, describe_type
 from .._wire._outcomes import of_error
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
-from .._codec._conversion import builtin
 from .._codec._losses import Loss, losses
+from .._codec._values import builtin
 from .._wire._catalog import STAMP_MIN, split_version
 from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
 

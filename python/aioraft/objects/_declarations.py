@@ -8,12 +8,11 @@ import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
-from .._codec._conversion import builtin
 from .._codec._descent import describe, fingerprint, shape_in
 from .._codec._hints import fill_in, parameters
 from .._codec._keys import builtin_hint, has_members, is_holdable
 from .._codec._shapes import Shape, dump, load, shape_of
-from .._codec._values import encoder, raw
+from .._codec._values import builtin, encoder, raw
 from .._wire._catalog import STAMP_MIN, Declaration
 from ._collection import Collection
 from ._dict import Dict

@@ -6,10 +6,9 @@ import functools
 from collections.abc import Callable
 from typing import Any, Final
 
-from .._codec._conversion import builtin
 from .._codec._lineage import NIL, Lineage, is_tagged, prefix_of, split
 from .._codec._translation import Misfit, NeedsReader
-from .._codec._values import decoder, encoder, raw, trusting_writer
+from .._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from .._errors import UnknownFieldError, UnreadableValueError, safe_repr
 from .._wire._outcomes import digest_of
 

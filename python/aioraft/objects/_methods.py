@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from .._codec._conversion import builtin
 from .._codec._offsets import ZONED, encode_in_utc
 from .._codec._shapes import shape_of
+from .._codec._values import builtin
 from .._wire._catalog import version_on_wire
 from .._wire._headers import command_header
 from .._wire._levels import is_mended

@@ -8,13 +8,14 @@ import functools
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
 
-from .._codec._conversion import Conversion, TypeChanged, builtin, first_version_of, migrate, newer_version_message
+from .._codec._conversion import Conversion, first_version_of, migrate, newer_version_message
 from .._codec._determinism import vouched_in
 from .._codec._losses import losses
-from .._codec._migrations import migrations_of
+from .._codec._migrations import TypeChanged, migrations_of
 from .._codec._shapes import Shape, dump, load, shape_of
+from .._codec._stored_fields import Showing
 from .._codec._traits import add_traits, reused_keys, traits_in
-from .._codec._values import decoder, encoder
+from .._codec._values import builtin, decoder, encoder
 from ._originals import drops_fields
 
 if TYPE_CHECKING:
@@ -270,9 +271,11 @@ class Upgrade:
         tables: dict[str, Any] = {table: {} for table in self.tables}
         own = self._own
         is_secret = any(shape.has_secrets for shape in own.state.values())
-        result: Any = migrate(
-            tables | values, own.name, own.migrations, range(self.version, version), set(), is_secret=is_secret
-        )
+        result: Any = tables | values
+        for at in range(self.version, version):
+            showing = Showing(result)
+            result = migrate(showing, own.name, own.migrations, at, set(), is_secret=is_secret)
+            result = showing.settled(result, is_last=at + 1 == version)
         if type(result) is not dict:
             raise TypeChanged(f"a migration of {own.name} must return a dict of its fields and tables: correct it")
         return cast("dict[str, Any]", result)

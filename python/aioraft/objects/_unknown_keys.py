@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._codec._conversion import builtin
 from .._codec._hints import fill_in, hints_of
 from .._codec._lineage import split
 from .._codec._translation import Misfit
-from .._codec._values import decoder, encoder
+from .._codec._values import builtin, decoder, encoder
 from .._errors import Outcome, UnreadableValueError
 from ._kept import unreadable_error
 from ._signature import Signature

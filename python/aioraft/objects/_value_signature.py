@@ -11,7 +11,6 @@ import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
-from .._codec._conversion import builtin
 from .._codec._hints import fill_in, hints_of, msgspec
 from .._codec._keys import has_members
 from .._codec._lineage import is_tagged, split, unpack_lineage
@@ -20,7 +19,7 @@ from .._codec._mirrors import mirrored_check
 from .._codec._shapes import shape_of
 from .._codec._translation import WHOLE, Misfit
 from .._codec._validation import Role, roles_of
-from .._codec._values import PLAIN, argument_writer, decoder, encoder, raw
+from .._codec._values import PLAIN, argument_writer, builtin, decoder, encoder, raw
 from .._errors import Outcome, UnreadableValueError
 from .._wire._transactions import decoder_of
 from ._growth import check_decodable

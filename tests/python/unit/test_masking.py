@@ -7,11 +7,10 @@ import msgspec
 import pytest
 from pydantic import SecretBytes, SecretStr, create_model
 
-from aioraft._codec._conversion import builtin
 from aioraft._codec._descent import describe, shape_in
 from aioraft._codec._masking import Mask
 from aioraft._codec._shapes import shape_of
-from aioraft._codec._values import writer
+from aioraft._codec._values import builtin, writer
 
 TEXT, DATA = SecretStr("hunter2"), SecretBytes(b"hunter2")
 Login = create_model("Login", name=(str, "ann"), password=(SecretStr, TEXT), key=(SecretBytes | None, DATA))

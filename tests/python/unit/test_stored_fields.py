@@ -8,7 +8,8 @@ import pytest
 
 import aioraft
 from aioraft._codec._translation import Misfit
-from records import BOLT, Item, doubled, migrated, record, renamed
+from records import BOLT, Item, doubled, migrated, record, removed, renamed
+from test_declared_shapes import converted
 from test_lineage import Builds
 
 Address, Short = record("Address", city=str, phone=(str, "none")), record("Address", city=str)
@@ -48,6 +49,13 @@ def test_a_migration_moves_a_nested_field(later, move, earlier):
     assert read(HOME, *before, last).phone == "123"
     assert read(HOME, *before, customer(Address, *earlier, MOVES[move]), last).phone == "123"
     assert read(HOME, before[0], last).phone == "123"
+
+
+@pytest.mark.parametrize("earlier", [(), (dict,)])
+@pytest.mark.parametrize("move", MOVES)
+@pytest.mark.parametrize("later", [Short, removed(record("Address", city=str), "phone"), LATER["migrated"]])
+def test_so_it_does_in_an_own_class(later, move, earlier):
+    assert converted(customer(Address)(HOME), customer(later, *earlier, MOVES[move])).phone == "123"
 
 
 def test_it_sees_the_items_of_a_list_and_the_defaults_of_values_older_than_the_field():
@@ -105,6 +113,12 @@ def test_a_subclass_gets_the_migrations_of_its_base_and_keeps_its_fields():
     aioraft.migration(own, version=3)(lambda old: {**old, "note": old["note"].upper()})
     builds = Builds(first | Item, plain | base, own | base).put(0, first("bolt", 7, "a"))
     assert (builds.get(1), builds.get(2)) == (plain("bolt", 14, "a"), own("bolt", 14, "A"))
+
+
+def test_so_it_does_as_the_value_of_an_own_class():
+    base = migrated(record(name=str, amount=int), lambda old: base(**doubled(old)))
+    last = subclass(base)
+    assert converted(subclass(Item)("bolt", 7, "a"), last) == last("bolt", 14, "a")
 
 
 def test_a_subclass_with_the_same_version_is_told_how_to_get_it(caplog):

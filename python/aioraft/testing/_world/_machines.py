@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
-from ..._codec._conversion import TypeChanged
+from ..._codec._migrations import TypeChanged
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ._loop import Loop, leaves
 from ._scheduler import Scheduler
