@@ -225,9 +225,11 @@ class Conversion:
     def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
         self._has_steps = True
         inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_loose=True)
+        # What an inner migration has replaced is not listed: a loop over its record would meet each value twice.
+        removed = {key for it in (*new.walk(), *self._named.values()) for key in declared_fields(it)[1]}
         listed = load(dump(old, {}), [])
         for record in (it for it in listed.walk() if it.is_record):
-            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
+            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items() if key in removed}
         is_outermost = new is self._new and not (self._is_loose or any(new in it.walk() for it in new.parts.values()))
 
         def step(value: Any) -> Any:

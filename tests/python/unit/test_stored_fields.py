@@ -53,9 +53,19 @@ def test_a_migration_moves_a_nested_field(later, move, earlier):
 
 @pytest.mark.parametrize("earlier", [(), (dict,)])
 @pytest.mark.parametrize("move", MOVES)
-@pytest.mark.parametrize("later", [Short, removed(record("Address", city=str), "phone"), LATER["migrated"]])
+@pytest.mark.parametrize("later", [Short, removed(record("Address", city=str), "phone")])
 def test_so_it_does_in_an_own_class(later, move, earlier):
     assert converted(customer(Address)(HOME), customer(later, *earlier, MOVES[move])).phone == "123"
+
+
+@pytest.mark.parametrize("earlier", [(), (dict,)])
+def test_an_own_class_finds_what_an_inner_migration_has_replaced_only_by_name(earlier):
+    def after(function):
+        return converted(customer(Address)(HOME), customer(LATER["migrated"], *earlier, function))
+
+    assert [after(MOVES[it]).phone for it in ("get", "pop", "in")] == ["123"] * 3
+    assert after(lambda old: {**old, "phone": " ".join(old["address"])}).phone == "town"
+    assert after(lambda old: {"address": {key: 2 * it for key, it in old["address"].items()}}).address.town == "xx"
 
 
 def test_it_sees_the_items_of_a_list_and_the_defaults_of_values_older_than_the_field():
