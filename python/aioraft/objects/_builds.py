@@ -76,7 +76,8 @@ def describe_unknown_version(version: int, nodes: list[int]) -> str:
     if generation >= STAMP_MIN:
         return (
             f"this build, with the migrations of its types, is not known to {names}, according to their last report: "
-            "finish the deployment or roll it back, and remove members that are gone for good"
+            "finish the deployment or roll it back, and remove members that are gone for good. If a node has just "
+            "started with it, wait until it has tried the stored values"
         )
     return (
         f"version {version} of it{migrations} is not known to {names}, according to their last report: "

@@ -80,3 +80,22 @@ async def test_a_class_leaves_the_union_of_a_queue_with_a_warning_while_others_h
     caplog.clear()
     await service.deploy(Queue[mail], 1, 0)
     assert "Fax" not in caplog.text
+
+
+@played(1)
+async def test_a_command_that_times_out_during_the_trial_names_it(service, slow_trials):
+    error, machine = asyncio.get_running_loop().create_future(), service.world.machines[0]
+
+    async def main():
+        async with aioraft.Node.from_env(objects={}) as worker:
+            group = await worker.groups("tenants", Dict[Parsed]).open("a")
+            with pytest.raises(aioraft.ProposalTimeoutError) as caught:
+                await group.state.put("new", Parsed(2), timeout=2)
+            error.set_result(caught.value)
+            await worker.wait_stopped()
+
+    service.in_group = True
+    await (await service.deploy(Dict[Item])).update(ITEMS)
+    await machine.stop()
+    machine.start(main)
+    assert "tried the stored values" in str(await error)

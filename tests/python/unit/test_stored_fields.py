@@ -68,6 +68,11 @@ def test_an_own_class_finds_what_an_inner_migration_has_replaced_only_by_name(ea
     assert after(lambda old: {"address": {key: 2 * it for key, it in old["address"].items()}}).address.town == "xx"
 
 
+def test_an_own_class_takes_back_a_removed_field_that_its_migration_passes_on():
+    strict = removed(msgspec.defstruct("Address", [("city", str)], forbid_unknown_fields=True), "phone")
+    assert converted(customer(Address)(HOME), customer(strict, MOVES["get"])).address == strict("x")
+
+
 def test_it_sees_the_items_of_a_list_and_the_defaults_of_values_older_than_the_field():
     last = customer(list[Short], lambda old: {**old, "phone": old["address"][1]["phone"]})
     assert read([Address("y"), HOME], customer(list[Address]), last).phone == "123"
