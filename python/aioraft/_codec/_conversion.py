@@ -4,6 +4,7 @@ refuses values that would be misread.
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import traceback
@@ -225,11 +226,9 @@ class Conversion:
     def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
         self._has_steps = True
         inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_loose=True)
-        # What an inner migration has replaced is not listed: a loop over its record would meet each value twice.
-        removed = {key for it in (*new.walk(), *self._named.values()) for key in declared_fields(it)[1]}
         listed = load(dump(old, {}), [])
         for record in (it for it in listed.walk() if it.is_record):
-            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items() if key in removed}
+            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
         is_outermost = new is self._new and not (self._is_loose or any(new in it.walk() for it in new.parts.values()))
 
         def step(value: Any) -> Any:
@@ -243,9 +242,17 @@ class Conversion:
                     value.pop(TAG, None)
                 if is_record := is_record and is_map(value) and new.kind == "record":
                     replaced |= value
-                showing = Showing(value, listed if version == old.version else Shape("Any"))
-                result = migrate(showing, new.name, new.migrations, version, self._checked, is_secret=new.has_secrets)
-                result = showing.settled(result, is_last=is_outermost and version + 1 == new.version)
+                showing = Showing(value, listed, is_exact=version == old.version)
+                is_last = is_outermost and version + 1 == new.version
+                result = migrate(
+                    showing,
+                    new.name,
+                    new.migrations,
+                    version,
+                    self._checked,
+                    is_secret=new.has_secrets,
+                    is_last=is_last,
+                )
                 if is_record and is_map(result) and (base := base_with_migration(new.cls, version + 1)) is not None:
                     result = as_subclass(result, value, shape_of(base), new)
                 value, shown = result, shown | showing.keys
@@ -343,10 +350,18 @@ class Conversion:
 
 
 def migrate(
-    showing: Showing, name: str, migrations: Migrations, version: int, checked: set[Any], *, is_secret: bool
+    showing: Showing,
+    name: str,
+    migrations: Migrations,
+    version: int,
+    checked: set[Any],
+    *,
+    is_secret: bool,
+    is_last: bool,
 ) -> Any:
     """Run the migration from `version` to the next. A function that is not in `checked` runs twice, to find one that
-    would give each node another result, and is added. If `is_secret`, errors have no cause.
+    would give each node another result, and is added. If `is_secret`, errors have no cause. `is_last`: no further
+    function gets the result.
     """
     function = migrations.get(version + 1)
     if function is None:
@@ -365,7 +380,11 @@ def migrate(
             "the value, for example with uuid.uuid5, and use no clock"
         )
     checked.add(function)
-    return builtin(data)
+    result = showing.settled(builtin(data), is_last=is_last)
+    if (listing := showing.with_hidden_listed()) is not None:
+        with contextlib.suppress(TypeError, ValueError, OverflowError):  # a hidden value does not fit its new place
+            showing.add_moved(result, builtin(_encode_result(listing.call(function))))
+    return result
 
 
 def _failure(error: Exception) -> str:

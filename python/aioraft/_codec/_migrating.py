@@ -138,7 +138,7 @@ class Migrating(Translation):
             for version in versions:
                 if is_record := is_map(value) and last.get(version, old).kind == "record":
                     replaced |= (value := without(value, TAG, UNSET_KEY))
-                showing = Showing(value, last.get(version, old if version == old.version else Shape("Any", new.name)))
+                showing = Showing(value, last.get(version, old), is_exact=version in (*last, old.version))
                 result = self._run(showing, own, version, is_last=is_outermost and version == versions[-1])
                 if may_reuse and (former := showing.with_former_fields()) is not None:
                     meant = self._run(former, own, version, is_last=False)
@@ -162,8 +162,9 @@ class Migrating(Translation):
         return step
 
     def _run(self, showing: Showing, own: Shape, version: int, *, is_last: bool) -> Any:
-        result = migrate(showing, own.name, own.migrations, version, self._checked, is_secret=own.has_secrets)
-        return showing.settled(result, is_last=is_last)
+        return migrate(
+            showing, own.name, own.migrations, version, self._checked, is_secret=own.has_secrets, is_last=is_last
+        )
 
     def _with_present_parts(self, old: Shape, new: Shape | None, made: dict[Shape, Shape]) -> Shape:
         if old not in made:

@@ -13,9 +13,6 @@ from ._values import builtin
 
 __all__ = ["Showing", "as_subclass", "former_names", "with_beyond", "with_present_keys", "without_shown"]
 
-_PLACE: Final = "_place"
-"""Identifies a record through the copies that a function makes, if it has a field under two names."""
-
 _UNKNOWN: Final = Shape("Any")
 
 
@@ -61,21 +58,29 @@ def with_beyond(record: Any, beyond: dict[str, Any], successors: dict[str, str |
 
 
 class Showing:
-    """One call of a migration. Its records also list the fields that they had in `last`, the build before it."""
+    """One call of a migration. Its records also list the removed fields that they had in `last`, the build before it.
 
-    def __init__(self, value: Any, last: Shape = _UNKNOWN) -> None:
-        self._value, self._last = value, last
-        self._twins: list[list[tuple[str, str | None, Any]]] = []
-        """By `_PLACE`: a former key, its successor, and the value that was shown."""
+    A field that was renamed, or replaced by an inner migration, is *hidden*: a loop over its record would meet its
+    value twice.
+    """
+
+    def __init__(self, value: Any, last: Shape = _UNKNOWN, *, is_exact: bool = True, hides: bool = True) -> None:
+        """Unless `is_exact`, the build before it was skipped, and `last` is an earlier one."""
+        self._value, self._last, self._is_exact, self._hides = value, last, is_exact, hides
+        self._hidden: dict[str, list[Any]] = {}
+        """The values of each hidden key."""
+        self._successors: dict[frozenset[str], dict[str, str | None]] = {}
+        """Those of the hidden keys, by the other keys of their record, which identify it in the function's copies."""
+        self._replaced: list[tuple[str, Any, Any]] = []
+        """A key without a successor, the value that the function may edit in place, and a copy of that."""
         self._reused: dict[str, set[str]] = {}
         """The keys that stand for another field than in `last`, by the name of their record."""
         self.keys: set[str] = set()
-        """Those that it has added to some record."""
+        """Those that some record has only for this call."""
         self.returned: Any = None
         """The function's result, before it is encoded."""
 
     def call(self, function: Callable[[Any], Any]) -> Any:
-        self._twins.clear()  # the first value is tried twice
         self.returned = self._result_of(function)
         return self.returned
 
@@ -85,7 +90,34 @@ class Showing:
         except Exception:
             if not self.keys:
                 raise
-        return function(_copied(self._value))  # it may take only today's fields, as `Address(**fields)` does
+        try:
+            return function(_copied(self._value))  # it may take only today's fields, as `Address(**fields)` does
+        except Exception:
+            if not (self._hides and self._hidden):
+                raise
+        self._hides = False
+        return self._result_of(function)
+
+    def with_hidden_listed(self) -> Showing | None:
+        """Return the call in which a copy such as `dict(record)` has the hidden keys too. None if there are none."""
+        if not (self._hides and self._hidden):
+            return None
+        return Showing(self._value, self._last, is_exact=self._is_exact, hides=False)
+
+    def add_moved(self, result: Any, listed: Any, *, is_whole: bool = True) -> None:
+        """Give this call's `result` the hidden values that the function has found only in that call."""
+        if result.__class__ is listed.__class__ is list:
+            for pair in zip(result, listed, strict=False):
+                self.add_moved(*pair, is_whole=False)
+        elif is_map(result) and is_map(listed):
+            found = dict(result)
+            for key, it in listed.items():
+                if is_whole or key in found:
+                    sources = [self._hidden.get(key, [])] if found.get(key) else self._hidden.values()
+                    if any(it in values for values in sources):
+                        result[key] = it
+                    else:
+                        self.add_moved(found.get(key), it, is_whole=False)
 
     def with_former_fields(self) -> Showing | None:
         """Return the call in which a name that is used again has its field of `last`. None if there is no such name."""
@@ -98,7 +130,7 @@ class Showing:
             return fields
 
         value = over_records(_copied(self._value), self._last, reveal)
-        return Showing(value, self._last) if self._reused else None
+        return Showing(value, self._last, is_exact=self._is_exact) if self._reused else None
 
     def with_present_fields(self, result: Any, own: Any, shape: Shape) -> Any:
         """Give such names in that call's `result` their values in this call's `own`. Raises `TypeChanged`."""
@@ -127,26 +159,32 @@ class Showing:
 
     def _show(self, fields: Any, record: Shape) -> Any:
         listed, beyond, successors = fields.keys(), getattr(fields, "beyond", {}), getattr(fields, "successors", {})
+        hidden = dict[str, str | None]()
         for key, (first, default, _) in record.origins.items():
-            source = key if key in beyond else first
-            if key not in listed:
-                self.keys.add(key)
-                if source in beyond:
-                    fields[key] = _copied(beyond[source])
-                elif default is not None and not record.traits.get("derives"):
+            if key in listed or not (self._is_exact or key in successors):
+                continue
+            self.keys.add(key)
+            if (source := key if key in beyond else first) not in beyond:
+                if default is not None and not record.traits.get("derives"):
                     fields[key] = builtin(default)
-            if successors.get(source, key) != key:
-                self._note_twin(fields, key, successors[source])
+            elif source not in successors:
+                fields[key] = _copied(beyond[source])
+            else:
+                hidden[key], beyond[key] = successors[source], beyond[source]
+                self._hidden.setdefault(key, []).append(copy := _copied(beyond[key]))
+                if hidden[key] is None:
+                    self._replaced.append((key, beyond[key], copy))
+        if hidden:
+            self._successors.setdefault(frozenset(listed - self.keys), {}).update(hidden)
+            fields.update({} if self._hides else {key: beyond[key] for key in hidden})
         return fields
-
-    def _note_twin(self, fields: Any, key: str, successor: str | None) -> None:
-        if fields.setdefault(_PLACE, len(self._twins)) == len(self._twins):
-            self._twins.append([])
-        self._twins[int(fields[_PLACE])].append((key, successor, _copied(fields[key])))
 
     def settled(self, result: Any, *, is_last: bool) -> Any:
         """Return the function's result, with all that the next migration must see. Raises `TypeChanged`."""
-        return result if is_last and not self._twins else self._settle(result, self._value)
+        for key, value, copy in self._replaced:
+            if self._is_changed(copy, value):
+                raise self._lost_edit_error(key)
+        return result if is_last and not self._hidden else self._settle(result, self._value)
 
     def _settle(self, after: Any, before: Any) -> Any:
         if after.__class__ is list:
@@ -154,24 +192,32 @@ class Showing:
             return [*map(self._settle, after, items)]
         if not is_map(after):
             return after
+        hidden = {} if before is self._value else self._take_back(after)
         if not (is_map(before) and (before is self._value or self._agree(before, after))):
             before = {}
         after = {key: self._settle(it, before.get(key)) for key, it in after.items()}
-        beyond, successors = getattr(before, "beyond", {}), getattr(before, "successors", {})
-        for key, successor, shown in self._twins[int(after.pop(_PLACE))] if self._twins and _PLACE in after else ():
-            if key in after and self._is_changed(shown, after[key]):
-                if successor is not None:
-                    after[successor] = after[key]
-                elif after[key] is not None:
-                    raise TypeChanged(
-                        f"a migration of {self._last} changes the field {key} of an inner record, whose own migration "
-                        "has run first and has replaced it: change the new field instead"
-                    )
-            if successor in after:
-                beyond, successors = beyond | {key: after[successor]}, successors | {key: successor}
-                if key in after:
-                    after[key] = after[successor]
-        return with_beyond(after, beyond, successors)
+        renamed = {key: it for key, it in hidden.items() if it in after}
+        beyond = getattr(before, "beyond", {}) | {key: after[it] for key, it in renamed.items()}
+        return with_beyond(after, beyond, getattr(before, "successors", {}) | renamed)
+
+    def _take_back(self, record: Any) -> dict[str, str | None]:
+        """Follow what the function has written under the hidden keys of a record, and return their successors."""
+        hidden = next(
+            (it for keys, it in self._successors.items() if record.keys() - self.keys == keys - self.keys),
+            dict[str, Any](),
+        )
+        for key in hidden.keys() & record.keys():
+            if (successor := hidden[key]) is not None:
+                record[successor] = record.pop(key)
+            elif record.pop(key) not in (None, *self._hidden[key]):
+                raise self._lost_edit_error(key)
+        return hidden
+
+    def _lost_edit_error(self, key: str) -> TypeChanged:
+        return TypeChanged(
+            f"a migration of {self._last} changes the field {key} of an inner record, whose own migration has run "
+            "first and has replaced it: change the new field instead"
+        )
 
     def _agree(self, before: Any, after: Any) -> bool:
         """Whether a record of the result is the argument's record at that place, as far as its values show."""
@@ -179,7 +225,7 @@ class Showing:
 
     def _is_changed(self, before: Any, after: Any) -> bool:
         if is_map(before) and is_map(after):
-            return bool((before.keys() ^ after.keys()) - {*self.keys, _PLACE}) or not self._agree(before, after)
+            return bool((before.keys() ^ after.keys()) - self.keys) or not self._agree(before, after)
         if before.__class__ is after.__class__ is list:
             return len(before) != len(after) or any(map(self._is_changed, before, after))
         return bool(before != after) and encoder()(before) != encoder()(after)  # NaN is unequal to itself
@@ -191,7 +237,10 @@ def _copied(value: Any) -> Any:
     if not is_map(value):
         return value
     copy = {key: _copied(it) if isinstance(it, (dict, list)) else it for key, it in value.items()}
-    return with_beyond(copy, _copied(value.beyond), value.successors) if value.__class__ is Fields else copy
+    if value.__class__ is not Fields:
+        return copy
+    renamed = {key: copy[it] for key, it in value.successors.items() if it in copy}  # an edit in place counts for both
+    return with_beyond(copy, _copied(value.beyond) | renamed, value.successors)
 
 
 def former_names(record: Shape, key: str) -> list[str]:

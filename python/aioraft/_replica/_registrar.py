@@ -330,8 +330,14 @@ class Registrar:
     def may_refuse(self) -> bool:
         """Whether a deployment should wait for this node's verdict, before it replaces the next one."""
         if self.has_caught_up:
-            return self._site.catalogs.trials.running > 0 or (self.has_failed_trial and bool(self.first_refusal()))
-        return any(it.own and it.own.stamp not in it.lineage.numbers for it in self._catalog.held.values())
+            is_stopping = self.has_failed_trial and not self._site.is_group and self.first_refusal() is not None
+            return self.is_trying or is_stopping
+        new = [(it.own, it) for it in self._catalog.held.values() if it.own and it.own.stamp not in it.lineage.numbers]
+        if not self._site.is_group:
+            return bool(new)
+        # Thousands of groups take long to catch up, and one without a majority never does.
+        has_migration = any(own.generation > it.lineage.links[it.current].generation for own, it in new)
+        return has_migration and self._site.core.stopped is None and self._site.core.leadership[2] is not None
 
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
         for node in self._serving():

@@ -138,7 +138,8 @@ class Replica(LocalRoute):
 
     @property
     def may_refuse_build(self) -> bool:
-        return isinstance(self.machine, Objects) and self._agreement.registrar.may_refuse
+        agreement = self.machine.agreement if isinstance(self.machine, Objects) else None
+        return agreement is not None and agreement.registrar.may_refuse
 
     def answer(self, question: bytes) -> object:
         """Answer a client. Called by `_outcomes.ask`."""

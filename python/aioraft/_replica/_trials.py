@@ -66,9 +66,6 @@ class Trial:
 class Trials:
     """Those of all logs of a node. They take turns, since it may have thousands of groups."""
 
-    def __init__(self) -> None:
-        self.running = 0
-
     @functools.cached_property
     def _jobs(self) -> JobQueue:
         return JobQueue(asyncio.get_running_loop())
@@ -82,11 +79,9 @@ class Trials:
                 yield from trial.steps()
             finally:
                 trial.is_running = False
-                self.running -= 1
             if is_late and not trial.is_outdated:
                 asyncio.get_running_loop().call_soon(on_late_end)
 
         if trial.is_running:
-            self.running += 1
             self._jobs.add(steps())
             is_late = True

@@ -273,9 +273,8 @@ class Upgrade:
         is_secret = any(shape.has_secrets for shape in own.state.values())
         result: Any = tables | values
         for at in range(self.version, version):
-            showing = Showing(result)
-            result = migrate(showing, own.name, own.migrations, at, set(), is_secret=is_secret)
-            result = showing.settled(result, is_last=at + 1 == version)
+            is_last = at + 1 == version
+            result = migrate(Showing(result), own.name, own.migrations, at, set(), is_secret=is_secret, is_last=is_last)
         if type(result) is not dict:
             raise TypeChanged(f"a migration of {own.name} must return a dict of its fields and tables: correct it")
         return cast("dict[str, Any]", result)

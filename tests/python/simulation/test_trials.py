@@ -8,6 +8,7 @@ import pytest
 
 import aioraft
 from aioraft._replica import _trials
+from aioraft._runtime._chores import Chores
 from aioraft.objects import Dict, Queue
 from records import Item, migrated, record
 from services import played
@@ -69,6 +70,20 @@ async def test_a_group_writes_only_after_its_trial(service, slow_trials):
         await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
     await (await service.deploy(Dict[Item])).delete("last")
     await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
+
+
+@pytest.mark.parametrize("in_group", [False, True])
+@played(1)
+async def test_a_node_is_not_ready_before_the_trial_that_follows_its_note(service, monkeypatch, in_group):
+    service.in_group, noted = in_group, []
+    await (await service.deploy(Dict[Item])).update(ITEMS)
+
+    def add_late(chores, chore):
+        asyncio.get_running_loop().call_later(3, lambda: noted.append(chore()))
+
+    monkeypatch.setattr(Chores, "add", add_late)
+    await service.deploy(Dict[Parsed])
+    assert noted
 
 
 @played(2)

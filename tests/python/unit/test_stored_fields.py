@@ -30,6 +30,8 @@ MOVES = {
     "pop": lambda old: {**old, "phone": old["address"].pop("phone")},
     "in": lambda old: {**old, "phone": old["address"]["phone"]} if "phone" in old["address"] else old,
     "copy": lambda old: {**old, **old["address"]},
+    "get from a copy": lambda old: {**old, "phone": dict(old["address"]).get("phone", "unknown")},
+    "pop from a copy": lambda old: {**old, "phone": dict(old["address"]).pop("phone")},
 }
 LATER = {
     "removed": Short,
@@ -53,7 +55,7 @@ def test_a_migration_moves_a_nested_field(later, move, earlier):
 
 @pytest.mark.parametrize("earlier", [(), (dict,)])
 @pytest.mark.parametrize("move", MOVES)
-@pytest.mark.parametrize("later", [Short, removed(record("Address", city=str), "phone")])
+@pytest.mark.parametrize("later", [Short, removed(record("Address", city=str), "phone"), LATER["migrated"]])
 def test_so_it_does_in_an_own_class(later, move, earlier):
     assert converted(customer(Address)(HOME), customer(later, *earlier, MOVES[move])).phone == "123"
 
@@ -83,6 +85,23 @@ def test_a_field_that_was_removed_earlier_is_found_by_name_and_is_not_listed():
     before = customer(Address), customer(Short)
     assert read(HOME, *before, customer(Short, dict, MOVES["get"])).phone == "123"
     assert read(HOME, *before, customer(Short, lambda old: {**old, "phone": "".join(old["address"])})).phone == "city"
+
+
+@pytest.mark.parametrize(("later", "listed"), [("renamed", "city=x tel=123"), ("migrated", "town=x")])
+def test_a_loop_over_an_inner_record_meets_each_value_once(later, listed):
+    last = customer(LATER[later], lambda old: {**old, "phone": " ".join(map("=".join, old["address"].items()))})
+    assert read(HOME, customer(Address), last).phone == listed
+
+
+def test_an_edit_in_place_follows_a_rename_and_is_refused_for_a_replaced_field():
+    def append(old):
+        old["address"]["phones"].append("2")
+        return old
+
+    first, later = record("Address", phones=list[str]), renamed(record("Address", tels=list[str]), phones="tels")
+    assert read(first(["1"]), customer(first), customer(later, append)).address == later(["1", "2"])
+    with pytest.raises(Misfit, match="new field"):
+        read(first(["1"]), customer(first), customer(migrated(record("Address"), lambda old: {}), append))
 
 
 def test_an_item_never_gets_the_removed_field_of_another():

@@ -294,7 +294,10 @@ class NodeGroups:
 
     def has_copies(self) -> bool:
         """See `Arrival.is_complete`."""
-        return self._arrival.is_complete(self.node._log.running_core(), lambda: self.first.may_refuse_build)
+        return self._arrival.is_complete(self.node._log.running_core(), self._may_refuse_build)
+
+    def _may_refuse_build(self) -> bool:
+        return any(it.may_refuse_build for it in (self.first, *self) if isinstance(it, Replica))
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""

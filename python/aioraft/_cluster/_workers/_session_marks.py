@@ -74,7 +74,7 @@ async def end_sessions_of_killed(node: Node[Any], data_dir: str) -> None:
 
 
 async def _end_sessions(node: Node[Any], marks: bytes) -> None:
-    await node.ready()
+    await node.read_barrier(timeout=None)
     own = node.status().identity.encode()
     closing: list[asyncio.Future[int]] = []
     for identity, group, session in _MARK.findall(marks):
