@@ -40,7 +40,7 @@ class Runtime(threading.local):
     running_loop = staticmethod(running_loop)
     lock_file = staticmethod(files.lock)
     random: random.Random = random.SystemRandom()  # leaves the application's seeded sequence alone
-    has_threads = True
+    has_threads = has_sockets = True
     _host: Final = socket.gethostname()
 
     def steady(self) -> float:
@@ -140,6 +140,9 @@ class Runtime(threading.local):
 
     def note_failure(self, what: str, error: BaseException) -> None:
         """Hear of an exception of the application that reaches no caller."""
+
+    def note_ended_task(self, name: str, error: BaseException | None) -> None:
+        """Record that a web application goes on without one of its `tasks`."""
 
     def given_memory(self) -> tuple[int, int] | None:
         """Return the limit and the use of memory in bytes, unless the operating system decides them."""

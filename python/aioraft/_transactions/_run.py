@@ -7,6 +7,7 @@ import contextlib
 import functools
 import inspect
 import re
+import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
@@ -355,13 +356,17 @@ def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes
     try:
         hint = function.__annotations__["return"]
         # The other annotations may name what is imported only for type checkers.
-        return _codec(_resolved(hint, inspect.unwrap(function).__module__) if isinstance(hint, str) else hint)
+        if isinstance(hint, str):
+            module = inspect.unwrap(function).__module__
+            hint = _resolved(hint, module, sys.modules.get(module))
+        return _codec(hint)
     except (AttributeError, KeyError, NameError, TypeError, ConfigError):
         return _codec(Any)
 
 
 @functools.lru_cache(1024)
-def _resolved(annotation: str, module: str) -> Any:
+def _resolved(annotation: str, module: str, _loaded: object) -> Any:
+    """`_loaded` is for the cache: a module that is imported anew has new classes."""
     holder = type("Result", (), {"__annotations__": {"result": annotation}, "__module__": module})
     return hints_of(holder, _WHAT)["result"]
 

@@ -17,6 +17,7 @@ import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
+from .._runtime import runtime
 from .._system.serving import RELAY_SUFFIX
 from ._commands import BODY_MAX
 from ._messages import SLOW_READER_S, Answer, Request, text_answer
@@ -61,7 +62,7 @@ async def serve_workers(client_socket: str, answer: Callable[[Request, Any], Awa
     path = _path(client_socket)
     with contextlib.ExitStack() as stack:
         try:
-            if sys.platform != "win32":
+            if sys.platform != "win32" and runtime.has_sockets:
                 listener = stack.enter_context(socket.socket(socket.AF_UNIX))
                 if _is_own_socket(path):  # that of an earlier process
                     os.unlink(path)

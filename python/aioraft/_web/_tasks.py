@@ -74,6 +74,7 @@ async def running_tasks(node: Calls[Any] | SyncCalls, tasks: list[Task]) -> Asyn
             runtime.note_failure(f"the task {name}", error)
         if not is_ending and not loops.is_closing:
             loops.ended.append(name)
+            runtime.note_ended_task(name, error)
         elif not isinstance(error, Exception):
             return
         _log.error("the task %s has ended", name, exc_info=error, extra={"aioraft": {"task": name}})

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from ._cluster import TEST_CONFIG, Cluster
     from ._simulation import Simulation, SimulationError, SimulationReport
     from ._time import advance, advance_sync
-    from ._world import Machine, Process, World, WorldReport
+    from ._world import Machine, Process, WebClient, WebResponse, World, WorldReport
 
     __all__ = [
         "TEST_CONFIG",
@@ -24,6 +24,8 @@ if TYPE_CHECKING:
         "Simulation",
         "SimulationError",
         "SimulationReport",
+        "WebClient",
+        "WebResponse",
         "World",
         "WorldReport",
         "advance",

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from ._simulation import ClusterLog, Command, Simulation, SimulationError
     from ._states import GivenGroups, GivenObjects
     from ._world import World
+    from ._world._application import App
     from ._world._machines import Main
 
 __all__ = ["RaftCluster", "RaftSimulation", "RaftWorld", "raft_cluster", "raft_seed", "raft_simulation", "raft_world"]
@@ -102,7 +103,8 @@ class RaftWorld(Protocol):
     def __call__(
         self,
         *,
-        main: Main,
+        main: Main | None = None,
+        app: App | None = None,
         processes: int = 3,
         workers: int = 1,
         clients: int = 0,

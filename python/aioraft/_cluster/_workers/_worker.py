@@ -75,7 +75,7 @@ class Worker(Client, ChangesMembers):
         if not self._closing and (self._running is not None or self._keeper is not None):
             raise ConfigError(
                 f"{self._display_name} has been started already: start it once, or use `async with` alone. "
-                "For `raft_world`, make it inside `main`"
+                'For `raft_world`, name the application, as app="service:app", or make it inside `main`'
             )
         found, declaration, deadline = self._declaration.environment(), self._declaration, Deadline(_START_S)
         data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster

@@ -7,10 +7,14 @@
 | `_faults` | the faults and deployments that a seed draws |
 | `_verdict` | what must hold after the last fault |
 | `_scheduler`, `_loop` | virtual time, in which each process has an event loop |
+| `_application`, `_modules`, `_servers` | a web application: each process imports its own copy, and serves it |
+| `_web_client`, `_visits` | its requests, and what must hold for their answers |
 | `_borders` | gives a process its clocks and randomness, and keeps it from sockets and threads |
 """
 
 from ._machines import Machine, Process
+from ._servers import WebResponse
+from ._web_client import WebClient
 from ._world import World, WorldReport
 
-__all__ = ["Machine", "Process", "World", "WorldReport"]
+__all__ = ["Machine", "Process", "WebClient", "WebResponse", "World", "WorldReport"]

@@ -6,9 +6,11 @@ import _socket
 import asyncio
 import contextlib
 import gc
+import importlib
 import logging
 import os
 import random
+import signal
 import socket
 import subprocess
 import sys
@@ -29,12 +31,14 @@ from ..._runtime import runtime
 from ..._system import files
 from .._builtins import redirected
 from .._clocks import Clocks
+from ._application import Application
+from ._loop import THREAD_MAX_S, Loop
 from ._machines import Process, Site
+from ._scheduler import Scheduler
 
 __all__ = ["Listening", "on_this_thread", "simulated"]
 
 _BASE_BYTES: Final = 32 << 20
-_THREAD_MAX_S: Final = 0.005
 
 _CLOCKS: Final = Clocks()
 """One for all runs: a `datetime.now` that is looked up in one run may be called in the next."""
@@ -44,7 +48,6 @@ _WAYS_OUT: Final = (
     (socket.socket, "__init__", "opens a socket"),
     (_socket, "getaddrinfo", "looks up a name for a socket"),
     (subprocess.Popen, "__init__", "starts a program"),
-    (time, "sleep", "calls time.sleep"),
 )
 
 
@@ -70,7 +73,7 @@ class Listening(contextlib.AbstractContextManager["Listening"]):
 class _SimulatedRuntime:
     """Each public attribute replaces that of `Runtime`."""
 
-    has_threads = False
+    has_threads = has_sockets = False
 
     def __init__(self, site: Site) -> None:
         self._site, self._scheduler = site, site.scheduler
@@ -112,7 +115,10 @@ class _SimulatedRuntime:
         if not self.pid() or self._process().machine.is_client:
             return self._site.environment | {CONNECT: seeds}
         settings = self._process().settings | {"seeds": seeds}
-        return self._site.environment | {f"{VARIABLE_PREFIX}NODE_{k.upper()}": str(it) for k, it in settings.items()}
+        placing = {f"{VARIABLE_PREFIX}NODE_{k.upper()}": str(it) for k, it in settings.items()}
+        if isinstance((machine := self._process().machine).main, Application):
+            placing[f"{VARIABLE_PREFIX}HTTP_URL"] = f"http://{machine.address}"
+        return self._site.environment | placing
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
         self._process()._files.add(file := os.open(path, flags, mode))
@@ -130,11 +136,11 @@ class _SimulatedRuntime:
         return await asyncio.get_running_loop().getaddrinfo(host, port)
 
     async def to_thread(self, function: Callable[..., object], *args: object) -> object:
-        await asyncio.sleep(self.random.uniform(0, _THREAD_MAX_S))
+        await asyncio.sleep(self.random.uniform(0, THREAD_MAX_S))
         return function(*args)
 
     def start_thread(self, _: str, function: Callable[..., object], *args: object) -> None:
-        self._scheduler.current.call_later(self.random.uniform(0, _THREAD_MAX_S), function, *args)
+        self._scheduler.current.call_later(self.random.uniform(0, THREAD_MAX_S), function, *args)
 
     def start_loop(self, _: str, on_end: Callable[[], None]) -> asyncio.AbstractEventLoop:
         return self._scheduler.new_thread(on_end)
@@ -144,6 +150,10 @@ class _SimulatedRuntime:
 
     def note_failure(self, what: str, error: BaseException) -> None:
         self._scheduler.current.judge_failure(what, error)
+
+    def note_ended_task(self, name: str, error: BaseException | None) -> None:
+        if self.pid():
+            self._process()._ended_tasks[name] = error
 
     def given_memory(self) -> tuple[int, int]:
         if not self.pid():
@@ -213,8 +223,41 @@ def simulated(site: Site, seed: int, held_clocks: Iterable[BuiltinFunctionType] 
         stack.enter_context(on_this_thread(os, "urandom", entropy))
         for owner, name, what in _WAYS_OUT:
             stack.enter_context(on_this_thread(owner, name, refusal(what)))
+        # Otherwise the processes would replace the test's own handlers, and a killed one would never restore them.
+        for name in "signal", "getsignal":
+            stack.enter_context(on_this_thread(signal, name, mock.Mock(return_value=signal.SIG_DFL)))
+        _run_threads_inline(scheduler, stack)
         stack.callback(_dispose, site)
         yield
+
+
+def _run_threads_inline(scheduler: Scheduler, stack: contextlib.ExitStack) -> None:
+    """Work for a thread goes to `Loop.run_in_executor`. Nothing else runs meanwhile, so it must wait for nothing."""
+    real_wait = threading.Condition.wait
+
+    def refuse(*_: object, **__: object) -> object:
+        scheduler.refuse("lets a thread wait for the event loop, or for another thread")
+
+    def wait(condition: threading.Condition, timeout: float | None = None) -> object:
+        return real_wait(condition, timeout) if scheduler.current.thread_sleeps_s is None else refuse()
+
+    def sleep(seconds: float) -> None:
+        scheduler.current.sleep(seconds)
+
+    stack.enter_context(on_this_thread(time, "sleep", sleep))
+    stack.enter_context(on_this_thread(threading.Condition, "wait", wait))
+    if "anyio" in sys.modules:  # FastAPI calls a plain `def` through it, and it has its own threads
+        to_thread, from_thread = map(importlib.import_module, ("anyio.to_thread", "anyio.from_thread"))
+        real_run = to_thread.run_sync
+
+        async def run_sync(function: Callable[..., object], *args: object, **options: object) -> object:
+            if isinstance(asyncio._get_running_loop(), Loop):
+                return await asyncio.to_thread(function, *args)
+            return await real_run(function, *args, **options)
+
+        stack.enter_context(mock.patch.object(to_thread, "run_sync", run_sync))
+        for name in "run", "run_sync":
+            stack.enter_context(on_this_thread(from_thread, name, refuse))
 
 
 def _dispose(site: Site) -> None:

@@ -6,8 +6,10 @@ import asyncio
 import collections
 import contextlib
 import contextvars
+import functools
 import heapq
 import math
+import random
 import socket
 import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
@@ -15,14 +17,18 @@ from typing import Any, Final, NoReturn, Protocol, cast
 
 from ..._errors import RaftError
 
-__all__ = ["NEVER", "Loop", "leaves"]
+__all__ = ["NEVER", "THREAD_MAX_S", "Loop", "leaves"]
 
 NEVER: Final = 1 << 62
+THREAD_MAX_S: Final = 0.005
+"""How long work waits for its thread."""
+_THREAD_SLEEPS_MAX: Final = 10_000
 _CLOSE_ATTEMPTS: Final = 20
 
 
 class Surroundings(Protocol):
     now_ns: int
+    random: random.Random
     numbers: Iterator[int]
     readers: dict[int, tuple[Loop, asyncio.Handle]]
 
@@ -60,6 +66,8 @@ class Loop(asyncio.BaseEventLoop):
         self.ready: collections.deque[asyncio.Handle] = collections.deque()
         self.blocked_until_ns = 0
         self.signal_handlers: dict[int, asyncio.Handle] = {}
+        self.thread_sleeps_s: list[float] | None = None
+        """The calls of `time.sleep`, while a function of `run_in_executor` runs."""
         self._world = world
         self._timers: list[tuple[int, int, asyncio.TimerHandle]] = []
         self._unfinished: list[asyncio.Task[Any]] = []
@@ -117,6 +125,14 @@ class Loop(asyncio.BaseEventLoop):
         kinds = (AssertionError, pytest.fail.Exception) if pytest else (AssertionError,)
         if (failed := next((it for it in leaves(error) if isinstance(it, kinds)), None)) is not None:
             self._world.fail("every assertion holds", f"{what} in {self.name} has raised {failed!r}", failed)
+
+    def sleep(self, seconds: float) -> None:
+        """Stand in for `time.sleep`. On a thread, that only delays the result."""
+        if self.thread_sleeps_s is None:
+            self._world.refuse("calls time.sleep")
+        if len(self.thread_sleeps_s) == _THREAD_SLEEPS_MAX:
+            self._world.refuse("polls on a thread")
+        self.thread_sleeps_s.append(seconds)
 
     def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
         self.call_soon(lambda: self.create_task(generator.aclose()))
@@ -186,8 +202,27 @@ class Loop(asyncio.BaseEventLoop):
             self._world.refuse(f"looks up {host!r} for a socket")
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
 
-    def run_in_executor(self, *_: Any, **__: Any) -> NoReturn:  # type: ignore[override]
-        self._world.refuse("uses a thread")
+    def run_in_executor(self, executor: object, func: Callable[..., object], *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        """Run the function in one piece, a little later. As on a thread, it finds no running loop."""
+        future = self.create_future()
+
+        def work() -> None:
+            sleeps_s = self.thread_sleeps_s = [self._world.random.uniform(0, THREAD_MAX_S)]
+            asyncio._set_running_loop(None)
+            try:
+                finish = functools.partial(future.set_result, func(*args))
+            except Exception as error:
+                finish = functools.partial(future.set_exception, error)
+            finally:
+                self.thread_sleeps_s = None
+                asyncio._set_running_loop(self)
+            self.call_later(sum(sleeps_s), lambda: future.done() or finish())
+
+        self.call_later(self._world.random.uniform(0, THREAD_MAX_S), work, context=contextvars.Context())
+        return future
+
+    async def sendfile(self, *_: Any, **__: Any) -> NoReturn:
+        raise NotImplementedError  # aiohttp then reads the file itself
 
     async def subprocess_exec(self, *_: Any, **__: Any) -> NoReturn:
         self._world.refuse("starts a program")

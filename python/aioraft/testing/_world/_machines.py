@@ -20,6 +20,7 @@ from ..._codec._migrations import TypeChanged
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ._loop import Loop, leaves
 from ._scheduler import Scheduler
+from ._servers import Server
 
 __all__ = ["Machine", "Main", "Process", "Site"]
 
@@ -143,6 +144,8 @@ class Process:
         self._loop = scheduler.new_loop(repr(self), machine.number)
         self._loop.blocked_until_ns = machine._paused_until_ns
         self._node: Callable[[], Node[Any] | None] = lambda: None
+        self._server: Server | None = None
+        self._ended_tasks: dict[str, BaseException | None] = {}
         self._files: set[int] = set()
         self._rounds = weakref.WeakKeyDictionary[_Rounds, None]()
         self._is_stopping = False
@@ -236,7 +239,9 @@ class Process:
 
     async def _run(self, main: Any) -> None:
         try:
-            await (main() if takes_arguments(main, 0) else main(self))
+            if not inspect.isawaitable(work := main() if takes_arguments(main, 0) else main(self)):
+                raise TypeError('main must be an `async def`. Name a web application as app="service:app"')
+            await work
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:

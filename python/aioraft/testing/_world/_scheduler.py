@@ -41,6 +41,8 @@ class Scheduler:
         self.readers: dict[int, tuple[Loop, asyncio.Handle]] = {}
         self.story: list[str] = []
         self.failure: Failure | None = None
+        self.on_enter: Callable[[int], object] = id
+        """Gets the process whose turn begins."""
         self._pids = itertools.count()
         self._loops: list[Loop] = []
         self._living: list[Loop] = []
@@ -119,6 +121,7 @@ class Scheduler:
         steady_ns, wall_ns = self.machines.enter(loop.machine, loop.pid, self.now_ns)
         self.steady_offset_ns, self.wall_offset_ns = steady_ns - self.now_ns, wall_ns - self.now_ns
         self.current = loop
+        self.on_enter(loop.pid)
 
     def run(self, until: asyncio.Future[None]) -> None:
         draw, turns = self.random.random, 0

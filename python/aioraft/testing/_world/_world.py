@@ -9,7 +9,7 @@ import inspect
 import os
 import tempfile
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
@@ -17,11 +17,14 @@ from ..._errors import RemovedError, describe_type
 from ..._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
+from ._application import App, Application, own_modules
 from ._borders import simulated
 from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S, ViolationError, settle, stop_all, waiting_place
+from ._visits import Visitor, Visits, advice_for
+from ._web_client import WebClient
 
 __all__ = ["World", "WorldReport"]
 
@@ -64,6 +67,8 @@ class World:
 
     - `main`: a coroutine function that makes its objects, starts its node, and works until it is cancelled. It may take
       its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test.
+    - `app`: in place of `main`, a web application of aiohttp or ASGI, or its factory, as `"module:attribute"` or
+      `"folder/module:attribute"`. Each process imports its own copy. It may also be a function that does the import.
     - `processes`: how many machines found the cluster. Each runs `main`.
     - `workers`: how many processes run on each machine. They share a node through `Node.from_env`.
     - `clients`: further machines, without a node. There, `Node.from_env` only connects.
@@ -76,7 +81,8 @@ class World:
         self,
         seed: int,
         *,
-        main: Main,
+        main: Main | None = None,
+        app: App | None = None,
         processes: int = 3,
         workers: int = 1,
         clients: int = 0,
@@ -91,7 +97,13 @@ class World:
         for name, count, least in counts:
             if type(count) is not int or not least <= count <= _COUNT_MAX:
                 raise ValueError(f"{name} = {count!r}: it must be a whole number from {least} to {_COUNT_MAX}")
-        _check_function("main", main, "its Process")
+        if not (main is None if app is not None else takes_arguments(main, 0) or takes_arguments(main, 1)):
+            raise TypeError(
+                'give either a web application, as app="service:app", or main=, a coroutine function that takes its '
+                "Process, or nothing"
+            )
+        self._applications: dict[App, Application] | None = None if app is None else {}
+        main = self._build("main", main) if app is None else self._build("app", app)
         self.seed = seed
         """The seed, which decides what happens."""
         self.machines: list[Machine] = []
@@ -106,12 +118,15 @@ class World:
         self,
         *,
         seconds: float = 60.0,
-        deploy: Sequence[Main] = (),
+        visitor: Visitor | None = None,
+        deploy: Sequence[Main | App] = (),
         check: Callable[[Node[Any]], object] | Callable[[], object] | None = None,
         faults: Collection[str] | None = None,
     ) -> WorldReport:
         """Cause faults for this many virtual seconds, let the cluster recover, and check it. Raises `SimulationError`.
 
+        - `visitor`: for an `app`, a coroutine function that takes a `WebClient`, and sends the requests of one visit.
+          Three tasks call it again and again. After the faults, answers with a status from 500 on must cease.
         - `deploy`: builds that replace `main` meanwhile, in this order, on one machine after the other. One that is
           followed by its predecessor may be rolled back half-way.
         - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
@@ -123,15 +138,23 @@ class World:
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e8")
         if faults is not None and not set(faults) <= FAULTS.keys():
             raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, FAULTS))}")
-        for build in deploy:
-            _check_function("a build in deploy", build, "its Process")
+        if isinstance(deploy, str):
+            raise TypeError(f"deploy = {deploy!r}: it must be a list of builds")
+        builds = [self._build("a build in deploy", it) for it in deploy]
+        if not (takes_arguments(visitor, 1) if self._applications else visitor is None):
+            raise TypeError(
+                'app= and visitor= need each other, as in `async def visitor(client): await client.get("/")`'
+            )
         if check is not None:
             _check_function("check", check, "a Node")
 
         async def script() -> None:
             day = BadDay(self._site.scheduler, self.machines, self.machines[self._founders + self._clients :])
             self._faults = day.counts
-            await day.run(seconds, FAULTS if faults is None else faults, deploy)
+            visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
+            await day.run(seconds, FAULTS if faults is None else faults, builds)
+            if visits is not None:
+                await visits.finish()
             await self.settle()
             if check is not None:
                 await self._check(check)
@@ -155,6 +178,20 @@ class World:
         await settle(self._site, self.machines)
 
     @property
+    def client(self) -> WebClient:
+        """For a script or a `check`: sends requests to the `app`."""
+        if not self._applications:
+            raise RuntimeError('this world has no web application: name one, as app="service:app"')
+        return WebClient(self._site.scheduler, self.machines)
+
+    def _build(self, argument: str, given: Any) -> Main:
+        """An application that is named twice is one build, so that its second deployment is a rollback."""
+        if self._applications is None:
+            _check_function(argument, given, "its Process")
+            return cast("Main", given)
+        return self._applications.setdefault(given, Application(argument, given))
+
+    @property
     def _site(self) -> Site:
         if not self.machines:
             raise RuntimeError("this world does not run: call this in the script of play()")
@@ -171,7 +208,12 @@ class World:
                 _judge_result(name, await machine.call(check), f" on {machine}")
             return None
 
-        await _within(name, run, 5 * LIMIT_S)
+        try:
+            await _within(name, run, 5 * LIMIT_S)
+        except ViolationError as error:
+            if self._applications:
+                error.args = error.args[0], error.args[1] + advice_for(error.__cause__)
+            raise
 
     async def _direct(self, script: Callable[[], Awaitable[object]], timeout: float) -> None:
         for machine in self.machines[: self._founders + self._clients]:
@@ -194,6 +236,9 @@ class World:
             roles = [False] * self._founders + [True] * self._clients + [False] * self._spares
             self.machines = [Machine(site, self._main, is_client=is_client) for is_client in roles]
             site.seeds = [it.address for it in self.machines[: self._founders]]
+            if self._applications:
+                modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
+                scheduler.on_enter = modules.enter
             with simulated(site, self.seed, held_datetime_methods()):
                 scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
                 failure, story, seconds = scheduler.failure, list(scheduler.story), scheduler.now_ns / 1e9

@@ -1,0 +1,78 @@
+"""`Modules`: each simulated process imports its own copy of the application. Installed libraries are shared."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import importlib
+import sys
+import sysconfig
+from collections.abc import Collection, Generator, Iterable
+from types import ModuleType
+from typing import Final
+from unittest import mock
+
+__all__ = ["Modules"]
+
+_STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
+
+
+@dataclasses.dataclass
+class _Copy:
+    path: list[str]
+    modules: dict[str, ModuleType] = dataclasses.field(default_factory=dict[str, ModuleType])
+
+
+class Modules:
+    """Keeps the current process's modules in `sys.modules`, where late imports and type annotations look for them."""
+
+    def __init__(self, packages: Collection[str], shared: Collection[str]) -> None:
+        """`packages` are copied even if they are installed, and the `shared` modules never."""
+        self._packages, self._shared = packages, {"__main__", *shared}
+        self._current = _Copy(sys.path)
+        self._copies = {0: self._current}
+        self._imported = list(sys.modules)
+        """The names that were imported since the last `enter`."""
+
+    @contextlib.contextmanager
+    def separated(self) -> Generator[None]:
+        """Allow `enter` during the body. Afterwards, the test has its own modules again."""
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(ImportError):  # its one registry would refuse the metrics of the second copy
+                registry = importlib.import_module("prometheus_client").REGISTRY
+                stack.enter_context(mock.patch.multiple(registry, register=id, unregister=id))
+            sys.meta_path.insert(0, self)
+            stack.callback(sys.meta_path.remove, self)
+            stack.callback(self._copies.clear)
+            stack.callback(self.enter, 0)
+            yield
+
+    def enter(self, pid: int) -> None:
+        """Switch to the modules of this process. The test's number is 0."""
+        if (copy := self._copies.get(pid)) is self._current:
+            return
+        if copy is None:
+            copy = self._copies[pid] = _Copy(list(self._copies[0].path))
+        names = [*self._current.modules, *filter(self._is_copied, self._imported)]
+        self._current.modules = {name: sys.modules.pop(name) for name in names if name in sys.modules}
+        self._imported.clear()
+        sys.modules.update(copy.modules)
+        self._current, sys.path = copy, copy.path
+
+    def find_spec(self, name: str, path: object = None, target: object = None, /) -> None:
+        """Note an import, and leave it to the other finders of `sys.meta_path`."""
+        self._imported.append(name)
+
+    def _is_copied(self, name: str) -> bool:
+        package, module = name.partition(".")[0], sys.modules.get(name)
+        if package == "aioraft" or name in self._shared or type(module) is not ModuleType:
+            return False
+        file: str | None = vars(module).get("__file__")
+        if file is not None and not file.endswith(".py"):  # an extension module can be loaded only once
+            return False
+        places: Iterable[str] = [file] if file else vars(module).get("__path__", ())
+        return package in self._packages or not all(map(_is_installed, places))
+
+
+def _is_installed(path: str) -> bool:
+    return path.startswith(_STANDARD_LIBRARY) or "site-packages" in path or "dist-packages" in path
