@@ -5,6 +5,8 @@
 | `_world` | `World`: a run from its start to its report |
 | `_machines` | `Machine` and `Process`: how they start, fail and end |
 | `_faults` | the faults and deployments that a seed draws |
+| `_calls`, `_places`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |
+| `_story` | what a failure tells |
 | `_verdict` | what must hold after the last fault |
 | `_scheduler`, `_loop` | virtual time, in which each process has an event loop |
 | `_borders` | gives a process its clocks and randomness, and keeps it from sockets and threads |

@@ -18,7 +18,7 @@ from ..._errors import RaftError
 __all__ = ["NEVER", "Loop", "leaves"]
 
 NEVER: Final = 1 << 62
-_CLOSE_ATTEMPTS: Final = 20
+_CLOSE_ATTEMPTS: Final = 100
 
 
 class Surroundings(Protocol):
@@ -28,6 +28,10 @@ class Surroundings(Protocol):
 
     def fail(self, check: str, details: str, cause: BaseException | None = None) -> None: ...
     def refuse(self, what: str) -> NoReturn: ...
+
+
+class _Disposed(BaseException):
+    """Ends a coroutine. `close` would leave an inner one that awaits in a `finally` to the garbage collector."""
 
 
 class _Future(asyncio.Future[Any]):
@@ -98,10 +102,9 @@ class Loop(asyncio.BaseEventLoop):
         asyncio._set_running_loop(self)
         while self._unfinished:
             coroutine: Any = self._unfinished.pop().get_coro()
-            for _ in range(_CLOSE_ATTEMPTS):  # each `await` in a `finally` defeats one
-                with contextlib.suppress(Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
-                    coroutine.close()
-                    break
+            with contextlib.suppress(_Disposed, Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
+                for _ in range(_CLOSE_ATTEMPTS):  # each `await` in a `finally` defeats one
+                    coroutine.throw(_Disposed())
         self.ready.clear()
         self._timers.clear()
         self.signal_handlers.clear()

@@ -68,6 +68,8 @@ class Machine:
         """Those that run."""
         self._is_on = False
         self._paused_until_ns = 0
+        self._failures: list[tuple[float, BaseException]] = []
+        """When and why its processes had to be started again."""
         os.mkdir(self.data_dir)
 
     def __repr__(self) -> str:
@@ -271,6 +273,7 @@ class Process:
             self._scheduler.director.call_later(_RESTART_S, lambda: self.machine._restart(is_removed=is_removed))
 
         if not self._is_stopping:
+            self.machine._failures.append((self._loop.time(), errors[0]))
             self._ended.add_done_callback(restart_soon)
 
     def _end(self, *, loses_power: bool = False) -> None:
@@ -287,9 +290,10 @@ class _Rounds(AsyncIterator[int]):
         self._process, self._pause_s, self._number = process, pause_s, 0
         self.worker: asyncio.Task[Any] | None = None
         """The task that is inside a round."""
+        self.has_finished_one = False
 
     async def __anext__(self) -> int:
-        self.worker = None
+        self.worker, self.has_finished_one = None, self._number > 0
         await asyncio.sleep(self._process.random.uniform(0, 2 * self._pause_s))
         if self._process._site.is_work_over:
             await asyncio.sleep(1e9)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from ..._core import Machines
 from ._loop import NEVER, Loop
+from ._story import Story
 
 __all__ = ["Failure", "Scheduler"]
 
@@ -39,7 +40,7 @@ class Scheduler:
         """The offsets lead from `now_ns` to the clocks of the current machine."""
         self.numbers: Iterator[int] = itertools.count(1)
         self.readers: dict[int, tuple[Loop, asyncio.Handle]] = {}
-        self.story: list[str] = []
+        self.story = Story()
         self.failure: Failure | None = None
         self._pids = itertools.count()
         self._loops: list[Loop] = []
@@ -92,7 +93,7 @@ class Scheduler:
 
     def tell(self, event: str) -> None:
         if self.failure is None:
-            self.story.append(f"{self.now_ns / 1e9:9.3f} s  {event}")
+            self.story.add_event(self.now_ns, event)
 
     def fail(self, check: str, details: str, cause: BaseException | None = None) -> None:
         """End the run after this turn. Only the first failure counts."""

@@ -21,6 +21,10 @@ LIMIT_S: Final = 120.0
 _POLL_S: Final = 0.1
 _CALM_S: Final = 3.0
 """How long the work goes on in a healthy cluster."""
+_STEADY_S: Final = 30.0
+"""A machine has recovered once no process has failed on it for this long."""
+_FAILURES_MIN: Final = 3
+"""Fewer may be late effects of the faults."""
 
 
 class ViolationError(Exception):
@@ -29,8 +33,15 @@ class ViolationError(Exception):
 
 async def settle(site: Site, machines: Sequence[Machine]) -> None:
     """Wait until all nodes run, all rounds of work have ended, and the copies of each log are equal."""
-    await _until("every node runs again", lambda: _missing_nodes(machines))
+    began_s = site.scheduler.director.time()
+    try:
+        await _until("every node runs again", lambda: _missing_nodes(machines))
+    except ViolationError:
+        _refuse_repeated_failures(machines, began_s)
+        raise
     await asyncio.sleep(_CALM_S)
+    if not site.is_work_over:
+        _refuse_repeated_failures(await _wait_for_recovery(machines), began_s)
     site.is_work_over = True
     await _until("no call hangs", lambda: _unfinished_rounds(machines))
     equal: set[str] = set()
@@ -64,6 +75,33 @@ async def _until(check: str, problems: Callable[[], Iterator[str]]) -> None:
             return
         await asyncio.sleep(_POLL_S)
     raise ViolationError(check, f"After {LIMIT_S:g} s without a fault, {next(problems(), 'it has only just begun to')}")
+
+
+async def _wait_for_recovery(machines: Sequence[Machine]) -> Sequence[Machine]:
+    """Let the work go on until each machine has shown that it can do it. Return those that have not."""
+    now = asyncio.get_running_loop().time
+    began_s = now()
+
+    def is_in_doubt(machine: Machine) -> bool:
+        is_untried = any(not rounds.has_finished_one for it in machine.processes for rounds in it._rounds)
+        if machine._failures:
+            return is_untried or now() < machine._failures[-1][0] + _STEADY_S
+        return is_untried and now() < began_s + _STEADY_S
+
+    while (machines := [it for it in machines if it._is_on and is_in_doubt(it)]) and now() < began_s + LIMIT_S:  # noqa: ASYNC110
+        await asyncio.sleep(_POLL_S)
+    return machines
+
+
+def _refuse_repeated_failures(machines: Sequence[Machine], since_s: float) -> None:
+    half_way_s = (since_s + asyncio.get_running_loop().time()) / 2
+    for machine in machines:
+        errors = [error for at_s, error in machine._failures if at_s > since_s]
+        if len(errors) >= _FAILURES_MIN and machine._failures[-1][0] > half_way_s:
+            raise ViolationError(
+                "no process keeps failing",
+                f"Without any fault, main has failed {len(errors)} times on {machine}, last with {errors[-1]!r}",
+            ) from errors[-1]
 
 
 def _processes(machines: Sequence[Machine]) -> list[Process]:

@@ -18,6 +18,8 @@ from ..._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
 from ._borders import simulated
+from ._call_faults import CALL_FAULTS
+from ._calls import Calls
 from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
 from ._scheduler import Scheduler
@@ -25,7 +27,7 @@ from ._verdict import LIMIT_S, ViolationError, settle, stop_all, waiting_place
 
 __all__ = ["World", "WorldReport"]
 
-_STORY_LINES: Final = 25
+_STORY_LINES: Final = 60
 _COUNT_MAX: Final = 64
 _TRANSCRIPT_VARIABLE: Final = "RAFT_WORLD_TRANSCRIPT"
 """Names a file for every packet and entry of a run. Two such files show where two runs of one seed part."""
@@ -63,7 +65,8 @@ class World:
     ```
 
     - `main`: a coroutine function that makes its objects, starts its node, and works until it is cancelled. It may take
-      its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test.
+      its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test,
+      and so does a process that keeps failing after the faults.
     - `processes`: how many machines found the cluster. Each runs `main`.
     - `workers`: how many processes run on each machine. They share a node through `Node.from_env`.
     - `clients`: further machines, without a node. There, `Node.from_env` only connects.
@@ -101,6 +104,7 @@ class World:
         self._restarts_after: tuple[type[BaseException], ...] = (RemovedError, *restarts_after)
         self._repeat_command = f"World({seed}, ...)"
         self._faults: Mapping[str, int] = {}
+        self._calls: Calls
 
     def run(
         self,
@@ -121,8 +125,9 @@ class World:
         __tracebackhide__ = True
         if not 0 < seconds < 1e8:
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e8")
-        if faults is not None and not set(faults) <= FAULTS.keys():
-            raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, FAULTS))}")
+        known = [*FAULTS, *CALL_FAULTS]
+        if not (kinds := set(known if faults is None else faults)).issubset(known):
+            raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, known))}")
         for build in deploy:
             _check_function("a build in deploy", build, "its Process")
         if check is not None:
@@ -130,8 +135,9 @@ class World:
 
         async def script() -> None:
             day = BadDay(self._site.scheduler, self.machines, self.machines[self._founders + self._clients :])
-            self._faults = day.counts
-            await day.run(seconds, FAULTS if faults is None else faults, deploy)
+            self._calls.faults.begin(self.seed, seconds, kinds)
+            await day.run(seconds, kinds & FAULTS.keys(), deploy)
+            self._faults = day.counts + self._calls.faults.counts
             await self.settle()
             if check is not None:
                 await self._check(check)
@@ -194,13 +200,16 @@ class World:
             roles = [False] * self._founders + [True] * self._clients + [False] * self._spares
             self.machines = [Machine(site, self._main, is_client=is_client) for is_client in roles]
             site.seeds = [it.address for it in self.machines[: self._founders]]
-            with simulated(site, self.seed, held_datetime_methods()):
+            self._calls = Calls(site)
+            with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
                 scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
-                failure, story, seconds = scheduler.failure, list(scheduler.story), scheduler.now_ns / 1e9
+                failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
+                del self._calls  # what it refers to must be freed inside the simulation
                 if failure is None:
                     directing.result()
         if failure is not None:
+            story = scheduler.story.lines()
             told = "\n".join(story[-_STORY_LINES:])
             raise SimulationError(
                 failure.check,

@@ -1,0 +1,159 @@
+"""`CallFaults`: the faults that strike at a write of the application.
+
+A write takes milliseconds, so a fault at a random time rarely meets one. Each of these is likely at a place that has
+not had it yet, and ever less so afterwards. Thus a rare call gets its share, and a frequent one still gets work done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import math
+import random
+from collections.abc import Awaitable, Callable, Collection
+from typing import Final, NamedTuple, TypeVar
+
+from ..._errors import OutcomeUnknownError
+from ..._log._claims import Claim
+from ...objects._running_job import HELD_JOB
+from ._machines import Machine, Process
+from ._places import Place, describe_place
+from ._scheduler import Scheduler
+
+__all__ = ["CALL_FAULTS", "CallFaults", "Step"]
+
+T = TypeVar("T")
+
+
+class _Fault(NamedTuple):
+    kind: str
+    story: str
+    chance: float
+    """At a place that has not had it."""
+
+
+_FREEZE: Final = _Fault("frozen holder", "holds a lock, and freezes just before", 0.5)
+_LOST_ANSWER: Final = _Fault("lost answer", "loses the answer to", 0.5)
+_LOST_REQUEST: Final = _Fault("lost answer", "loses the request of", 0.03)
+_DEATH_BEFORE: Final = _Fault("crash at a call", "dies just before", 0.15)
+_DEATH_AFTER: Final = _Fault("crash at a call", "dies just after", 0.05)
+_DEATH_AFTER_HANDLER: Final = _Fault("crash at a call", "dies at the end of", 0.5)
+
+CALL_FAULTS: Final = (_LOST_ANSWER.kind, _DEATH_BEFORE.kind, _FREEZE.kind)
+
+_DECAY: Final = 0.15
+"""What each strike leaves of a fault's chance at its place."""
+_REST_S: Final = 2.0
+"""How long a machine is spared after a fault. The repeat of a call must get through to do its harm."""
+_LONG_REST_S: Final = 8.0
+"""The same for a fault that its place has had before. The application needs time to get somewhere."""
+_LATE_S: Final = 15.0
+"""How late an answer is if its call has no deadline."""
+
+
+class Step(NamedTuple):
+    """A call or a handler of the application."""
+
+    process: Process
+    what: str
+    place: Place
+
+    def __str__(self) -> str:
+        return f"{self.what} at {describe_place(self.place)}"
+
+
+class CallFaults:
+    def __init__(self, scheduler: Scheduler) -> None:
+        """Nothing strikes before `begin`."""
+        self.counts = collections.Counter[str]()
+        self._scheduler, self._now_s = scheduler, scheduler.director.time
+        self._random = random.Random(0)
+        self._kinds: Collection[str] = ()
+        self._end_s = 0.0
+        self._strikes = collections.defaultdict[tuple[_Fault, str, Place], list[Step]](list)
+        self._waiting: list[Step] = []
+        """The calls that wait for a lost answer, or did so when their process ended."""
+        self._last_fault_s: dict[Machine, float] = {}
+        self._claims: dict[int, list[Claim]] = {}
+
+    def begin(self, seed: int, seconds: float, kinds: Collection[str]) -> None:
+        self._random.seed(f"calls {seed}")
+        self._kinds, self._end_s = kinds, self._now_s() + seconds
+
+    def note_holder(self, claim: Claim) -> None:
+        pid = self._scheduler.current.pid
+        self._claims[pid] = [*(it for it in self._claims.get(pid, ()) if it.is_active), claim]
+
+    async def write(self, step: Step, send: Callable[[], Awaitable[T]], timeout_s: float | None) -> T:
+        """Return the result of `send`, unless a fault strikes."""
+        began_s = self._now_s()
+        ttls = [it.ttl for it in self._claims.get(step.process.pid, ()) if it.is_active and not it.is_idle]
+        if ttls and self._is_struck(step, _FREEZE):
+            await self._freeze(step.process, ttls[-1])
+            return await send()
+        if self._is_struck(step, _DEATH_BEFORE):
+            await self._die(step.process)
+        if self._is_struck(step, _LOST_REQUEST):
+            await self._wait_in_vain(step, began_s, timeout_s)
+        result = await send()
+        if self._is_struck(step, _LOST_ANSWER):
+            await self._wait_in_vain(step, began_s, timeout_s)
+        if self._is_struck(step, _DEATH_AFTER):
+            await self._die(step.process)
+        return result
+
+    async def after_handler(self, step: Step) -> None:
+        """The handler has had its effect, and the cluster does not know it yet."""
+        if self._is_struck(step, _DEATH_AFTER_HANDLER):
+            await self._die(step.process)
+
+    def _is_struck(self, step: Step, fault: _Fault) -> bool:
+        if fault.kind not in self._kinds or self._now_s() >= self._end_s:
+            return False
+        if (job := HELD_JOB.get()) is not None and job.terms is not None and job.terms.attempt > 1:
+            return False  # a sound job would use up its attempts
+        if fault.kind == _DEATH_BEFORE.kind and any(it.process is step.process for it in self._waiting):
+            return False  # the application would never meet that call's error
+        strikes = self._strikes[fault, step.what, step.place]
+        count = sum(not (it in self._waiting and it.process._ended.done()) for it in strikes)
+        rested_s = self._now_s() - self._last_fault_s.get(step.process.machine, -math.inf)
+        if rested_s < (_LONG_REST_S if count else _REST_S) or self._random.random() >= fault.chance * _DECAY**count:
+            return False
+        strikes.append(step)
+        self.counts[fault.kind] += 1
+        self._scheduler.tell(f"{step.process} {fault.story} {step}")
+        return True
+
+    def _within_day(self, seconds: float) -> float:
+        return max(0.0, min(seconds, self._end_s - self._now_s()))
+
+    def _spare(self, process: Process, after_s: float = 0) -> None:
+        self._last_fault_s[process.machine] = self._now_s() + after_s
+
+    async def _freeze(self, process: Process, ttl_s: float) -> None:
+        """The write goes on before the timers that would notice the loss of the lock."""
+        process.block(seconds := self._within_day(ttl_s + self._random.uniform(1, 4)))
+        self._spare(process, seconds)
+        await asyncio.sleep(0)
+
+    async def _die(self, process: Process) -> None:
+        process._end()
+        self._spare(process, seconds := self._within_day(self._random.random()))
+        self._scheduler.director.call_later(seconds, lambda: process.machine._restart(is_removed=False))
+        await asyncio.sleep(0)  # its loop takes no more turns
+
+    async def _wait_in_vain(self, step: Step, began_s: float, timeout_s: float | None) -> None:
+        """Raise at the deadline. If the faults end before that, the message is only late."""
+        self._waiting.append(step)
+        try:
+            if timeout_s is None or began_s + timeout_s > self._end_s:
+                return await asyncio.sleep(self._within_day(_LATE_S))
+            await asyncio.sleep(began_s + timeout_s - self._now_s())
+        finally:
+            self._spare(step.process)
+            if not step.process._is_stopping:
+                self._waiting.remove(step)
+        raise OutcomeUnknownError(
+            "the deadline passed while the proposal was under way: it may be applied, now or later, or never; only a "
+            "proposal with a `key` can be repeated"
+        )

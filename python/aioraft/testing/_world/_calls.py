@@ -1,0 +1,153 @@
+"""`Calls`: leads the application's calls past the story and the faults.
+
+It wraps methods only while a world runs, so that a real call pays nothing for this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import sys
+import weakref
+from collections.abc import Awaitable, Callable, Generator
+from types import FrameType
+from typing import Any, Final, TypeAlias
+
+from ..._background._supervisor import HandlerCall
+from ..._config import Timeout, resolve_timeout
+from ..._errors import OutcomeUnknownError
+from ..._log._claims import Claim
+from ..._log._log import Log
+from ..._log._moving import MovingLog
+from ..._log._route import Call, Compound, Plain, Request
+from ..._wire._entries import Data
+from ._borders import on_this_thread
+from ._call_faults import CallFaults, Step
+from ._loop import Loop
+from ._machines import Site
+from ._places import Place, is_called_by_application, place_of_function, place_of_stack
+
+__all__ = ["Calls"]
+
+_Method: TypeAlias = Callable[..., Awaitable[Any]]
+
+_LOG_FILE: Final = Log.send.__code__.co_filename
+
+
+class Calls:
+    def __init__(self, site: Site) -> None:
+        self._site, self._scheduler = site, site.scheduler
+        self.faults = CallFaults(site.scheduler)
+        self._origins = weakref.WeakKeyDictionary[asyncio.Task[Any], Place]()
+        """Where the application has started a task. That of `gather(node.transact(...))` has no other place."""
+
+    @contextlib.contextmanager
+    def watched(self) -> Generator[None]:
+        wrappers: list[tuple[type, str, Callable[..., object]]] = [
+            (Log, "send", self._send),
+            (Log, "propose", self._propose),
+            (Log, "propose_many", self._propose_many),
+            (Log, "query", self._query),
+            (MovingLog, "query", self._query),
+            (Log, "claim", self._claim),
+            (HandlerCall, "_guard", self._handle),
+            (Loop, "create_task", self._create_task),
+        ]
+        with contextlib.ExitStack() as stack:
+            for owner, name, wrapper in wrappers:
+                stack.enter_context(on_this_thread(owner, name, functools.partial(wrapper, getattr(owner, name))))
+            yield
+
+    def _step(self, what: str, caller: FrameType) -> Step | None:
+        """Return None for a call of the test or of aioraft, and for one that a `Log` passes on to itself."""
+        process, task = (
+            self._site.processes.get(self._scheduler.current.pid),
+            asyncio.current_task(self._scheduler.current),
+        )
+        if process is None or caller.f_code.co_filename == _LOG_FILE:
+            return None
+        place = place_of_stack(caller) or (task and self._origins.get(task))
+        return Step(process, what, place) if place else None
+
+    async def _tell(self, step: Step | None, call: _Method) -> Any:
+        if step is None or self._site.is_work_over:  # the calls of `check` would displace those that it judges
+            return await call()
+        self._scheduler.story.add_call(self._scheduler.now_ns, f"{step.process} calls {step}")
+        try:
+            return await call()
+        except Exception as error:
+            self._scheduler.story.add_call(
+                self._scheduler.now_ns, f"{step.process} gets {type(error).__name__} from {step}"
+            )
+            raise
+
+    def _write(self, step: Step | None, send: _Method, log: Log, timeout: Timeout) -> Awaitable[Any]:
+        if step is None:
+            return send()
+        return self._tell(
+            step, lambda: self.faults.write(step, send, resolve_timeout(timeout, log.config.propose_timeout))
+        )
+
+    # The wrappers. They look at the stack at once, because another task may await their result.
+
+    def _send(self, real: _Method, log: Log, request: Request, timeout: Timeout, *rest: object) -> Awaitable[Any]:
+        step = self._step(_name_of(request), _caller())
+        return self._write(step, lambda: real(log, request, timeout, *rest), log, timeout)
+
+    def _propose(self, real: _Method, log: Log, data: Data, timeout: Timeout, *rest: object) -> Awaitable[Any]:
+        return self._write(self._step("propose", _caller()), lambda: real(log, data, timeout, *rest), log, timeout)
+
+    def _propose_many(self, real: _Method, log: Log, items: list[Data], seconds: float | None) -> Awaitable[Any]:
+        step = self._step("propose_many", _caller())
+
+        async def propose() -> Any:
+            try:
+                return await self._write(step, lambda: real(log, items, seconds), log, seconds)
+            except OutcomeUnknownError as error:  # each item has its own outcome
+                return [error] * len(items)
+
+        return propose()
+
+    def _query(self, real: _Method, log: Log, call: Call, *rest: object) -> Awaitable[Any]:
+        step = None if call[1].startswith("_") else self._step(_name_of(call), _caller())
+        return self._tell(step, lambda: real(log, call, *rest))
+
+    def _claim(self, real: _Method, *arguments: object) -> Awaitable[Claim]:
+        async def acquire() -> Claim:
+            claim: Claim = await real(*arguments)
+            self.faults.note_holder(claim)
+            return claim
+
+        return self._tell(self._step("for a lock", _caller()), acquire)  # its name may have a value in it
+
+    async def _handle(self, real: _Method, call: HandlerCall, *rest: object) -> object:
+        process, task = (
+            self._site.processes.get(self._scheduler.current.pid),
+            asyncio.current_task(self._scheduler.current),
+        )
+        if process is None or task is None:
+            return await real(call, *rest)
+        place = self._origins[task] = place_of_function(call._handler.function)
+        step = Step(process, "the handler", place)
+        error = await self._tell(step, lambda: real(call, *rest))
+        if error is None:
+            await self.faults.after_handler(step)
+        return error
+
+    def _create_task(self, real: Callable[..., asyncio.Task[Any]], *arguments: object, **options: object) -> object:
+        task = real(*arguments, **options)
+        if is_called_by_application(caller := _caller()):
+            self._origins[task] = place_of_stack(caller)
+        return task
+
+
+def _caller() -> FrameType:
+    """Return the frame beyond the wrapper, and beyond that of `on_this_thread`."""
+    return sys._getframe(3)
+
+
+def _name_of(request: Request) -> str:
+    if isinstance(request, Plain):
+        return "propose"
+    return request.what if isinstance(request, Compound) else f"{type(request[0]).__name__}.{request[1]}"
