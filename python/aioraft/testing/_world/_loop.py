@@ -23,7 +23,7 @@ NEVER: Final = 1 << 62
 THREAD_MAX_S: Final = 0.005
 """How long work waits for its thread."""
 _THREAD_SLEEPS_MAX: Final = 10_000
-_CLOSE_ATTEMPTS: Final = 20
+_CLOSE_ATTEMPTS: Final = 100
 
 
 class Surroundings(Protocol):
@@ -34,6 +34,10 @@ class Surroundings(Protocol):
 
     def fail(self, check: str, details: str, cause: BaseException | None = None) -> None: ...
     def refuse(self, what: str) -> NoReturn: ...
+
+
+class _Disposed(BaseException):
+    """Ends a coroutine. `close` would leave an inner one that awaits in a `finally` to the garbage collector."""
 
 
 class _Future(asyncio.Future[Any]):
@@ -106,10 +110,9 @@ class Loop(asyncio.BaseEventLoop):
         asyncio._set_running_loop(self)
         while self._unfinished:
             coroutine: Any = self._unfinished.pop().get_coro()
-            for _ in range(_CLOSE_ATTEMPTS):  # each `await` in a `finally` defeats one
-                with contextlib.suppress(Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
-                    coroutine.close()
-                    break
+            with contextlib.suppress(_Disposed, Exception, BaseExceptionGroup, asyncio.CancelledError, SystemExit):
+                for _ in range(_CLOSE_ATTEMPTS):  # each `await` in a `finally` defeats one
+                    coroutine.throw(_Disposed())
         self.ready.clear()
         self._timers.clear()
         self.signal_handlers.clear()

@@ -19,6 +19,8 @@ from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
 from ._application import App, Application, own_modules
 from ._borders import simulated
+from ._call_faults import CALL_FAULTS
+from ._calls import Calls
 from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
 from ._scheduler import Scheduler
@@ -28,7 +30,7 @@ from ._web_client import WebClient
 
 __all__ = ["World", "WorldReport"]
 
-_STORY_LINES: Final = 25
+_STORY_LINES: Final = 60
 _COUNT_MAX: Final = 64
 _TRANSCRIPT_VARIABLE: Final = "RAFT_WORLD_TRANSCRIPT"
 """Names a file for every packet and entry of a run. Two such files show where two runs of one seed part."""
@@ -66,7 +68,8 @@ class World:
     ```
 
     - `main`: a coroutine function that makes its objects, starts its node, and works until it is cancelled. It may take
-      its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test.
+      its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test,
+      and so does a process that keeps failing after the faults.
     - `app`: in place of `main`, a web application of aiohttp or ASGI, or its factory, as `"module:attribute"` or
       `"folder/module:attribute"`. Each process imports its own copy. It may also be a function that does the import.
     - `processes`: how many machines found the cluster. Each runs `main`.
@@ -113,6 +116,7 @@ class World:
         self._restarts_after: tuple[type[BaseException], ...] = (RemovedError, *restarts_after)
         self._repeat_command = f"World({seed}, ...)"
         self._faults: Mapping[str, int] = {}
+        self._calls: Calls
 
     def run(
         self,
@@ -136,8 +140,9 @@ class World:
         __tracebackhide__ = True
         if not 0 < seconds < 1e8:
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e8")
-        if faults is not None and not set(faults) <= FAULTS.keys():
-            raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, FAULTS))}")
+        known = [*FAULTS, *CALL_FAULTS]
+        if not (kinds := set(known if faults is None else faults)).issubset(known):
+            raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, known))}")
         if isinstance(deploy, str):
             raise TypeError(f"deploy = {deploy!r}: it must be a list of builds")
         builds = [self._build("a build in deploy", it) for it in deploy]
@@ -150,9 +155,10 @@ class World:
 
         async def script() -> None:
             day = BadDay(self._site.scheduler, self.machines, self.machines[self._founders + self._clients :])
-            self._faults = day.counts
             visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
-            await day.run(seconds, FAULTS if faults is None else faults, builds)
+            self._calls.faults.begin(self.seed, seconds, kinds)
+            await day.run(seconds, kinds & FAULTS.keys(), builds)
+            self._faults = day.counts + self._calls.faults.counts
             if visits is not None:
                 await visits.finish()
             await self.settle()
@@ -239,13 +245,16 @@ class World:
             if self._applications:
                 modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
                 scheduler.on_enter = modules.enter
-            with simulated(site, self.seed, held_datetime_methods()):
+            self._calls = Calls(site)
+            with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
                 scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
-                failure, story, seconds = scheduler.failure, list(scheduler.story), scheduler.now_ns / 1e9
+                failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
+                del self._calls  # what it refers to must be freed inside the simulation
                 if failure is None:
                     directing.result()
         if failure is not None:
+            story = scheduler.story.lines()
             told = "\n".join(story[-_STORY_LINES:])
             raise SimulationError(
                 failure.check,
