@@ -21,8 +21,8 @@ from documents import DOCUMENTS, blocks, files
 from processes import DEADLINE_S, FAULT, reserved_addresses
 
 LESSONS = [document for document in DOCUMENTS if files(document)]
-SLOW = ("docs/fastapi.md", "docs/django.md", "docs/developing.md")
-"""These start many interpreters. test_workers_document.py has cheaper tests of the same servers."""
+SLOW = ("docs/fastapi.md", "docs/django.md", "docs/developing.md", "docs/testing.md")
+"""These start many interpreters. test_workers_document.py and test_world_web.py have cheaper tests of the same."""
 
 PORT = re.compile(r"\b(?:740|800|808|940)\d\b")
 
@@ -37,7 +37,7 @@ def test_every_file_is_run_or_imported(document: str) -> None:
     typed, code = "\n".join(command for command, _ in steps(document)), "".join(files(document).values())
     for name in files(document):
         module = name.removesuffix(".py")
-        assert re.search(rf" {module}(\.py|:)", typed) or f"from {module} import" in code, name
+        assert re.search(rf" {module}(\.py|:)", typed) or re.search(f'from {module} import|"{module}:', code), name
 
 
 @pytest.mark.skipif(not (shutil.which("curl") and shutil.which("bash")), reason="the pages use a shell and curl")

@@ -333,7 +333,9 @@ def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pyt
     run(pytester, "    import aioraft.testing\n" + test).assert_outcomes(passed=1)
 
 
-@pytest.mark.parametrize("place", range(len(blocks("docs/testing.md", "python"))))
+@pytest.mark.parametrize(  # test_lessons.py runs the blocks that name their files
+    "place", [at for at, it in enumerate(blocks("docs/testing.md", "python")) if not it.startswith("# ")]
+)
 def test_the_document_shows_tests_that_pass(pytester: pytest.Pytester, place: int) -> None:
     shown = blocks("docs/testing.md", "python")[place].replace("seconds=600", "seconds=60")
     pytester.makepyfile(shown)

@@ -302,7 +302,9 @@ def test_a_service_may_take_a_while_to_recover_but_every_worker_must():
 def test_a_request_follows_its_redirect_to_the_leader():
     @aioraft.aiohttp.on_leader
     async def role(request):
-        return web.Response(text=request.app[aioraft.aiohttp.NODE].status().role + request.query["end"])
+        return web.Response(
+            text=world.machines[asyncio.get_running_loop().machine - 1].node.status().role + request.query["end"]
+        )
 
     def make():
         (app := web.Application()).router.add_get("/", role)

@@ -12,6 +12,8 @@ from types import ModuleType
 from typing import Final
 from unittest import mock
 
+from ._places import is_installed
+
 __all__ = ["Modules"]
 
 _STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
@@ -71,8 +73,6 @@ class Modules:
         if file is not None and not file.endswith(".py"):  # an extension module can be loaded only once
             return False
         places: Iterable[str] = [file] if file else vars(module).get("__path__", ())
-        return package in self._packages or not all(map(_is_installed, places))
-
-
-def _is_installed(path: str) -> bool:
-    return path.startswith(_STANDARD_LIBRARY) or "site-packages" in path or "dist-packages" in path
+        return package in self._packages or not all(
+            it.startswith(_STANDARD_LIBRARY) or is_installed(it) for it in places
+        )

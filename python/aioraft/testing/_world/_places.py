@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 from ._loop import Loop
 
-__all__ = ["Place", "describe_place", "is_called_by_application", "place_of_function", "place_of_stack"]
+__all__ = ["Place", "describe_place", "is_called_by_application", "is_installed", "place_of_function", "place_of_stack"]
 
 Place: TypeAlias = tuple[tuple[str, int], ...]
 """Files and lines, from the call outwards. So a helper has another place for each of its callers."""
@@ -46,13 +46,13 @@ def is_called_by_application(frame: FrameType) -> bool:
 
 def describe_place(place: Place) -> str:
     """Name the innermost line, if possible one outside of installed libraries."""
-    file, line = next((it for it in place if not _is_installed(it[0])), place[0])
+    file, line = next((it for it in place if not is_installed(it[0])), place[0])
     return f"{file.removeprefix(os.getcwd() + os.sep)}:{line}"
 
 
-def _is_installed(file: str) -> bool:
+def is_installed(file: str) -> bool:
     return "site-packages" in file or "dist-packages" in file
 
 
 def _is_of_python(file: str) -> bool:
-    return file.startswith((_PYTHON, "<frozen ")) and not _is_installed(file)
+    return file.startswith((_PYTHON, "<frozen ")) and not is_installed(file)
