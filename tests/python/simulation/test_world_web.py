@@ -3,6 +3,7 @@
 
 import asyncio
 import contextvars
+import gc
 import importlib
 import itertools
 import pathlib
@@ -10,6 +11,7 @@ import random
 import signal
 import sys
 import time
+import weakref
 
 import anyio.from_thread
 import pytest
@@ -163,8 +165,12 @@ def test_each_worker_has_its_own_variables_until_it_restarts(depot):
         assert await numbers() == [1, 2, 3, 4]
         for path in "/raft/", "/raft/readyz", "/raft/status":
             assert [(await client.get(path)).status for _ in range(2)] == [200, 200]
+        apps.add(await machine.processes[0].call(lambda: sys.modules["depot.main"].app))
 
+    apps = weakref.WeakSet()
     (world := World(1, app=depot(), processes=1, workers=2)).play(script)
+    gc.collect()
+    assert not apps
 
 
 def test_the_tutorials_service_runs_with_its_dashboard_and_a_stand_in(service):
@@ -348,6 +354,7 @@ NAME = "service:application"
         (lambda _: visit(NAME, lambda client: client.put("/", content="")), "data="),
         (lambda it: visit(NAME, lambda _: it.sold.items()), r"node\.objects"),
         (lambda it: visit(NAME, check=lambda: it.sold.items()), r"node\.objects"),
+        (lambda _: visit(NAME, check=lambda _: sys.modules["store"].sold.put("A", "b")), r"node\.objects"),
         (lambda _: visit(NAME, check=lambda client: client.get("/seats")), r"world\.client"),
         (lambda _: visit(with_fastapi(lambda *_: asyncio.to_thread(anyio.from_thread.run, id))), "thread wait"),
     ],

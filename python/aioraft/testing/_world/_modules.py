@@ -45,7 +45,7 @@ class Modules:
                 stack.enter_context(mock.patch.multiple(registry, register=id, unregister=id))
             sys.meta_path.insert(0, self)
             stack.callback(sys.meta_path.remove, self)
-            stack.callback(self._copies.clear)
+            stack.callback(self._release)
             stack.callback(self.enter, 0)
             yield
 
@@ -64,6 +64,18 @@ class Modules:
     def find_spec(self, name: str, path: object = None, target: object = None, /) -> None:
         """Note an import, and leave it to the other finders of `sys.meta_path`."""
         self._imported.append(name)
+
+    def _release(self) -> None:
+        """Caches, such as FastAPI's, keep functions of each copy. Their variables would keep all nodes of all seeds.
+
+        Code and the standard library's values stay, for the methods of the models that the test has read.
+        """
+        del self._copies[0]
+        for names in [vars(module) for copy in self._copies.values() for module in copy.modules.values()]:
+            for name, kind in [(name, type(it)) for name, it in names.items() if not name.startswith("__")]:
+                if not issubclass(kind, type) and kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
+                    del names[name]
+        self._copies.clear()
 
     def _is_copied(self, name: str) -> bool:
         package, module = name.partition(".")[0], sys.modules.get(name)

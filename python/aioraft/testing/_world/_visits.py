@@ -19,7 +19,7 @@ __all__ = ["Visitor", "Visits", "advice_for"]
 Visitor: TypeAlias = Callable[[WebClient], Awaitable[object]]
 
 _OWN_COPIES: Final = (
-    "\nEach process has its own copy of the application, and the one that the test has imported does not run. In "
+    "\nEach process has its own copy of the application, whose objects the test cannot call. In "
     '`check(node)`, read `await node.objects["name"].items()`. To send a request there, use `world.client`.'
 )
 
@@ -33,7 +33,10 @@ _ANSWERS: Final = "the application answers again"
 def advice_for(error: BaseException | None) -> str:
     """Return a further line for the error of a visitor or a check that has tried to reach the state in a wrong way."""
     is_node_as_client = isinstance(error, AttributeError) and isinstance(error.obj, Node)
-    return _OWN_COPIES if is_node_as_client or isinstance(error, ConfigError | NodeClosedError | WrongLoopError) else ""
+    is_out_of_reach = isinstance(error, ConfigError | NodeClosedError | WrongLoopError) or "different loop" in str(
+        error
+    )
+    return _OWN_COPIES if is_node_as_client or is_out_of_reach else ""
 
 
 class Visits:
