@@ -79,6 +79,7 @@ __all__ = [
     "TransferTimeoutError",
     "UnknownFieldError",
     "UnreadableValueError",
+    "UsageWarning",
     "WrongLoopError",
     "contains_pem",
     "describe_type",
@@ -468,6 +469,13 @@ class WrongLoopError(RaftError, RuntimeError):
     """A node belongs to the event loop, thread and process in which it was started, and was used from another."""
 
     outcome: Outcome | None = Outcome.NOT_COMMITTED
+
+
+class UsageWarning(UserWarning):
+    """A call is accepted, but probably does not do what was meant. The text says what to write instead.
+
+    Make it an error in your tests, with `filterwarnings = error::aioraft.UsageWarning` in `pytest.ini`.
+    """
 
 
 publish_errors("aioraft", [globals()[name] for name in __all__])

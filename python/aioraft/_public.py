@@ -41,6 +41,7 @@ from ._errors import (
     TransferTimeoutError,
     UnknownFieldError,
     UnreadableValueError,
+    UsageWarning,
     WrongLoopError,
 )
 from ._field_docs import explain_fields
@@ -168,6 +169,7 @@ __all__ = [
     "TransferTimeoutError",
     "UnknownFieldError",
     "UnreadableValueError",
+    "UsageWarning",
     "UpdateMember",
     "Worker",
     "WrongLoopError",
