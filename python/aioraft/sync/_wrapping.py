@@ -33,6 +33,7 @@ from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
+from .._runtime._usage import WAITING_THREAD
 from ..coordination import Grant
 from ..objects._replicated import DIRECT_WRITE
 from ..objects._scan import Scan
@@ -683,6 +684,7 @@ class _PendingCall:
         "_function",
         "_result",
         "_task",
+        "_thread_id",
         "is_over",
         "is_sent",
         "over",
@@ -693,6 +695,7 @@ class _PendingCall:
         self._calls = calls
         self._function = function
         self._args = args
+        self._thread_id = threading.get_ident()
         self._task: asyncio.Task[None] | None = None
         self._coroutine: Coroutine[Any, Any, Any] | None = None
         self._result: Any = None
@@ -720,6 +723,7 @@ class _PendingCall:
         """Begin the call, unless it was interrupted before."""
         if self.is_over:
             return
+        WAITING_THREAD.set(self._thread_id)
         try:
             result: Any = self._function(*self._args)
         except Exception as error:
