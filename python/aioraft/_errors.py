@@ -147,6 +147,9 @@ class RaftError(Exception):
     _group: int | None = None
     """If a command has raised the cause of this error: in which group."""
 
+    _lacks_object = False
+    """Whether the program has given the call's object to no node or client. Trying again will not help."""
+
     def __str__(self) -> str:
         # Subclasses keep further attributes in `args`, so that pickling and copying work. The first is the message.
         return str(self.args[0]) if self.args else ""

@@ -18,6 +18,7 @@ from aiohttp import web
 from aiohttp_session import AbstractStorage, Session
 
 from ._errors import AppliedWithoutResultError, describe_type
+from ._runtime._inside import outside_of_transactions
 from .objects import Dict
 
 __all__ = ["Storage"]
@@ -41,7 +42,9 @@ class Storage(AbstractStorage):
     async def load_session(self, request: web.Request) -> Session:
         """Return the request's session, or a new one. Raises the errors of a query."""
         cookie = self.load_cookie(request)
-        if cookie is None or (stored := await self._sessions.get(self._key_of(cookie))) is None:
+        with outside_of_transactions():
+            stored = None if cookie is None else await self._sessions.get(self._key_of(cookie))
+        if stored is None:
             return await self.new_session()  # with a new cookie: a visitor must not choose one
         try:
             data = self._decoder(stored)
@@ -53,7 +56,7 @@ class Storage(AbstractStorage):
         """Store a session for its `max_age`, or delete it if it is empty. Raises the errors of a command."""
         cookie = self._key_factory() if session.identity is None else str(session.identity)
         has_ended = session.empty or (session.max_age is not None and session.max_age <= 0)
-        with contextlib.suppress(AppliedWithoutResultError):
+        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
             if not has_ended:
                 stored = self._encoder(self._get_session_data(session))
                 await self._sessions.put(self._key_of(cookie), stored, session.max_age)

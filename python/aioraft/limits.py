@@ -27,6 +27,7 @@ from . import sync
 from ._cluster._calls import Calls
 from ._cluster._workers._keeper import may_run_node_here
 from ._errors import ConfigError, RaftError, ReentrantCallError
+from ._runtime._inside import outside_of_transactions
 from ._runtime._reaching import SyncCalls, on_loop_of, unwrapped
 from ._transactions._transaction import Transaction
 from .objects import Dict
@@ -134,12 +135,15 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
             )
         return self._dict
 
+    @outside_of_transactions()
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return self._counts.increment(self._key(key), amount, expiry)
 
+    @outside_of_transactions()
     def get(self, key: str) -> int:
         return self._counts.get(self._key(key)) or 0
 
+    @outside_of_transactions()
     def get_expiry(self, key: str) -> float:
         return (self._counts.ttl(self._key(key)) or 0) + time.time()
 
@@ -161,15 +165,18 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
     def clear(self, key: str) -> None:
         self._transact(_clear, key)
 
+    @outside_of_transactions()
     def reset(self) -> int:
         return self._counts.delete_prefix(self._prefix)
 
+    @outside_of_transactions()
     def check(self) -> bool:
         with contextlib.suppress(RaftError):
             self._counts.size()
             return True
         return False
 
+    @outside_of_transactions()
     def _transact(self, body: Callable[..., _Steps[T]], key: str, *args: int) -> T:
         def rate_limit(t: sync.Transaction, counts: sync.Dict[int]) -> T:
             steps, result = body(t.on(counts), self._key(key), *args), None
@@ -207,7 +214,8 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         return Dict[int].on(node, self._name)
 
     async def _call(self, action: Callable[[Dict[int]], Awaitable[T]]) -> T:
-        return await on_loop_of(self._node, lambda _: action(self._counts))
+        with outside_of_transactions():
+            return await on_loop_of(self._node, lambda _: action(self._counts))
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         return await self._call(lambda counts: counts.increment(self._key(key), amount, expiry))
@@ -254,4 +262,5 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
             except StopIteration as end:
                 return cast("T", end.value)
 
-        return await on_loop_of(self._node, lambda node: node.transact(rate_limit))
+        with outside_of_transactions():
+            return await on_loop_of(self._node, lambda node: node.transact(rate_limit))

@@ -27,6 +27,7 @@ from socketio.async_pubsub_manager import AsyncPubSubManager
 from socketio.pubsub_manager import PubSubManager
 
 from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
+from ._runtime._inside import outside_of_transactions
 
 if TYPE_CHECKING:
     from . import objects, sync
@@ -71,7 +72,7 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
         return await super().pre_connect(eio_sid, namespace)
 
     async def _publish(self, data: object) -> None:
-        with contextlib.suppress(AppliedWithoutResultError):
+        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
             await self._topic.publish(self.json.dumps(data), self.channel)
 
     async def _listen(self) -> AsyncIterator[str]:
@@ -102,7 +103,7 @@ class Manager(PubSubManager):  # type: ignore[misc]
         return super().pre_connect(eio_sid, namespace)
 
     def _publish(self, data: object) -> None:
-        with contextlib.suppress(AppliedWithoutResultError):
+        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
             self._topic.publish(self.json.dumps(data), self.channel)
 
     def _listen(self) -> Iterator[str]:

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
+from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import acted_for
 from .._wire._metrics import TaskMetrics, TransactionCounts
 from .._wire._moved import CopyMovedError
@@ -66,6 +67,7 @@ class LoopTask:
         self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
 
     async def _repeat(self, step: Callable[[LoopTask], Awaitable[object]]) -> None:
+        DIRECT_CALLS.set(None)  # a loop is no part of a transaction that has started it
         while not self.is_stopping:
             try:
                 await self._loops.rejoining.outlast(lambda: step(self), lambda: self.is_stopping)

@@ -39,6 +39,7 @@ from .._runtime._other_loops import on_loop
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine
+from .._transactions._options import check_options
 from .._transactions._run import Keyed, Run, transact
 from .._transactions._transaction import Transaction
 from .._wire._entries import Data
@@ -394,6 +395,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         If it is cancelled after the function has returned, it may still be applied.
         """
         try:
+            check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
             keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
             result: V = await transact(self._begin_run(function, keyed, timeout, holding), function, args)
         except Exception:

@@ -64,6 +64,8 @@ class Log:
         """The newest one that is being read, for each topic; under None, for `commits`."""
         self.held_writes = HeldWrites()
         self.lines = Lines()
+        self.repeated_writes: set[tuple[str, str]] = set()
+        """The objects and commands of which the rerun of a transaction has warned."""
         self.numbers = itertools.count(runtime.random.getrandbits(63))
         """For the entries of transactions."""
 

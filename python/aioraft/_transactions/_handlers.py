@@ -9,6 +9,7 @@ from typing import Any, TypeVar, TypeVarTuple
 
 from .._background._supervisor import HandlerError, takes_arguments
 from .._errors import ConfigError, NotCommittedError, describe_type
+from .._runtime._inside import DIRECT_CALLS
 from ..objects._running_job import HeldJob, held_job
 from ._run import Run, transact
 from ._transaction import Transaction
@@ -69,6 +70,8 @@ _takes = functools.lru_cache(256)(takes_arguments)
 
 
 async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
+    if (direct := DIRECT_CALLS.get()) is not None and direct.reads:
+        direct.forget_unwritten()  # the end of the job depends on no read of its queue
     if job.is_kept:  # this reads nothing, and fails the transaction if the lease is over
         await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
     elif not await t.on(job.queue).done(job.lease):

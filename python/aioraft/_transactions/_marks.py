@@ -7,12 +7,13 @@ No verdict depends on a mark. A call with a used key is not applied in any case:
 from __future__ import annotations
 
 import base64
+import contextlib
 import functools
 import hashlib
 import re
 import types
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from .._codec._conversion import builtin
 from .._codec._offsets import in_utc
@@ -27,17 +28,34 @@ if TYPE_CHECKING:
 
 __all__ = [
     "NO_MARK",
+    "STRANGER",
+    "Marks",
     "as_read",
     "digest_fingerprint",
     "mark_in",
     "mark_of_command",
-    "mark_of_function",
+    "marks_of_function",
     "result_shape_in",
     "reused_key_receipt",
 ]
 
 _ANY: Final = bytes(4)
 NO_MARK: Final = _ANY + _ANY
+STRANGER: Final = _ANY + b"\xff" * 4
+"""It matches only a mark whose second half matches anything."""
+
+
+class Marks(NamedTuple):
+    """Those of a transaction.
+
+    The first half of a lambda's mark depends on the names of its variables, and must stay so while callers of format 6
+    may repeat it. So its second half decides too: the fingerprint, or without one what the lambda calls.
+    """
+
+    stored: bytes
+    asked: bytes
+    after_rename: tuple[bytes, ...]
+    """If `asked` does not match, one of these will do, unless `STRANGER` matches as well."""
 
 
 def _digest(data: str | bytes) -> bytes:
@@ -54,14 +72,24 @@ def digest_fingerprint(fingerprint: str | bytes | None) -> bytes | None:
     return None if fingerprint is None else _digest(fingerprint)
 
 
-def mark_of_function(function: Callable[..., Any], name: str | None, fingerprint: bytes | None) -> bytes:
-    return _digest(str(name or _name_of(function))) + (fingerprint or _ANY)
+def marks_of_function(function: Any, name: str | None, fingerprint: bytes | None) -> Marks:
+    while isinstance(function, functools.partial):
+        function = cast("Any", function).func
+    first = _digest(str(name or _name_of(function)))
+    mark = first + (fingerprint or _ANY)
+    if name or not (type(function) is types.FunctionType and function.__name__ == "<lambda>" and function.__closure__):
+        return Marks(mark, mark, ())
+    called = {*function.__code__.co_names}
+    for cell in function.__closure__:
+        with contextlib.suppress(ValueError):  # the variable has no value yet
+            if issubclass(type(value := cell.cell_contents), types.FunctionType | types.MethodType):
+                called.add(value.__qualname__)
+    second = _digest(" ".join([function.__qualname__, *sorted(called)]))
+    return Marks(first + (fingerprint or second), mark, (_ANY + second, _ANY + (fingerprint or second)))
 
 
 def _name_of(function: Any) -> str:
     """The module does not count: it is `__main__` in one process, and has its name in another."""
-    if isinstance(function, functools.partial):
-        return _name_of(cast("Any", function).func)
     if isinstance(function, types.MethodType):  # several classes may inherit it
         owner = function.__self__
         return f"{(owner if isinstance(owner, type) else type(owner)).__qualname__}.{function.__name__}"

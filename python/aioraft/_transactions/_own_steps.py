@@ -21,9 +21,11 @@ _REPEATS_MAX: Final = 8
 
 class OwnSteps:
     def __init__(self, target: Replicated) -> None:
+        self.target = target
+        self.commands: list[str] = []
         self._base = ready_made_base(target.__class__)
         self.subjects: list[Any] = []
-        """The first argument of each command: its key, if it has one."""
+        """The first argument of each command: its key, if it has one. For `update`, a list of the keys."""
         self._steps: list[bytes] = []
         self._is_by_keys = self._base in (Dict, Set)
         self._by_key: dict[Any, list[int]] = {None: []}
@@ -40,7 +42,9 @@ class OwnSteps:
         self.has_published |= self._base is Topic and command == "publish"
         self._by_key.setdefault(subject if has_one_key(command, subject) else None, []).append(len(self._steps))
         self._steps.append(data)
-        self.subjects.append(subject)
+        self.commands.append(command)
+        is_bulk = command == "update" and hasattr(subject, "__len__")
+        self.subjects.append([*subject] if is_bulk else subject)  # the caller may reuse its collection
 
     def count_for(self, method: str, subject: Any) -> int:
         """Return on how many steps the result of a call may depend."""

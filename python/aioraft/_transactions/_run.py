@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import logging
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -51,17 +52,23 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ..objects._guarded import result_of
-from ..objects._replicated import DIRECT_WRITE
-from ._marks import as_read, digest_fingerprint, mark_of_function
+from ._direct import DirectCalls
+from ._marks import STRANGER, Marks, as_read, digest_fingerprint, marks_of_function
 from ._transaction import Conflict, Transaction, Wanted, failed_step_error
 
 if TYPE_CHECKING:
     from .._log._lines import Lines, Turn
     from .._wire._metrics import TransactionCounts
 
-__all__ = ["Inside", "Keyed", "Run", "is_conflict", "transact"]
+__all__ = ["Keyed", "Run", "is_conflict", "transact"]
+
+_log: Final = logging.getLogger("aioraft.objects")
 
 _WHAT: Final = "the transaction"
+_NESTED: Final = (
+    "transact is called inside a transaction. The inner one takes effect in each run of the outer function, also if "
+    "that fails: pass `t` to the inner function, and use t.on there"
+)
 
 _CONFLICTS_UNTIL_FAVOUR: Final = 2
 _SLOW_S: Final = 0.25
@@ -78,7 +85,7 @@ async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tupl
         with tracing.tracer.transaction(run.function):
             while (transaction := await run.begin()) is not None:
                 try:
-                    with Inside(transaction):
+                    with run.direct:
                         running = function(transaction, *args)
                         if not inspect.isawaitable(running):
                             raise ConfigError(
@@ -99,29 +106,15 @@ async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tupl
         run.close()
 
 
-class Inside:
-    """Marks the context in which the function of a transaction runs."""
-
-    def __init__(self, transaction: Transaction) -> None:
-        self._check = transaction._check_direct_write
-
-    def __enter__(self) -> None:
-        self._token = DIRECT_WRITE.set(self._check)
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not GeneratorExit:  # an abandoned coroutine is closed in another context
-            DIRECT_WRITE.reset(self._token)
-
-
 class Keyed(NamedTuple):
     """The idempotency key of a transaction."""
 
     digest: str
-    mark: bytes
+    marks: Marks
 
     @classmethod
     def of(cls, key: str, function: Callable[..., Any], name: str | None, fingerprint: str | bytes | None) -> Keyed:
-        return cls(digest_key(key, ""), mark_of_function(function, name, digest_fingerprint(fingerprint)))
+        return cls(digest_key(key, ""), marks_of_function(function, name, digest_fingerprint(fingerprint)))
 
 
 def is_conflict(transaction: Transaction, error: BaseException) -> bool:
@@ -131,6 +124,9 @@ def is_conflict(transaction: Transaction, error: BaseException) -> bool:
 
 class Run:
     """Call `begin`, the function and `commit` until that returns True, and always `close`."""
+
+    direct: DirectCalls
+    """Those of the newest attempt."""
 
     def __init__(
         self,
@@ -161,22 +157,25 @@ class Run:
             expected = [] if self._attempt is None else await self._wait_after(self._attempt)
             self._began = runtime.monotonic()
             attempt = Transaction(self._log, self._deadline, expected)
-            if self._attempt is not None:
-                self._direct_writes += len(self._attempt._direct_writes)
-                attempt._follow(self._attempt)
+            if self._attempt is None and attempt._outer is not None:
+                attempt._outer.warn(self._log, _NESTED)
+            self.direct = DirectCalls(attempt, None if self._attempt is None else self._end_direct_calls())
             self._attempt = attempt
-            if self._key is not None:
-                # This is a read like any other, so the function never sees the effects of its own first call.
-                [(read, found, _)] = await attempt._read(
-                    [Ask(RECEIPTS, AS_PARCEL, self._key.digest, self._key.mark, ())]
-                )
-                attempt._note_read(read, None)
-                if (receipt := decoder_of(Receipt | None)(found)) is not None:
-                    self.first_result = result_of(receipt, _WHAT, _codec_of(self.function)[1])
-                    return None
+            if self._key is not None and (receipt := await _find_receipt(attempt, self._key)) is not None:
+                self.first_result = result_of(receipt, _WHAT, _codec_of(self.function)[1])
+                return None
             if self._holding is not None:
                 claim_of(self._holding, self._log.id)
             return attempt
+
+    def _end_direct_calls(self) -> DirectCalls:
+        """Before a rerun. A `UsageWarning` has named the line; the log says that it has now done harm."""
+        for target, command, _ in self.direct.writes:
+            if target._home.log is self._log and (what := (target._name, command)) not in self._log.repeated_writes:
+                self._log.repeated_writes.add(what)
+                _log.warning("a transaction runs again, and its write without t.on stays: %s.%s", *what)
+        self._direct_writes += len(self.direct.writes)
+        return self.direct
 
     async def _wait_after(self, attempt: Transaction) -> list[Wanted]:
         """Wait until the next attempt may begin, and return what that should fetch at once."""
@@ -238,8 +237,15 @@ class Run:
         if not attempt._steps:
             if self._holding is not None:
                 claim_of(self._holding, self._log.id)
+            if attempt._outer is not None:
+                attempt._outer.note_nested(attempt)
             return True
         self._check_deadline()
+        if self.direct.reads:
+            try:
+                await self.direct.protect_reads()
+            except Conflict:
+                return False
         self._age = age = self._age or (
             attempt._index or attempt._route.started_core().applied,
             next(self._log.numbers),
@@ -274,6 +280,8 @@ class Run:
                 self._note_conflict(attempt, about, "kept changing")
             if attempt._may_change(read := attempt._read_with(about)):
                 self._join_line(self._log.lines, read, age)
+        if verdict is Verdict.APPLIED and attempt._outer is not None:
+            attempt._outer.note_nested(attempt)
         return verdict is Verdict.APPLIED
 
     async def _give_way(self, attempt: Transaction, about: Read) -> None:
@@ -289,7 +297,7 @@ class Run:
             kept, shape = _encode_result(
                 self.function, result, (self._log.config.max_entry_bytes - attempt._step_bytes) // 2
             )
-            reads.append(as_read(self._key.mark, self._key.digest, shape))
+            reads.append(as_read(self._key.marks.stored, self._key.digest, shape))
         commit = Commit(next(self._log.numbers), index, reads, attempt._steps, age, self._favour_s(), key, kept)
         after = index or route.started_core().applied
         record = Compound(_WHAT, commit, attempt._methods)
@@ -329,7 +337,7 @@ class Run:
 
     def name_direct_writes(self, error: RaftError) -> None:
         """The error must not deny the writes that the function has made beside the transaction."""
-        count = self._direct_writes + (0 if self._attempt is None else len(self._attempt._direct_writes))
+        count = self._direct_writes + (0 if self._attempt is None else len(self.direct.writes))
         if count and error.args:
             message = re.sub(r"nothing was (written|sent)", r"the transaction was not \1", str(error))
             error.args = f"{message}. Its function has made {count} writes without t.on, which stay", *error.args[1:]
@@ -338,6 +346,22 @@ class Run:
         self._leave_line()
         if self._attempt is not None:
             self._attempt._has_ended = True
+
+
+async def _find_receipt(attempt: Transaction, key: Keyed) -> Receipt | None:
+    """This is a read like any other, so the function never sees the effects of its own first call."""
+    marks, decode = key.marks, decoder_of(Receipt | None)
+    [(read, found, _)] = await attempt._read([Ask(RECEIPTS, AS_PARCEL, key.digest, marks.asked, ())])
+    receipt: Receipt | None = decode(found)
+    if receipt is None:
+        attempt._note_read(read, None)
+    elif receipt.error is not None and marks.after_rename:
+        asks = [Ask(RECEIPTS, AS_PARCEL, key.digest, it, ()) for it in (STRANGER, *marks.after_rename)]
+        answers = await Transaction(attempt._log, attempt._deadline, [])._read(asks)
+        for_stranger, *others = (decode(it) or receipt for _, it, _ in answers)
+        if for_stranger.error is not None:
+            return next((it for it in others if it.error is None), receipt)
+    return receipt
 
 
 def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> tuple[bytes | None, Stamped]:

@@ -7,8 +7,8 @@ import contextlib
 import dataclasses
 import functools
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar, cast
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 from .._errors import (
     ConfigError,
@@ -16,12 +16,12 @@ from .._errors import (
     ProposalTimeoutError,
     ProposalTooLargeError,
     ReadTimeoutError,
-    ReentrantCallError,
     UnreadableValueError,
     describe_type,
 )
 from .._log._log import Log
 from .._log._route import Route, not_sent_error
+from .._runtime._inside import DIRECT_CALLS
 from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
 from .._wire._ranges import Ranges
@@ -47,22 +47,19 @@ from ..objects._methods import Method
 from ..objects._queue import Queue
 from ..objects._queue_state import new_lease
 from ..objects._raised import revive
-from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
+from ..objects._replicated import Command, CommandCall, Replicated
 from ..objects._signature import Signature
 from ..objects._traced import as_submit
 from ._own_steps import OwnSteps
-from ._scopes import may_change, ready_made_methods, scope_of
+from ._scopes import ready_made_methods, scope_of
 
 if TYPE_CHECKING:
     from .._runtime._pacing import Deadline
 
-__all__ = ["Conflict", "Transaction", "Wanted", "failed_step_error", "split_command"]
+__all__ = ["Conflict", "Transaction", "Wanted", "failed_step_error", "split_command", "subject_of"]
 
 P = ParamSpec("P")
 T = TypeVar("T", bound=Replicated)
-
-_Write: TypeAlias = tuple[Replicated, str, Any]
-"""An object, its command, and the first argument."""
 
 _ASK_BYTES: Final = 300
 """What an `Ask` takes in a question besides its data, at most."""
@@ -121,11 +118,8 @@ class Transaction:
         self._order = asyncio.Lock()
         self._has_conflict = False
         self._has_ended = False
-        self._check_in_outer = DIRECT_WRITE.get()
+        self._outer = DIRECT_CALLS.get()
         """Set if this transaction was begun inside of another one's function."""
-        self._direct_writes: list[_Write] = []
-        self._spoiled: list[tuple[Read, Any]] = []
-        """The reads that direct writes of earlier attempts may have changed."""
         self._unfinished: list[tuple[Replicated, str, tuple[Any, ...], dict[str, Any]]] = []
         """The calls through `on` since the last moment at which none was under way."""
         self._gathered = 0
@@ -170,45 +164,15 @@ class Transaction:
     def _is_in_log(self, target: Replicated) -> bool:
         return (log := target._home.log) is self._log or (log is not None and log.id == self._log.id)
 
-    def _check_direct_write(
-        self, target: Replicated, command: str, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> None:
-        """Refuse a write that would make this attempt conflict: each further attempt would repeat it (rule X6)."""
-        if self._check_in_outer is not None:
-            self._check_in_outer(target, command, args, kwargs)
-        if self._has_ended:
-            return
-        signature = next(iter(target._schema().commands[command].values()))
-        subject = _subject(signature, args, kwargs)
-        write = target, command, subject
-        is_own = self._is_in_log(target) and self._changed_by(write, [*self._reads.items(), *self._reads_under_way()])
-        if is_own or self._changed_by(write, self._spoiled):
-            raise ReentrantCallError(
-                f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
-                f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
-                "pass `t` to helpers instead of calling transact again"
-            )
-        self._direct_writes.append(write)
-        if self._is_in_log(target):  # what was fetched in advance would lack this write
-            self._expected, self._fetched = deque[Wanted](), {}
-
-    def _changed_by(self, write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
-        return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
+    def _forget_fetched(self) -> None:
+        self._expected, self._fetched = deque[Wanted](), {}
 
     def _reads_under_way(self) -> Iterator[tuple[Read, Any]]:
         for target, method, args, kwargs in self._unfinished if self._calls else ():
             schema = target._schema()
             signature = schema.queries.get(method) or next(iter(schema.commands[method].values()))
             if signature.hint is not type(None) and signature.result_at is None:
-                yield (target._name, scope_of(target, method), None), _subject(signature, args, kwargs)
-
-    def _follow(self, earlier: Transaction) -> None:
-        """Do not repeat a write that may have caused the conflict: one through another client, or beside a read."""
-        in_group = [
-            it for it in earlier._direct_writes if (log := it[0]._home.log) and log.id.group == self._log.id.group
-        ]
-        spoiled = [read for write in in_group for read in self._changed_by(write, earlier._reads.items())]
-        self._spoiled = earlier._spoiled + spoiled
+                yield (target._name, scope_of(target, method), None), subject_of(signature, args, kwargs)
 
     async def _call(
         self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -238,7 +202,7 @@ class Transaction:
 
     def _query(self, target: Replicated, query: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
         signature = target._schema().queries[query]
-        subject = _subject(signature, args, kwargs)
+        subject = subject_of(signature, args, kwargs)
         return self._result(Wanted(target, query, subject, signature.encode(args, kwargs), True), signature)
 
     async def _get_many(self, target: Replicated, signature: Signature, args: Any, kwargs: Any) -> dict[Any, Any]:
@@ -253,8 +217,8 @@ class Transaction:
     ) -> Any:
         if command not in ready_made_methods(target.__class__):
             raise own_command_error(f"{type(target).__name__}.{command}")
-        if self._check_in_outer is not None:
-            self._check_in_outer(target, command, args, kwargs)
+        if self._outer is not None:
+            self._outer.before_command((target, command, args, kwargs), is_nested=True)
         if command == "take" and ready_made_base(target.__class__) is Queue:
             command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
         if (method := self._route.agreed(target, command)) is None:
@@ -271,7 +235,7 @@ class Transaction:
             raise _too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
         if self._step_bytes + len(data) > (limit := self._log.config.max_entry_bytes):
             raise _too_large_error(f"more bytes than Config.max_entry_bytes = {limit}", "raise that on every node")
-        result, subject = None, _subject(method.signature, args, kwargs)
+        result, subject = None, subject_of(method.signature, args, kwargs)
         if wants_result and (at := method.signature.result_at) is not None:
             result = method.signature.decode(data[len(method.head) :])[at]
         elif wants_result and method.signature.hint is not type(None):
@@ -445,7 +409,7 @@ class Transaction:
         """Guess whether this transaction changes what it has read."""
         (name, scope, _), key = read, self._reads.get(read)
         subjects: list[Any] = [*self._steps_of[name].subjects] if name in self._steps_of else []
-        subjects += [it for bulk in subjects if type(bulk) is dict for it in cast("dict[object, object]", bulk)]
+        subjects += [it for bulk in subjects if type(bulk) is list for it in cast("list[object]", bulk)]
         if scope in (PREFIX, RANGE, KEYS):
             return any(type(it) is str and it.startswith(key or "") for it in subjects)
         return key in subjects if scope == KEY else bool(subjects)
@@ -522,7 +486,7 @@ def split_command(command: object) -> tuple[Any, str]:
     return target, made_by.name
 
 
-def _subject(signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+def subject_of(signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
     return args[0] if args else kwargs.get(next(iter(signature.hints), ""))
 
 
@@ -536,7 +500,7 @@ def _as_wanted(target: Replicated, method: str, args: tuple[Any, ...], kwargs: d
         return []
     data = signature.encode(args, kwargs)
     if not _is_get_many(target, method):
-        return [Wanted(target, method, _subject(signature, args, kwargs), data, True)]
+        return [Wanted(target, method, subject_of(signature, args, kwargs), data, True)]
     return [Wanted(target, method, key, signature.encode(([key],), {}), True) for key in signature.decode(data)[0]]
 
 

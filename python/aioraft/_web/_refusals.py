@@ -86,6 +86,9 @@ def refusal_for(error: RaftError) -> Refusal | None:
     """Return the answer for an error that no handler has caught, and log the error. None if the web server must handle
     it.
     """
+    if error._lacks_object:
+        _log.error("a request was answered with 500: %s", error, exc_info=error)
+        return Refusal(500, "the application uses an object that is missing from objects= of its node or client\n", {})
     found = next(((status, text) for kind, status, text in STATUSES if isinstance(error, kind)), None)
     if found is None:
         return None

@@ -14,6 +14,7 @@ from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError, UnreadableValueError
 from .._memory import ROW_BYTES
 from .._runtime import runtime
+from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import trace_context
 from .._wire._levels import MENDS_LEVEL, mended, since_level
@@ -215,6 +216,8 @@ class Queue(QueueState[V]):
         `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`. After an
         `UnreadableValueError` the item comes back in five seconds, and has used no attempt.
         """
+        if (direct := DIRECT_CALLS.get()) is not None:
+            direct.warn_of_write(self, "take")  # that runs in a task, which does not know the caller's line
         deadline = Deadline(check_timeout(timeout))
         while True:
             await self._until("_has_ready", deadline.seconds(), "there was no item")

@@ -8,7 +8,6 @@ import functools
 import inspect
 import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextvars import ContextVar
 from typing import (
     TYPE_CHECKING,
     Annotated,
@@ -40,6 +39,7 @@ from .._errors import ConfigError, NodeClosedError, RaftError, describe_type, sa
 from .._log._fences import Holding
 from .._log._log import Log
 from .._log._route import Call, Route
+from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import raise_paced
 from .._runtime._reaching import SyncCalls
 from .._runtime._tracing import traced_call, tracing
@@ -59,7 +59,6 @@ if TYPE_CHECKING:
     from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 
 __all__ = [
-    "DIRECT_WRITE",
     "GUARDS",
     "UNATTACHED",
     "Command",
@@ -156,9 +155,11 @@ class Unattached:
         """There are no other nodes."""
 
     def refusal(self, what: str) -> RaftError:
-        return NodeClosedError(
+        error = NodeClosedError(
             f"{what}: the object belongs to no node yet: Node(..., objects={{'its name': it}}), or connect() likewise"
         )
+        error._lacks_object = True
+        return error
 
 
 UNATTACHED: Final = Unattached()
@@ -396,11 +397,6 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 
 
-DIRECT_WRITE: Final[ContextVar[Callable[[Replicated, str, tuple[Any, ...], dict[str, Any]], None] | None]] = ContextVar(
-    "aioraft: direct write", default=None
-)
-"""While the function of a transaction runs: checks a command that is not part of that transaction (rule X6)."""
-
 GUARDS: Final = "the guards"
 """The keyword under which `using` passes `Guards`. No argument can have this name."""
 
@@ -456,8 +452,8 @@ class Command(Generic[P, R]):
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-            if (check := DIRECT_WRITE.get()) is not None:
-                check(target, name, args, kwargs)
+            if (direct := DIRECT_CALLS.get()) is not None:
+                direct.before_command((target, name, args, kwargs))
             guards = None
             if kwargs:
                 key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
@@ -572,10 +568,12 @@ class Query(Generic[P, R]):
                 return raise_paced(target._home.refusal(what))
             if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            direct = None if stale else DIRECT_CALLS.get()
+            read = log.query if direct is None else direct.before_query(log, target, name)
             if tracing.is_on and name[0] != "_":
-                ask = functools.partial(log.query, (target, name, args, kwargs), timeout, stale)
+                ask = functools.partial(read, (target, name, args, kwargs), timeout, stale)
                 return traced_call(what, target._name, ask)
-            return log.query((target, name, args, kwargs), timeout, stale)
+            return read((target, name, args, kwargs), timeout, stale)
 
         method: Any = functools.wraps(self.function)(call)
         method.made_by = self

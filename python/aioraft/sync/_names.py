@@ -42,6 +42,7 @@ from .._log import _commits, _leadership
 from .._log._claims import DEFAULT_TTL, Claim
 from .._log._fences import Holding
 from .._state_machine import StateMachine
+from .._transactions._options import check_options
 from .._transactions._run import Keyed
 from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
@@ -359,6 +360,7 @@ class Calls(ReachedProxy, Generic[R]):
         name: str | None = None,
     ) -> T:
         """As `aioraft.Node.transact`, for a plain function, which runs on this thread."""
+        check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
         keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
         run = self._run(lambda calls: calls._begin_run(function, keyed, timeout, holding))
         return cast(T, transact(self._per_process.runner(), run, function, args))

@@ -10,7 +10,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 from .._errors import ConfigError, RaftError, describe_type
 from .._runtime._tracing import tracing
 from .._transactions import _transaction
-from .._transactions._run import Inside, Run, is_conflict
+from .._transactions._run import Run, is_conflict
 from .._transactions._transaction import Conflict, split_command
 from ..objects._blocking import BlockingCommandCall
 from ..objects._scan import Scan
@@ -77,7 +77,7 @@ def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple
         with tracing.tracer.transaction(run.function):
             while (attempt := runner.thread.call(run.begin)) is not None:
                 try:
-                    with Inside(attempt):
+                    with run.direct:
                         result = function(Transaction(runner, attempt), *args)
                 except BaseException as error:
                     if not is_conflict(attempt, error):

@@ -31,11 +31,11 @@ from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from .._log._log import Log
 from .._runtime import runtime
+from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
 from .._runtime._usage import WAITING_THREAD
 from ..coordination import Grant
-from ..objects._replicated import DIRECT_WRITE
 from ..objects._scan import Scan
 from ._process import (
     KeyedCache,
@@ -518,8 +518,8 @@ class LoopThread:
         """
         if threading.current_thread() is self._thread:
             return _call_on_loop_thread(function, args)
-        if (check := DIRECT_WRITE.get()) is not None:
-            function = functools.partial(_in_context, functools.partial(DIRECT_WRITE.set, check), function)
+        if (direct := DIRECT_CALLS.get()) is not None:
+            function = functools.partial(_in_context, functools.partial(DIRECT_CALLS.set, direct), function)
         if tracing.is_on:
             function, begin = functools.partial(_in_context, tracing.tracer.carry(), function), None
         call = _PendingCall(self._calls, function, args)

@@ -16,6 +16,7 @@ import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
 from aioraft._web._refusals import STATUSES
+from aioraft.objects import Dict
 from processes import DEADLINE_S, reserved_addresses
 from test_admin import alone
 from web_servers import running, running_on_uvicorn
@@ -126,6 +127,14 @@ async def test_mistakes_of_the_program_are_left_to_the_web_server(serve: Any) ->
         for _ in errors:
             async with session.get(url) as response:
                 assert response.status == 500
+
+
+@SERVERS
+async def test_a_forgotten_object_is_no_outage(serve: Any, caplog: pytest.LogCaptureFixture) -> None:
+    async with serve(Dict[int]().size) as url, ClientSession(timeout=DEADLINE) as session, session.get(url) as response:
+        assert (response.status, response.headers.get("Retry-After")) == (500, None)
+        assert "objects=" in await response.text()
+    assert [it.exc_info[0] for it in caplog.records if it.exc_info] == [aioraft.NodeClosedError]
 
 
 @SERVERS

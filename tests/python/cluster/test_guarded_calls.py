@@ -173,6 +173,29 @@ async def test_lambdas_and_inherited_methods_are_different_functions() -> None:
                 await it.own.calls.transact(other, key=key)
 
 
+@pytest.mark.parametrize("fingerprints", [(None, None), ("body", "body"), (None, "body")])
+async def test_the_variables_of_a_lambda_can_be_renamed(fingerprints: tuple[str | None, str | None]) -> None:
+    async with shops() as it:
+        shop = renamed = it.own
+        action, undo, transact = pay, refund, shop.calls.transact
+        first = await transact(lambda t: action(t, shop), key="k", fingerprint=fingerprints[0])
+        assert await transact(lambda t: action(t, renamed), key="k", fingerprint=fingerprints[1]) == first
+        await transact(pay, shop, key="of a function")
+        for key in ("k", "of a function"):
+            with pytest.raises(aioraft.KeyReusedError):
+                await transact(lambda t: undo(t, shop), key=key, fingerprint="other")
+        assert await shop.hits.value() == 2
+
+
+async def test_a_lambda_matches_the_name_that_format_6_gives_it() -> None:
+    async with shops() as it:
+        function: Any = lambda t: pay(t, it.own)  # noqa: E731
+        former, transact = f"{function.__qualname__} it own pay", it.own.calls.transact
+        for key, names in {"upgrade": (former, None), "rollback": (None, former)}.items():
+            first, repeat = [await transact(function, key=key, name=name) for name in names]
+            assert first == repeat
+
+
 async def test_expired_keys_leave_an_idle_cluster() -> None:
     async with shops(config=dataclasses.replace(TEST_CONFIG, key_lifetime=1)) as it:
         node: Any = it.own.calls

@@ -11,6 +11,7 @@ import pytest
 
 import aioraft
 import aioraft.flask
+from aioraft.objects import Counter
 
 ERRORS = {
     503: aioraft.ReadTimeoutError("node-7"),
@@ -22,6 +23,10 @@ urlpatterns: list[Any] = []
 
 def view(*_: object, status: int) -> str:
     raise ERRORS[status]
+
+
+def forget(*_: object) -> str:
+    return str(asyncio.run(Counter().value()))
 
 
 def check(response: Any, body: bytes, status: int) -> None:
@@ -40,11 +45,21 @@ def test_flask(status: int) -> None:
     check(response, response.data, status)
 
 
+def test_flask_names_a_forgotten_object() -> None:
+    app = flask.Flask(__name__)
+    aioraft.flask.answer_errors(app)
+    app.get("/")(forget)
+    response = app.test_client().get("/")
+    assert (response.status_code, b"objects=" in response.data) == (500, True)
+
+
 def test_django() -> None:
     conf, test, urls = (importlib.import_module(f"django.{it}") for it in ("conf", "test", "urls"))
     conf.settings.configure(ROOT_URLCONF=__name__, MIDDLEWARE=["aioraft.django.answer_errors"], LOGGING_CONFIG=None)
     importlib.import_module("django").setup()
-    urlpatterns.append(urls.path("<int:status>", view))
+    urlpatterns.extend([urls.path("<int:status>", view), urls.path("", forget)])
+    response = test.Client().get("/")
+    assert (response.status_code, b"objects=" in response.content) == (500, True)
     for status in ERRORS:
         for response in (
             test.Client(raise_request_exception=False).get(f"/{status}"),

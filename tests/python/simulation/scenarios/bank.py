@@ -3,13 +3,15 @@
 
 import asyncio
 import itertools
+import warnings
 from unittest import mock
 
+import aioraft
 import bank_bugs
 from aioraft._transactions._scopes import narrowed
 from aioraft._wire._ranges import Range
 from aioraft.testing import World
-from bank_callers import Teller, make_bank
+from bank_callers import ACCOUNTS, Teller, make_bank
 from bank_notes import check_notes
 
 from . import config_of, despite_faults, node_or_client
@@ -24,8 +26,31 @@ def between_its_keys(read, state, method, arguments, earlier):
     return read
 
 
+class CarelessTeller(Teller):
+    async def _transfer(self, t, run):
+        """Half of the transfers read an account, or both, without `t.on`."""
+        if self._random.random() < 0.5:
+            return await super()._transfer(t, run)
+        keys = self._random.sample(ACCOUNTS, 2)
+        readers = self._random.sample([self._accounts, self._accounts, t.on(self._accounts)], 2)
+        paying, paid = await asyncio.gather(*map(self._find, readers, keys))
+        if paying is not None and paid is not None:
+            run.keys, run.is_careless = dict(zip(keys, (paying, paid), strict=True)), True
+            run.writes = {keys[0]: (0, run.name), keys[1]: (paid[0] + paying[0], run.name)}
+        return None
+
+    async def _find(self, accounts, key):
+        if self._random.random() < 0.7:
+            return await accounts.get(key)
+        return dict([it async for it in accounts.scan(key[:-1])]).get(key)
+
+
 BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items()} | {
     "phantom-in-a-range": (mock.patch("aioraft._replica._reader.narrowed", between_its_keys), "phantom in its range"),
+    "direct-reads-forgotten": (
+        mock.patch("aioraft._transactions._direct.DirectCalls._note", lambda *_: None),
+        "is_serializable",
+    ),
     "changes-not-undone": (mock.patch("aioraft._replica._past.Past._add", lambda *_: None), "did not exist"),
 }
 
@@ -39,7 +64,7 @@ def run(seed):
         banks = home.groups("banks", make_bank, **({} if process.machine.is_client else {"replicas": 3}))
 
         async def teller():
-            return Teller(await banks.open("bank"), process.random, names.__next__, notes.append)
+            return CarelessTeller(await banks.open("bank"), process.random, names.__next__, notes.append)
 
         async def repeat(step, pause):
             async for _ in process.rounds(pause):
@@ -57,4 +82,5 @@ def run(seed):
         assert not problems, problems[0]
         assert counts["transactions"]
 
-    return World(seed, processes=4, clients=1, main=bank).run(seconds=30, check=is_serializable)
+    with warnings.catch_warnings(action="ignore", category=aioraft.UsageWarning):
+        return World(seed, processes=4, clients=1, main=bank).run(seconds=30, check=is_serializable)

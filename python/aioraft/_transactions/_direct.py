@@ -1,0 +1,205 @@
+"""`DirectCalls`: the calls that a transaction's function makes without `t.on` (rules X6 and X7)."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from .._config import Timeout, resolve_timeout
+from .._errors import ReadTimeoutError, ReentrantCallError
+from .._log._log import Log
+from .._log._route import Call
+from .._runtime._inside import DIRECT_CALLS
+from .._runtime._pacing import Deadline, paced_call
+from .._runtime._usage import warn_of_usage
+from .._wire._transactions import READS_MAX, WHOLE, Read
+from ..objects._declarations import ready_made_base
+from ..objects._replicated import Replicated
+from ._scopes import may_change, ready_made_methods
+from ._transaction import Conflict, Transaction, subject_of
+
+__all__ = ["DirectCalls"]
+
+_Write: TypeAlias = tuple[Replicated, str, Any]
+"""An object, its command, and the first argument."""
+
+_PAIRS_MAX: Final = 20_000
+"""With more pairs of a read and a written key, all reads of a written object count: comparing would block the loop."""
+
+
+class _Seen(NamedTuple):
+    """A direct read shows the state after the entry `since`, or a later one."""
+
+    since: int
+    subject: Any
+
+
+class DirectCalls:
+    """Those of one attempt. Its function runs inside of `with`. Once it has ended, its tasks are like any others."""
+
+    def __init__(self, attempt: Transaction, earlier: DirectCalls | None) -> None:
+        self._attempt = attempt
+        self.outer: DirectCalls | None = attempt._outer
+        self.writes: list[_Write] = []
+        self.reads: dict[Read, _Seen] = {}
+        self._warned: set[str] = set() if earlier is None else earlier._warned
+        self._spoiled: list[tuple[Read, Any]] = [] if earlier is None else earlier._spoiled_now()
+        """The reads that direct writes of earlier attempts may have changed."""
+
+    def __enter__(self) -> None:
+        self._token = DIRECT_CALLS.set(self)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not GeneratorExit:  # an abandoned coroutine is closed in another context
+            DIRECT_CALLS.reset(self._token)
+
+    def _running(self) -> list[DirectCalls]:
+        """Return itself and those around it, as far as their functions still run."""
+        outer = [] if self.outer is None else self.outer._running()
+        return outer if self._attempt._has_ended else [self, *outer]
+
+    def _running_in(self, log: Log | None) -> list[DirectCalls]:
+        return [it for it in self._running() if log is not None and it._attempt._log.id == log.id]
+
+    # Warnings
+
+    def warn(self, log: Log | None, message: str) -> None:
+        """Warn once for all attempts."""
+        if (running := self._running_in(log)) and message not in running[0]._warned:
+            warn_of_usage(message)
+            running[0]._warned.add(message)
+
+    def warn_of_write(self, target: Replicated, command: str) -> None:
+        cure = "a command of your own cannot be part of one, so call it before or after"
+        if command in ready_made_methods(target.__class__):
+            cure = f"write t.on(...).{command}(...), and pass `t` to helpers"
+        self.warn(
+            target._home.log,
+            f"{type(target).__name__}.{command} is called for {target._name!r} without t.on inside a transaction. It "
+            f"takes effect in each run of the function, also if the transaction fails: {cure}",
+        )
+
+    # Writes
+
+    def before_command(self, call: Call, *, is_nested: bool = False) -> None:
+        """Refuse a write that would make an attempt conflict: each further attempt would repeat it (rule X6)."""
+        if not (running := self._running()):
+            return
+        target, command, args, kwargs = call
+        signature = next(iter(target._schema().commands[command].values()))
+        write = target, command, subject_of(signature, args, kwargs)
+        in_log = self._running_in(target._home.log)
+        reads = [read for it in in_log for read in (*it._attempt._reads.items(), *it._attempt._reads_under_way())]
+        if _changed_by(write, reads) or any(_changed_by(write, it._spoiled) for it in running):
+            raise ReentrantCallError(
+                f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
+                f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
+                "pass `t` to helpers instead of calling transact again"
+            )
+        if not is_nested and not _is_internal(target, command):
+            self.warn_of_write(target, command)
+        for it in running:
+            it.writes.append(write)
+        for it in in_log:
+            it._attempt._forget_fetched()  # it would lack this write
+            for read, _ in _changed_by(write, ((read, seen.subject) for read, seen in it.reads.items())):
+                del it.reads[read]  # each attempt would conflict with its own write
+
+    def _spoiled_now(self) -> list[tuple[Read, Any]]:
+        """Do not repeat a write that may have caused the conflict: one through another client, or beside a read."""
+        attempt = self._attempt
+        in_group = [it for it in self.writes if (log := it[0]._home.log) and log.id.group == attempt._log.id.group]
+        return self._spoiled + [read for write in in_group for read in _changed_by(write, attempt._reads.items())]
+
+    # Reads
+
+    def before_query(
+        self, log: Log, target: Replicated, query: str
+    ) -> Callable[[Call, Timeout, bool], Coroutine[Any, Any, Any]]:
+        """Return what to call in the place of `log.query`."""
+        query = "scan" if query == "_scan_page" else query
+        if not self._running_in(log) or _is_internal(target, query):
+            return log.query
+        self.warn(
+            log,
+            f"{type(target).__name__}.{query} is called for {target._name!r} without t.on inside a transaction, so it "
+            f"shows another state: write t.on(...).{query}(...), and pass `t` to helpers. If that is meant, add "
+            "stale=True",
+        )
+        can_be_written = ready_made_base(target.__class__) is not None
+        return functools.partial(self._query, log) if can_be_written else log.query
+
+    @paced_call
+    async def _query(self, log: Log, call: Call, timeout: Timeout, stale: bool) -> Any:
+        """The answer to a query names neither its index nor what it depends on. So a transaction asks first."""
+        target, query, args, kwargs = call
+        deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
+        probe = Transaction(log, deadline, [])
+        try:
+            await getattr(probe.on(target), query)(*args, **kwargs)
+            reads = probe._reads
+        except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
+            if isinstance(error.__cause__, ReadTimeoutError):
+                raise error.__cause__ from None
+            reads = {(target._name, WHOLE, None): None}
+        self._note(log, probe._index or log.core().applied, reads)
+        return await log.query(call, deadline.seconds(), stale)
+
+    def note_nested(self, inner: Transaction) -> None:
+        """What a transaction inside of the function has only read is a direct read too."""
+        written = _written_by(inner, inner._reads)
+        self._note(inner._log, inner._index or 0, {it: key for it, key in inner._reads.items() if it not in written})
+
+    def _note(self, log: Log, index: int, reads: dict[Read, Any]) -> None:
+        for it in self._running_in(log):
+            for read, subject in reads.items():
+                if read not in it.reads or index < it.reads[read].since:
+                    it.reads[read] = _Seen(index, subject)
+
+    def forget_unwritten(self) -> None:
+        """Keep only the reads that the steps so far may change."""
+        written = _written_by(self._attempt, {read: seen.subject for read, seen in self.reads.items()})
+        self.reads = {read: seen for read, seen in self.reads.items() if read in written}
+
+    async def protect_reads(self) -> None:
+        """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`.
+
+        A commit has one index for all reads. Any index is safe up to which the earlier reads are unchanged.
+        """
+        self.forget_unwritten()
+        attempt = self._attempt
+        by_index = {} if attempt._index is None else {attempt._index: [*attempt._reads]}
+        has_room = len(attempt._reads) + len(self.reads) <= READS_MAX
+        for exact, (since, subject) in self.reads.items():
+            read = exact if has_room else (exact[0], WHOLE, None)
+            by_index.setdefault(since, []).append(read)
+            attempt._note_read(read, subject)
+        newest = max(by_index, default=0)
+        for index in sorted(by_index):
+            attempt._index = index
+            if index < newest:
+                reading = await attempt._send(dict.fromkeys(by_index[index]), [])
+                if reading is None or reading[0] < newest:
+                    break  # the replicas find the conflict, and favour the next attempt (rule X4)
+
+
+def _is_internal(target: Replicated, method: str) -> bool:
+    return method[0] == "_" and hasattr(ready_made_base(target.__class__), method)
+
+
+def _changed_by(write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
+    return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
+
+
+def _written_by(attempt: Transaction, reads: dict[Read, Any]) -> set[Read]:
+    written: set[Read] = set()
+    for name, steps in attempt._steps_of.items():
+        own = [it for it in reads.items() if it[0][0] == name]
+        writes = [(steps.target, *it) for it in zip(steps.commands, steps.subjects, strict=True)]
+        key_count = sum(operator.length_hint(keys, 1) if command == "update" else 1 for _, command, keys in writes)
+        if len(own) * key_count <= _PAIRS_MAX:
+            own = [it for write in writes for it in _changed_by(write, own)]
+        written.update(read for read, _ in own)
+    return written
