@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator
+from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Final
-
-if TYPE_CHECKING:
-    from .._transactions._direct import DirectCalls
+from typing import Any, Final, Protocol
 
 __all__ = ["DIRECT_CALLS", "outside_of_transactions"]
 
-DIRECT_CALLS: Final[ContextVar[DirectCalls | None]] = ContextVar("aioraft: direct calls", default=None)
+
+class _DirectCalls(Protocol):
+    """`DirectCalls` of `aioraft._transactions`, as the modules below it know it."""
+
+    def before_command(self, call: Any, *, is_nested: bool = False) -> None: ...
+    def before_query(self, log: Any, target: Any, query: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
+    def warn_of_write(self, target: Any, command: str) -> None: ...
+    def forget_unwritten(self) -> None: ...
+
+
+DIRECT_CALLS: Final[ContextVar[_DirectCalls | None]] = ContextVar("aioraft: direct calls", default=None)
 
 
 @contextlib.contextmanager

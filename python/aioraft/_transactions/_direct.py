@@ -41,7 +41,7 @@ class DirectCalls:
 
     def __init__(self, attempt: Transaction, earlier: DirectCalls | None) -> None:
         self._attempt = attempt
-        self.outer: DirectCalls | None = attempt._outer
+        self.outer: DirectCalls | None = attempt._outer if isinstance(attempt._outer, DirectCalls) else None
         self.writes: list[_Write] = []
         self.reads: dict[Read, _Seen] = {}
         self._warned: set[str] = set() if earlier is None else earlier._warned
@@ -160,8 +160,9 @@ class DirectCalls:
 
     def forget_unwritten(self) -> None:
         """Keep only the reads that the steps so far may change."""
-        written = _written_by(self._attempt, {read: seen.subject for read, seen in self.reads.items()})
-        self.reads = {read: seen for read, seen in self.reads.items() if read in written}
+        if self.reads:
+            written = _written_by(self._attempt, {read: seen.subject for read, seen in self.reads.items()})
+            self.reads = {read: seen for read, seen in self.reads.items() if read in written}
 
     async def protect_reads(self) -> None:
         """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`.

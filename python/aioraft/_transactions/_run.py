@@ -157,10 +157,10 @@ class Run:
             expected = [] if self._attempt is None else await self._wait_after(self._attempt)
             self._began = runtime.monotonic()
             attempt = Transaction(self._log, self._deadline, expected)
-            if self._attempt is None and attempt._outer is not None:
-                attempt._outer.warn(self._log, _NESTED)
             self.direct = DirectCalls(attempt, None if self._attempt is None else self._end_direct_calls())
             self._attempt = attempt
+            if self.direct.outer is not None:
+                self.direct.outer.warn(self._log, _NESTED)
             if self._key is not None and (receipt := await _find_receipt(attempt, self._key)) is not None:
                 self.first_result = result_of(receipt, _WHAT, _codec_of(self.function)[1])
                 return None
@@ -237,8 +237,8 @@ class Run:
         if not attempt._steps:
             if self._holding is not None:
                 claim_of(self._holding, self._log.id)
-            if attempt._outer is not None:
-                attempt._outer.note_nested(attempt)
+            if self.direct.outer is not None:
+                self.direct.outer.note_nested(attempt)
             return True
         self._check_deadline()
         if self.direct.reads:
@@ -280,8 +280,8 @@ class Run:
                 self._note_conflict(attempt, about, "kept changing")
             if attempt._may_change(read := attempt._read_with(about)):
                 self._join_line(self._log.lines, read, age)
-        if verdict is Verdict.APPLIED and attempt._outer is not None:
-            attempt._outer.note_nested(attempt)
+        if verdict is Verdict.APPLIED and self.direct.outer is not None:
+            self.direct.outer.note_nested(attempt)
         return verdict is Verdict.APPLIED
 
     async def _give_way(self, attempt: Transaction, about: Read) -> None:
