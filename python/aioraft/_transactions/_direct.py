@@ -139,7 +139,7 @@ class DirectCalls:
         probe = Transaction(log, deadline, [])
         try:
             await getattr(probe.on(target), query)(*args, **kwargs)
-            reads = probe._reads
+            reads: dict[Read, Any] = probe._reads
         except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
             if isinstance(error.__cause__, ReadTimeoutError):
                 raise error.__cause__ from None

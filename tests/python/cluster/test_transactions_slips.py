@@ -340,3 +340,35 @@ async def test_an_option_warns_if_the_function_lacks_an_argument_of_that_name():
             assert [it.filename for it in caught] == [__file__]
         bound = functools.partial(function, timeout=3)
         assert await transact(bound, 1, 2, name="ann", key="k", timeout=5) == (1, 2, 3, 0)
+
+
+@SLIPS
+async def test_x7_the_first_read_of_a_key_counts_but_not_one_that_a_nested_transaction_has_written():
+    async def inner(t):
+        await t.on(stock).increment("calls")
+        return await t.on(stock).get("a") or 0
+
+    async def slip(t):
+        if not (count := await it.own.calls.transact(inner)):
+            await it.other.stock.put("a", 10)
+        await stock.get("a")
+        await t.on(stock).put("a", count + 1)
+
+    async def reset(t):
+        await it.own.calls.transact(inner)
+        await t.on(stock).put("calls", 0)
+
+    async with shops() as it:
+        stock = it.own.stock
+        await it.own.calls.transact(slip)
+        await it.own.calls.transact(reset)
+        assert await stock.items() == {"a": 11, "calls": 0}
+
+
+@SLIPS
+async def test_a_direct_read_keeps_its_error_without_a_majority():
+    async with shops() as it:
+        for node in it.cluster.nodes[1:]:
+            await node.aclose()
+        with pytest.raises(aioraft.ReadTimeoutError, match="no leader"):
+            await it.own.calls.transact(lambda t: it.own.stock.get("a", timeout=1.5))
