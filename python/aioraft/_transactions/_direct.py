@@ -12,7 +12,7 @@ from .._errors import ReadTimeoutError, ReentrantCallError
 from .._log._log import Log
 from .._log._route import Call
 from .._runtime._inside import DIRECT_CALLS
-from .._runtime._pacing import Deadline, paced_call
+from .._runtime._pacing import Deadline, pause_after_failures
 from .._runtime._usage import warn_of_usage
 from .._wire._transactions import READS_MAX, WHOLE, Read
 from ..objects._declarations import ready_made_base
@@ -131,7 +131,6 @@ class DirectCalls:
         can_be_written = ready_made_base(target.__class__) is not None
         return functools.partial(self._query, log) if can_be_written else log.query
 
-    @paced_call
     async def _query(self, log: Log, call: Call, timeout: Timeout, stale: bool) -> Any:
         """The answer to a query names neither its index nor what it depends on. So a transaction asks first."""
         target, query, args, kwargs = call
@@ -142,6 +141,7 @@ class DirectCalls:
             reads: dict[Read, Any] = probe._reads
         except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
             if isinstance(error.__cause__, ReadTimeoutError):
+                await pause_after_failures()
                 raise error.__cause__ from None
             reads = {(target._name, WHOLE, None): None}
         self._note(log, probe._index or log.core().applied, reads)
