@@ -41,6 +41,7 @@ from ._errors import (
     TransferTimeoutError,
     UnknownFieldError,
     UnreadableValueError,
+    UsageWarning,
     WrongLoopError,
 )
 from ._field_docs import explain_fields
@@ -169,6 +170,7 @@ __all__ = [
     "UnknownFieldError",
     "UnreadableValueError",
     "UpdateMember",
+    "UsageWarning",
     "Worker",
     "WrongLoopError",
     "added",
