@@ -47,14 +47,15 @@ STRANGER: Final = _ANY + b"\xff" * 4
 class Marks(NamedTuple):
     """Those of a transaction.
 
-    The first half of a lambda's mark depends on the names of its variables, and must stay so while callers of format 6
-    may repeat it. So its second half decides too: the fingerprint, or without one what the lambda calls.
+    A lambda counts by what it calls. Format 6 also counts the names of its variables, and its callers may repeat the
+    call. So a mark has both digests, unless a fingerprint needs the room.
     """
 
     stored: bytes
     asked: bytes
-    after_rename: tuple[bytes, ...]
-    """If `asked` does not match, one of these will do, unless `STRANGER` matches as well."""
+    """As in format 6."""
+    by_calls: tuple[bytes, bytes] | None = None
+    """With today's digest in the first half, and in the second. The latter counts only if `STRANGER` does not match."""
 
 
 def _digest(data: str | bytes) -> bytes:
@@ -77,14 +78,15 @@ def marks_of_function(function: Any, name: str | None, fingerprint: bytes | None
     first = _digest(str(name or _name_of(function)))
     mark = first + (fingerprint or _ANY)
     if name or not (type(function) is types.FunctionType and function.__name__ == "<lambda>" and function.__closure__):
-        return Marks(mark, mark, ())
+        return Marks(mark, mark)
     called = {*function.__code__.co_names}
     for cell in function.__closure__:
         with contextlib.suppress(ValueError):  # the variable has no value yet
             if issubclass(type(value := cell.cell_contents), types.FunctionType | types.MethodType):
                 called.add(value.__qualname__)
-    second = _digest(" ".join([function.__qualname__, *sorted(called)]))
-    return Marks(first + (fingerprint or second), mark, (_ANY + second, _ANY + (fingerprint or second)))
+    calls = _digest(" ".join([function.__qualname__, *sorted(called)]))
+    stored = first + calls if fingerprint is None else calls + fingerprint
+    return Marks(stored, mark, (calls + (fingerprint or _ANY), _ANY + calls))
 
 
 def _name_of(function: Any) -> str:

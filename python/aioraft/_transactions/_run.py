@@ -355,12 +355,11 @@ async def _find_receipt(attempt: Transaction, key: Keyed) -> Receipt | None:
     receipt: Receipt | None = decode(found)
     if receipt is None:
         attempt._note_read(read, None)
-    elif receipt.error is not None and marks.after_rename:
-        asks = [Ask(RECEIPTS, AS_PARCEL, key.digest, it, ()) for it in (STRANGER, *marks.after_rename)]
+    elif receipt.error is not None and marks.by_calls:
+        asks = [Ask(RECEIPTS, AS_PARCEL, key.digest, it, ()) for it in (STRANGER, *marks.by_calls)]
         answers = await Transaction(attempt._log, attempt._deadline, [])._read(asks)
-        for_stranger, *others = (decode(it) or receipt for _, it, _ in answers)
-        if for_stranger.error is not None:
-            return next((it for it in others if it.error is None), receipt)
+        for_stranger, by_first, by_second = (decode(it) or receipt for _, it, _ in answers)
+        return by_second if for_stranger.error is not None and by_second.error is None else by_first
     return receipt
 
 

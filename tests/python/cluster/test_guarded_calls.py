@@ -173,7 +173,7 @@ async def test_lambdas_and_inherited_methods_are_different_functions() -> None:
                 await it.own.calls.transact(other, key=key)
 
 
-@pytest.mark.parametrize("fingerprints", [(None, None), ("body", "body"), (None, "body")])
+@pytest.mark.parametrize("fingerprints", [(None, None), ("body", "body"), (None, "body"), ("body", None)])
 async def test_the_variables_of_a_lambda_can_be_renamed(fingerprints: tuple[str | None, str | None]) -> None:
     async with shops() as it:
         shop = renamed = it.own
@@ -182,8 +182,9 @@ async def test_the_variables_of_a_lambda_can_be_renamed(fingerprints: tuple[str 
         assert await transact(lambda t: action(t, renamed), key="k", fingerprint=fingerprints[1]) == first
         await transact(pay, shop, key="of a function")
         for key in ("k", "of a function"):
-            with pytest.raises(aioraft.KeyReusedError):
-                await transact(lambda t: undo(t, shop), key=key, fingerprint="other")
+            for fingerprint in ("other", *fingerprints):
+                with pytest.raises(aioraft.KeyReusedError):
+                    await transact(lambda t: undo(t, shop), key=key, fingerprint=fingerprint)
         assert await shop.hits.value() == 2
 
 
@@ -194,6 +195,8 @@ async def test_a_lambda_matches_the_name_that_format_6_gives_it() -> None:
         for key, names in {"upgrade": (former, None), "rollback": (None, former)}.items():
             first, repeat = [await transact(function, key=key, name=name) for name in names]
             assert first == repeat
+        first, repeat = [await transact(function, key="k", name=it, fingerprint="body") for it in (former, None)]
+        assert first == repeat
 
 
 async def test_expired_keys_leave_an_idle_cluster() -> None:
