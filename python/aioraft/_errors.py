@@ -79,6 +79,7 @@ __all__ = [
     "TransferTimeoutError",
     "UnknownFieldError",
     "UnreadableValueError",
+    "UsageWarning",
     "WrongLoopError",
     "contains_pem",
     "describe_type",
@@ -145,6 +146,9 @@ class RaftError(Exception):
 
     _group: int | None = None
     """If a command has raised the cause of this error: in which group."""
+
+    _lacks_object = False
+    """Whether the program has given the call's object to no node or client. Trying again will not help."""
 
     def __str__(self) -> str:
         # Subclasses keep further attributes in `args`, so that pickling and copying work. The first is the message.
@@ -468,6 +472,13 @@ class WrongLoopError(RaftError, RuntimeError):
     """A node belongs to the event loop, thread and process in which it was started, and was used from another."""
 
     outcome: Outcome | None = Outcome.NOT_COMMITTED
+
+
+class UsageWarning(UserWarning):
+    """A call is accepted, but probably does not do what was meant. The text says what to write instead.
+
+    Make it an error in your tests, with `filterwarnings = error::aioraft.UsageWarning` in `pytest.ini`.
+    """
 
 
 publish_errors("aioraft", [globals()[name] for name in __all__])
