@@ -79,6 +79,13 @@ class Recorder:
         """Let `of` make a new `Recorder`, for a node that starts again."""
         cls._all.pop(node, None)
 
+    @classmethod
+    def forget_ended_loops(cls) -> None:
+        """A task that never ends would keep its node in `_all`."""
+        for node, recorder in list(cls._all.items()):
+            if recorder._task is not None and recorder._task.get_loop().is_closed():
+                cls.forget(node)
+
     def end(self) -> None:
         """End all streams of events: a server waits for its connections before it closes. In the node's loop only."""
         self._has_ended = True

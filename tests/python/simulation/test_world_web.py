@@ -165,12 +165,12 @@ def test_each_worker_has_its_own_variables_until_it_restarts(depot):
         assert await numbers() == [1, 2, 3, 4]
         for path in "/raft/", "/raft/readyz", "/raft/status":
             assert [(await client.get(path)).status for _ in range(2)] == [200, 200]
-        apps.add(await machine.processes[0].call(lambda: sys.modules["depot.main"].app))
+        nodes.add(await machine.processes[0].call(lambda: sys.modules["depot.main"].node))
 
-    apps = weakref.WeakSet()
+    nodes = weakref.WeakSet()
     (world := World(1, app=depot(), processes=1, workers=2)).play(script)
     gc.collect()
-    assert not apps
+    assert not nodes
 
 
 def test_the_tutorials_service_runs_with_its_dashboard_and_a_stand_in(service):

@@ -29,6 +29,7 @@ from ..._cluster._workers._environment import CONNECT
 from ..._errors import ConfigError
 from ..._runtime import runtime
 from ..._system import files
+from ..._web._recorder import Recorder
 from .._builtins import redirected
 from .._clocks import Clocks
 from ._application import Application
@@ -271,4 +272,5 @@ def _dispose(site: Site) -> None:
             process._end()
         site.scheduler.dispose()
         site.processes.clear()
+        Recorder.forget_ended_loops()
         gc.collect(1)
