@@ -136,7 +136,7 @@ class _ErrorLog(logging.Logger):
         super().__init__("aiohttp.server", logging.WARNING)
         self._note = note
 
-    def exception(self, *_: object, exc_info: object = None, **__: object) -> None:  # type: ignore[override]
+    def exception(self, *_: object, exc_info: object = None, **__: object) -> None:
         if isinstance(exc_info, BaseException):
             self._note(exc_info)
 
