@@ -72,7 +72,8 @@ class Modules:
         """
         del self._copies[0]
         for names in [vars(module) for copy in self._copies.values() for module in copy.modules.values()]:
-            for name, kind in [(name, type(it)) for name, it in names.items() if not name.startswith("__")]:
+            kinds: dict[str, type[object]] = {name: type(it) for name, it in names.items() if not name.startswith("__")}
+            for name, kind in kinds.items():
                 if not issubclass(kind, type) and kind.__module__.partition(".")[0] not in sys.stdlib_module_names:
                     del names[name]
         self._copies.clear()
