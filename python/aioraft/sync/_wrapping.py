@@ -168,9 +168,12 @@ class PerProcess:
         self._runners.clear()
         self.runner()
 
-    def __del__(self) -> None:
-        """Close the client or node, because nothing can use it any more."""
-        runner = self._runners.get_for_process()
+    def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
+        """Close the client or node, because nothing can use it any more.
+
+        An interpreter that ends has done so already, and may have cleared the globals of any module.
+        """
+        runner = None if is_finalizing() else self._runners.get_for_process()
         if runner is not None:
             runner.thread.close_soon()
 

@@ -83,3 +83,14 @@ def test_a_fork_that_runs_no_handlers_reconnects(node: aioraft.sync.Node[Never])
     command = [sys.executable, "-c", FORKS_WITHOUT_HANDLERS, node.address, f"{DEADLINE_S:.0f}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "2\n3\n", "")
+
+
+def test_a_client_that_outlives_the_modules_ends_silently() -> None:
+    program = """if True:
+        import os, socket, sys, aioraft.sync
+        server = socket.create_server(("127.0.0.1", 0))
+        os.kept = aioraft.sync.connect(f"127.0.0.1:{server.getsockname()[1]}")
+        sys.kept = dict(sys.modules)
+        server.close()
+    """
+    assert not subprocess.check_output([sys.executable, "-c", program], stderr=subprocess.STDOUT)
