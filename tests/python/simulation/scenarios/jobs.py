@@ -15,7 +15,7 @@ from . import Outcomes, config_of, despite_faults, node_or_client
 
 
 async def finish_without_lease(t, job, result):
-    await t.write(job.queue._finish_lease, job.lease, job.encode_result(result))
+    await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write))
 
 
 def without_lines(self, tables, prepare=QueueState._prepare_load, **others):
