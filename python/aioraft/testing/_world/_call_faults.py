@@ -10,12 +10,13 @@ import asyncio
 import collections
 import math
 import random
+import weakref
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NamedTuple, TypeVar
 
 from ..._errors import OutcomeUnknownError
 from ..._log._claims import Claim
-from ...objects._running_job import HELD_JOB
+from ...objects._running_job import HELD_JOB, HeldJob
 from ._machines import Machine, Process
 from ._places import Place, describe_place
 from ._scheduler import Scheduler
@@ -32,7 +33,7 @@ class _Fault(NamedTuple):
     """At a place that has not had it."""
 
 
-_FREEZE: Final = _Fault("frozen holder", "holds a lock, and freezes just before", 0.5)
+_FREEZE: Final = _Fault("frozen holder", "freezes with its lock or job just before", 0.5)
 _LOST_ANSWER: Final = _Fault("lost answer", "loses the answer to", 0.5)
 _LOST_REQUEST: Final = _Fault("lost answer", "loses the request of", 0.03)
 _DEATH_BEFORE: Final = _Fault("crash at a call", "dies just before", 0.15)
@@ -75,6 +76,7 @@ class CallFaults:
         """The calls that wait for a lost answer, or did so when their process ended."""
         self._last_fault_s: dict[Machine, float] = {}
         self._claims: dict[int, list[Claim]] = {}
+        self._leases_s = weakref.WeakKeyDictionary[HeldJob, float]()
 
     def begin(self, seed: int, seconds: float, kinds: Collection[str]) -> None:
         self._random.seed(f"calls {seed}")
@@ -84,13 +86,15 @@ class CallFaults:
         pid = self._scheduler.current.pid
         self._claims[pid] = [*(it for it in self._claims.get(pid, ()) if it.is_active), claim]
 
+    def note_job(self, job: HeldJob, lease_s: float) -> None:
+        self._leases_s[job] = lease_s
+
     async def write(self, step: Step, send: Callable[[], Awaitable[T]], timeout_s: float | None) -> T:
         """Return the result of `send`, unless a fault strikes."""
         began_s = self._now_s()
-        ttls = [it.ttl for it in self._claims.get(step.process.pid, ()) if it.is_active and not it.is_idle]
-        if ttls and self._is_struck(step, _FREEZE):
-            await self._freeze(step.process, ttls[-1])
-            return await send()
+        lease_s = self._lease_s(step.process)
+        if 2 * lease_s < self._end_s - began_s and self._is_struck(step, _FREEZE):
+            return await self._freeze(step.process, lease_s, send)
         if self._is_struck(step, _DEATH_BEFORE):
             await self._die(step.process)
         if self._is_struck(step, _LOST_REQUEST):
@@ -124,17 +128,28 @@ class CallFaults:
         self._scheduler.tell(f"{step.process} {fault.story} {step}")
         return True
 
+    def _lease_s(self, process: Process) -> float:
+        """Return how soon the caller would lose its job, or else the newest lock of its process."""
+        if (job := HELD_JOB.get()) is not None:
+            return self._leases_s.get(job, math.inf)
+        claims = reversed(self._claims.get(process.pid, []))
+        return next((it.ttl for it in claims if it.is_active and not it.is_idle), math.inf)
+
     def _within_day(self, seconds: float) -> float:
         return max(0.0, min(seconds, self._end_s - self._now_s()))
 
     def _spare(self, process: Process, after_s: float = 0) -> None:
         self._last_fault_s[process.machine] = self._now_s() + after_s
 
-    async def _freeze(self, process: Process, ttl_s: float) -> None:
-        """The write goes on before the timers that would notice the loss of the lock."""
-        process.block(seconds := self._within_day(ttl_s + self._random.uniform(1, 4)))
+    async def _freeze(self, process: Process, lease_s: float, send: Callable[[], Awaitable[T]]) -> T:
+        """The write leaves before the process notices its loss, so the holder's cancellation cannot withdraw it."""
+
+        async def write() -> T:
+            return await send()
+
+        process.block(seconds := self._within_day(lease_s + self._random.uniform(1, 4)))
         self._spare(process, seconds)
-        await asyncio.sleep(0)
+        return await asyncio.shield(write())
 
     async def _die(self, process: Process) -> None:
         process._end()

@@ -22,6 +22,8 @@ from ..._log._log import Log
 from ..._log._moving import MovingLog
 from ..._log._route import Call, Compound, Plain, Request
 from ..._wire._entries import Data
+from ...objects._consumer import Consumer
+from ...objects._running_job import HeldJob
 from ._borders import on_this_thread
 from ._call_faults import CallFaults, Step
 from ._loop import Loop
@@ -51,6 +53,7 @@ class Calls:
             (Log, "query", self._query),
             (MovingLog, "query", self._query),
             (Log, "claim", self._claim),
+            (Consumer, "_handle", self._take_job),
             (HandlerCall, "_guard", self._handle),
             (Loop, "create_task", self._create_task),
         ]
@@ -120,6 +123,10 @@ class Calls:
             return claim
 
         return self._tell(self._step("for a lock", _caller()), acquire)  # its name may have a value in it
+
+    def _take_job(self, real: _Method, consumer: Consumer, worker: object, job: HeldJob) -> Awaitable[Any]:
+        self.faults.note_job(job, consumer.intake.lease_s)
+        return real(consumer, worker, job)
 
     async def _handle(self, real: _Method, call: HandlerCall, *rest: object) -> object:
         process, task = (

@@ -35,6 +35,8 @@ def place_of_stack(frame: FrameType) -> Place:
 def place_of_function(function: Any) -> Place:
     function = inspect.unwrap(function.func if isinstance(function, functools.partial) else function)
     code = getattr(function, "__code__", None) or getattr(function.__call__, "__code__", None)
+    if code is not None and code.co_filename.startswith(_PACKAGE) and "function" in code.co_freevars:
+        return place_of_function(inspect.getclosurevars(function).nonlocals["function"])  # as from `transactional`
     return (("a builtin function", 0) if code is None else (code.co_filename, code.co_firstlineno),)
 
 
