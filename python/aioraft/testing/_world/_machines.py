@@ -20,6 +20,7 @@ from ..._codec._migrations import TypeChanged
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ._loop import Loop, leaves
 from ._scheduler import Scheduler
+from ._servers import Server
 
 __all__ = ["Machine", "Main", "Process", "Site"]
 
@@ -68,6 +69,8 @@ class Machine:
         """Those that run."""
         self._is_on = False
         self._paused_until_ns = 0
+        self._failures: list[tuple[float, BaseException]] = []
+        """When and why its processes had to be started again."""
         os.mkdir(self.data_dir)
 
     def __repr__(self) -> str:
@@ -143,6 +146,8 @@ class Process:
         self._loop = scheduler.new_loop(repr(self), machine.number)
         self._loop.blocked_until_ns = machine._paused_until_ns
         self._node: Callable[[], Node[Any] | None] = lambda: None
+        self._server: Server | None = None
+        self._ended_tasks: dict[str, BaseException | None] = {}
         self._files: set[int] = set()
         self._rounds = weakref.WeakKeyDictionary[_Rounds, None]()
         self._is_stopping = False
@@ -236,7 +241,9 @@ class Process:
 
     async def _run(self, main: Any) -> None:
         try:
-            await (main() if takes_arguments(main, 0) else main(self))
+            if not inspect.isawaitable(work := main() if takes_arguments(main, 0) else main(self)):
+                raise TypeError('main must be an `async def`. Name a web application as app="service:app"')
+            await work
         except (KeyboardInterrupt, GeneratorExit):
             raise
         except BaseException as error:
@@ -271,6 +278,7 @@ class Process:
             self._scheduler.director.call_later(_RESTART_S, lambda: self.machine._restart(is_removed=is_removed))
 
         if not self._is_stopping:
+            self.machine._failures.append((self._loop.time(), errors[0]))
             self._ended.add_done_callback(restart_soon)
 
     def _end(self, *, loses_power: bool = False) -> None:
@@ -287,9 +295,10 @@ class _Rounds(AsyncIterator[int]):
         self._process, self._pause_s, self._number = process, pause_s, 0
         self.worker: asyncio.Task[Any] | None = None
         """The task that is inside a round."""
+        self.has_finished_one = False
 
     async def __anext__(self) -> int:
-        self.worker = None
+        self.worker, self.has_finished_one = None, self._number > 0
         await asyncio.sleep(self._process.random.uniform(0, 2 * self._pause_s))
         if self._process._site.is_work_over:
             await asyncio.sleep(1e9)
