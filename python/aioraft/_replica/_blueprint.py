@@ -42,7 +42,9 @@ class Blueprint:
     def _initialise(self, targets: dict[str, Replicated]) -> dict[str, Replicated]:
         siblings = {id(original): targets[name] for name, original in self._originals.items()}
         for name, target in targets.items():
-            vars(target).clear()
+            schema = self._originals[name]._schema()
+            for attribute in [it for it in vars(target) if not schema.is_method(it)]:  # mocks stay
+                del vars(target)[attribute]
             target._begin_unused(self._originals[name]._made_with, is_remade=True)
         for name, target in targets.items():
             kind, args, kwargs = target._made_with

@@ -16,7 +16,7 @@ from ..objects._history import shortened
 from ..objects._queue import Queue
 from ..objects._queue_state import key_of_job
 from ..objects._ready_made import Map, Set
-from ..objects._replicated import Replicated
+from ..objects._replicated import Replicated, members_of
 from ..objects._scan import page_of
 from ._keys import plain_key
 
@@ -76,9 +76,10 @@ def is_about_one_job(target: Replicated, method: str) -> bool:
 def _methods_of(cls: Any) -> frozenset[str]:
     """Return the commands and queries of a class that do exactly what those of a ready-made class do."""
     bases = [it for it in (ready_made_base(cls) or object).__mro__ if it not in Replicated.__mro__]
-    members: dict[str, Any] = {name: it for base in reversed(bases) for name, it in vars(base).items()}
+    inherited, own = members_of(ready_made_base(cls) or object), members_of(cls)
+    members = {name: inherited[name] for base in bases for name in vars(base)}
     functions = {name: it for name, it in members.items() if inspect.isfunction(it) and not name.startswith("__")}
-    replaced = {name for name, it in functions.items() if getattr(cls, name) is not it}
+    replaced = {name for name, it in functions.items() if own[name] is not it}
     if any(name.startswith("_") for name in replaced):
         return frozenset()
     return frozenset(name for name, it in functions.items() if hasattr(it, "made_by")) - replaced

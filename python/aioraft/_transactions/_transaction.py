@@ -47,7 +47,7 @@ from ..objects._methods import Method
 from ..objects._queue import Queue
 from ..objects._queue_state import new_lease
 from ..objects._raised import revive
-from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated
+from ..objects._replicated import DIRECT_WRITE, Command, CommandCall, Replicated, members_of
 from ..objects._signature import Signature
 from ..objects._traced import as_submit
 from ._own_steps import OwnSteps
@@ -505,7 +505,7 @@ def _make_view_class(kind: Any) -> type:
 
         return call
 
-    names = [name for name in dir(kind) if hasattr(getattr(kind, name, None), "made_by")]
+    names = [name for name, it in members_of(kind).items() if hasattr(it, "made_by")]
     scan = getattr(ready_made_base(kind), "scan", None)  # it only calls a query
     others = {"scan": scan} if scan is not None and kind.scan is scan else {}
     return type(kind.__name__, (_View,), {"__slots__": (), **others, **{name: method(name) for name in names}})

@@ -13,7 +13,7 @@ from .._log._fences import Holding
 from .._log._route import Call
 from ..objects._guarded import Guards
 from ..objects._methods import Method
-from ..objects._replicated import GUARDS, Command, Replicated
+from ..objects._replicated import GUARDS, Command, Replicated, members_of
 from ._marks import digest_fingerprint, mark_of_command
 
 __all__ = ["using"]
@@ -54,12 +54,16 @@ class _Using:
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self.__target, name)
-        if not isinstance(getattr(method, "made_by", None), Command):
+        if not (_is_command(method) or _is_command(members_of(type(self.__target)).get(name))):  # it may be a mock
             raise ConfigError(
                 f"using({describe_type(self.__target)}).{name}: only commands take a key or a fence: call this method "
                 "on the object itself"
             )
         return functools.partial(method, **{GUARDS: self.__guards})
+
+
+def _is_command(method: object) -> bool:
+    return isinstance(getattr(method, "made_by", None), Command)
 
 
 def _mark(call: Call, fingerprint: bytes | None) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import (
     Any,
     ParamSpec,
@@ -14,6 +15,7 @@ from typing import (
 from .._config import Timeout
 from .._errors import ConfigError
 from .._log._fences import Holding
+from ._appearance import as_plain_method
 
 __all__ = ["Blocking", "BlockingCommandCall", "BlockingQueryCall"]
 
@@ -41,12 +43,26 @@ class Blocking:
     and queries, so these classes declare blocking versions of their other methods, such as `Dict.watch`.
     """
 
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        """Show commands and queries as plain functions, so that their mocks return results too."""
+        super().__init_subclass__(**kwargs)
+        for name in dir(cls):
+            if hasattr(method := getattr(cls, name, None), "made_by"):
+                setattr(cls, name, _plain(method))
+
     def __new__(cls, *_args: Any, **_kwargs: Any) -> Self:
         """Raise `ConfigError`: a node needs an instance of the class without the base `Blocking`."""
         raise ConfigError(
             f"{cls.__name__} is what object() returns: give a node the class that it is made from, such as those of "
             "aioraft.objects"
         )
+
+
+def _plain(method: Any) -> Callable[..., Any]:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        return method(*args, **kwargs)
+
+    return as_plain_method(call, method)
 
 
 class BlockingCommandCall(Protocol[P, R_co]):

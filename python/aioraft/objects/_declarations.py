@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import hashlib
-import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -19,7 +18,7 @@ from ._collection import Collection
 from ._dict import Dict
 from ._queue import Queue
 from ._ready_made import Counter, List, Map, Set
-from ._replicated import Replicated, Schema, schema_of
+from ._replicated import Replicated, Schema, members_of, schema_of
 from ._stored_types import types_of
 from ._topic import Topic
 from ._value_signature import K, V
@@ -69,8 +68,8 @@ def declaration_of(schema: Schema) -> Declaration | None:
 
 
 def _own_queries(schema: Schema) -> set[str]:
-    base = ready_made_base(schema.cls)
-    return {name for name in schema.queries if getattr(schema.cls, name) is not getattr(base, name, None)}
+    inherited = members_of(ready_made_base(schema.cls))
+    return {name for name in schema.queries if schema.members[name] is not inherited.get(name)}
 
 
 def _types_of_own_queries(schema: Schema) -> list[Shape]:
@@ -81,8 +80,10 @@ def _types_of_own_queries(schema: Schema) -> list[Shape]:
 
 
 def _overridden(schema: Schema) -> list[str]:
-    functions = inspect.getmembers(ready_made_base(schema.cls), inspect.isfunction)
-    return [name for name, it in functions if not name.startswith("__") and getattr(schema.cls, name) is not it]
+    inherited, own = members_of(ready_made_base(schema.cls)), members_of(schema.cls)
+    return [
+        name for name, it in inherited.items() if callable(it) and not name.startswith("__") and own[name] is not it
+    ]
 
 
 @functools.cache

@@ -45,6 +45,7 @@ from .._runtime._reaching import SyncCalls
 from .._runtime._tracing import traced_call, tracing
 from .._wire._headers import ObjectCommand, command_header
 from ..coordination._calls import CoordinationCalls
+from ._appearance import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._guarded import Guards, call_guarded, call_in_steps
 from ._raised import Raises, check_raises
 from ._signature import Signature
@@ -75,6 +76,8 @@ __all__ = [
     "check_target",
     "command",
     "find_on",
+    "is_declared",
+    "members_of",
     "query",
     "schema_of",
 ]
@@ -230,7 +233,11 @@ class Replicated:
             object.__setattr__(self, name, self._checked(self, name, value))
 
         def __delattr__(self, name: str) -> None:
-            raise ConfigError(f"{type(self).__name__}.{name} belongs to the state: assign to it instead of deleting it")
+            if not self._schema().is_method(name):
+                raise ConfigError(
+                    f"{type(self).__name__}.{name} belongs to the state: assign to it instead of deleting it"
+                )
+            object.__delattr__(self, name)
 
         def __class_getitem__(cls, arguments: Any) -> Any:
             subscript = getattr(super(), "__class_getitem__", None)
@@ -240,6 +247,7 @@ class Replicated:
 
         def __init_subclass__(cls, **kwargs: Any) -> None:
             super().__init_subclass__(**kwargs)
+            cls._declared_methods = {name: it for name, it in members_of(cls).items() if is_declared(it)}
             owner = next(base for base in cls.__mro__ if "__class_getitem__" in vars(base))
             if owner is Generic:  # it comes first among the bases, and would hide the method above
                 cls.__class_getitem__ = classmethod(
@@ -379,15 +387,25 @@ def _with_bound_methods(kind: Any) -> Any:
         return kind
     if getattr(kind.on, "__func__", None) is vars(Replicated)["on"].__func__:
         own["on"] = functools.partial(find_on, kind)
-    for name, member in _members_of(kind.__origin__).items():
+    for name, member in members_of(kind.__origin__).items():
         if isinstance(declared := getattr(member, "made_by", None), Command):
             own[name] = functools.wraps(member)(functools.partial(member))
             own[name].encode = functools.partial(declared._encode_for, kind)
     return kind
 
 
-def _members_of(cls: type) -> dict[str, Any]:
-    return {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+def members_of(cls: type) -> dict[str, Any]:
+    """Return the attributes of a class, but no mock in the place of a command or query: our caches outlive a test."""
+    return {
+        name: it if is_declared(it) else vars(base).get("_declared_methods", {}).get(name, it)
+        for base in reversed(cls.__mro__)
+        for name, it in vars(base).items()
+    }
+
+
+def is_declared(member: object) -> bool:
+    """Whether an attribute of a class is a command or a query."""
+    return inspect.isfunction(member) and type(vars(member).get("made_by")) in (Command, Query)
 
 
 P = ParamSpec("P")
@@ -476,7 +494,7 @@ class Command(Generic[P, R]):
                 return call_in_steps(log, call, timeout, guards, signature)
             return log.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
 
-        method: Any = functools.wraps(self.functions[self.version])(call)
+        method = as_coroutine_method(call, self.functions[self.version], TIMEOUT, HOLDING)
         method.made_by, method.before, method.encode = self, self.before, self.encode
         return method
 
@@ -577,7 +595,7 @@ class Query(Generic[P, R]):
                 return traced_call(what, target._name, ask)
             return log.query((target, name, args, kwargs), timeout, stale)
 
-        method: Any = functools.wraps(self.function)(call)
+        method = as_coroutine_method(call, self.function, STALE, TIMEOUT)
         method.made_by = self
         return method
 
@@ -714,7 +732,8 @@ class Schema:
                     self._floats.add(name)
         self.commands: dict[str, dict[int, Signature]] = {}
         self.queries: dict[str, Signature] = {}
-        for name, member in _members_of(cls).items():
+        self.members = members_of(cls)
+        for name, member in self.members.items():
             what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
             if isinstance(value, Command | Query) and name in _RESERVED_NAMES:
                 raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
@@ -726,9 +745,14 @@ class Schema:
                 }
             elif isinstance(value, Query):
                 self.queries[name] = cls._signature_of(value.function, known, what, value.raises, is_command=False)
-        own = {name for name in self.commands if not getattr(cls, name).__module__.startswith("aioraft.")}
+        own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
         self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
         """The commands that a note lists."""
+
+    def is_method(self, name: str) -> bool:
+        """Whether this is a public method, which a test may replace on one object."""
+        is_for_callers = not (name.startswith("_") or name in self.names or name in _RESERVED_NAMES)
+        return is_for_callers and callable(self.members.get(name))
 
     def is_own(self, name: str) -> bool:
         """Whether a class of the application declares this attribute, and no ready-made one."""
@@ -759,7 +783,7 @@ class Schema:
             return self._as_table(target, name, value)
         if name in self._floats:
             return float(value) if type(value) is int else value  # as it would be after a restore
-        if name not in self.names and name not in _INTERNAL:
+        if name not in self.names and name not in _INTERNAL and not (callable(value) and self.is_method(name)):
             raise ConfigError(
                 f"{self._kind}.{name} is not declared, so no snapshot would hold it: write `{name}: <its type>` into "
                 "the body of the class, with Local[...] if it is not replicated"

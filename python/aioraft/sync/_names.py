@@ -47,7 +47,7 @@ from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
 from ..objects._blocking import Blocking
 from ..objects._options import Reads
-from ..objects._replicated import Replicated, find_on
+from ..objects._replicated import Replicated, find_on, is_declared, members_of
 from ..objects._scan import Scan
 from ._background_start import start_soon
 from ._handlers import run_loop
@@ -923,9 +923,10 @@ class _ObjectProxy(Proxy):
 @functools.cache
 def _proxies(kind: Any) -> Callable[[PerProcess, Callable[[Any], Any]], Proxy]:
     """Return the proxy class for objects of `kind`, with all its public methods."""
+    declared = [(name, it) for name, it in members_of(kind).items() if is_declared(it)]
     methods = {
         name: wrapped(method)
-        for name, method in inspect.getmembers(kind, inspect.isfunction)
+        for name, method in inspect.getmembers(kind, inspect.isfunction) + declared
         if not name.startswith("_") and not hasattr(Replicated, name)
     }
     if getattr(kind, "consume", None) is vars(objects.Queue)["consume"]:

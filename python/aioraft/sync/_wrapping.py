@@ -35,6 +35,7 @@ from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
 from .._runtime._usage import WAITING_THREAD
 from ..coordination import Grant
+from ..objects._appearance import as_plain_method
 from ..objects._replicated import DIRECT_WRITE
 from ..objects._scan import Scan
 from ._process import (
@@ -446,13 +447,13 @@ def _timeout_adder(method: Callable[..., Any]) -> Callable[[tuple[Any, ...], dic
 
 def _waits_for_ever(method: Callable[..., Any]) -> bool:
     timeout = inspect.signature(method).parameters.get("timeout")
-    # Commands and queries of replicated objects have `made_by`. A `timeout` in their signature is the user's own.
+    # Commands and queries of replicated objects have `made_by`. A `timeout=None` in their signature is the user's own.
     return timeout is not None and timeout.default is None and not hasattr(method, "made_by")
 
 
 def _copy_metadata(method: Callable[..., Any], call: Callable[..., Any]) -> Callable[..., Any]:
     """Give `call` the name, the docstring and the signature of `method`."""
-    functools.update_wrapper(call, method)
+    as_plain_method(call, method)
     signature = inspect.signature(method)
     if _waits_for_ever(method):
         timeout = signature.parameters["timeout"].replace(default=WAIT_S)
