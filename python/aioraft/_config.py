@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import enum
 import ipaddress
 import math
@@ -11,7 +12,7 @@ import re
 import sys
 import warnings
 from collections.abc import Mapping
-from typing import Any, Final, Literal, TypeAlias, TypeGuard
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, cast, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
 
@@ -20,7 +21,9 @@ __all__ = [
     "TLS",
     "Config",
     "DefaultTimeout",
+    "Duration",
     "Timeout",
+    "as_seconds",
     "caller_stacklevel",
     "canonical_host",
     "check_cluster",
@@ -41,17 +44,37 @@ __all__ = [
     "warn_if_milliseconds",
 ]
 
+T = TypeVar("T")
+
 _KIB = 1024
 _MIB = 1024 * _KIB
+
+Duration: TypeAlias = float | datetime.timedelta
+"""A number of seconds, or a `timedelta`."""
+
+
+@overload
+def as_seconds(value: Duration) -> float: ...
+@overload
+def as_seconds(value: T | datetime.timedelta) -> T | float: ...
+def as_seconds(value: object) -> object:
+    """Return a `timedelta` in seconds, and anything else as it is, for the caller to check."""
+    if isinstance(value, datetime.timedelta):
+        return value.total_seconds()
+    return float(value) if type(value) is _SurelySeconds else value
+
+
+class _SurelySeconds(float):
+    """Was given as a `timedelta`. So `warn_if_milliseconds` accepts it, also when it is passed on and checked again."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
     """The settings of a node. The defaults suit production on a local network.
 
-    Times are in seconds, sizes in bytes. All nodes of a cluster should use the same values. Pre-vote and check-quorum
-    are always on. Raises `ConfigError`, naming the field, its value and what would be right. Warns of a time that was
-    probably meant in milliseconds.
+    Times are in seconds, to which a `timedelta` is converted; sizes are in bytes. All nodes of a cluster should use the
+    same values. Pre-vote and check-quorum are always on. Raises `ConfigError`, naming the field, its value and what
+    would be right. Warns of a time that was probably meant in milliseconds.
     """
 
     election_timeout: float = 1.0
@@ -144,6 +167,44 @@ class Config:
     """Where operators may run `aioraft status` and the other commands: on the node's own machine, or on any machine
     that reaches its port."""
 
+    if TYPE_CHECKING:  # the arguments take a `timedelta`, but the fields always have seconds
+
+        def __init__(
+            self,
+            *,
+            election_timeout: Duration = ...,
+            heartbeat_interval: Duration = ...,
+            propose_timeout: Duration | None = ...,
+            read_timeout: Duration | None = ...,
+            membership_timeout: Duration | None = ...,
+            absence_timeout: Duration = ...,
+            key_lifetime: Duration = ...,
+            close_timeout: Duration = ...,
+            join_only: bool = ...,
+            leave_on_close: bool = ...,
+            release_locks_on_exit: bool = ...,
+            max_entry_bytes: int = ...,
+            max_state_bytes: int | None = ...,
+            max_pending_proposals: int = ...,
+            max_pending_bytes: int = ...,
+            max_message_bytes: int = ...,
+            max_inflight_messages: int = ...,
+            max_uncommitted_bytes: int = ...,
+            max_unapplied_bytes: int = ...,
+            entry_cache_bytes: int = ...,
+            snapshot_entries: int | None = ...,
+            snapshot_bytes: int | None = ...,
+            snapshot_trail: int = ...,
+            log_bytes: int = ...,
+            snapshot_rate: int = ...,
+            max_clients: int = ...,
+            max_clients_per_address: int = ...,
+            handshake_timeout: Duration = ...,
+            tls: TLS | None = ...,
+            insecure: bool = ...,
+            admin_from: Literal["localhost", "anywhere"] = ...,
+        ) -> None: ...
+
     def __post_init__(self) -> None:
         _check_seconds_field(self, "election_timeout", least=0.01, most=3600, usual_max=60)
         _check_seconds_field(self, "heartbeat_interval", least=0.001, most=1200, usual_max=20)
@@ -201,12 +262,14 @@ def _check_seconds_field(
     value: Any = getattr(config, field)
     if value is None and optional:
         return
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
+    if not least <= (seconds := _to_float(value)) <= most:
         raise ConfigError(
             f"Config.{field} = {safe_repr(value)}: it must be a number of seconds, from {least:g} to {most:g}"
             f"{', or None' if optional else ''}"
         )
     warn_if_milliseconds(f"Config.{field}", value, most=usual_max)
+    if isinstance(value, datetime.timedelta):
+        object.__setattr__(config, field, seconds)
 
 
 def _check_int_field(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
@@ -289,8 +352,8 @@ async def put(item: str, *, timeout: aioraft.Timeout = aioraft.DEFAULT_TIMEOUT) 
 ```
 """
 
-Timeout: TypeAlias = float | Literal[DefaultTimeout.AS_IN_CONFIG] | None
-"""Seconds (0: fail if the call would have to wait), None to wait for ever, or `DEFAULT_TIMEOUT` for that of
+Timeout: TypeAlias = Duration | Literal[DefaultTimeout.AS_IN_CONFIG] | None
+"""A `Duration` (0: fail if the call would have to wait), None to wait for ever, or `DEFAULT_TIMEOUT` for that of
 `Config`."""
 
 
@@ -299,7 +362,7 @@ def resolve_timeout(timeout: Timeout, default: float | None) -> float | None:
     return default if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
 
 
-def check_timeout(timeout: float | None) -> float | None:
+def check_timeout(timeout: Duration | None) -> float | None:
     """Return `timeout` in seconds, or None to wait for ever; raises `ConfigError` for anything else."""
     if timeout is None:
         return None
@@ -313,6 +376,10 @@ def check_timeout(timeout: float | None) -> float | None:
 
 
 def _to_float(value: Any) -> float:
+    if type(value) in (float, _SurelySeconds):
+        return cast("float", value)
+    if isinstance(value, datetime.timedelta):
+        return _SurelySeconds(as_seconds(value))
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         return math.nan
     try:
@@ -531,11 +598,13 @@ _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 
 
-def warn_if_milliseconds(what: str, seconds: float, *, most: float | None = None) -> None:
+def warn_if_milliseconds(what: str, seconds: Duration, *, most: float | None = None) -> None:
     """Warn if `seconds` is probably in milliseconds: above `most` or, if that is None, a multiple of 500.
 
     With `most`, a whole number of days causes no warning; without it, a whole number of hours causes none.
     """
+    if isinstance(seconds, (datetime.timedelta, _SurelySeconds)):
+        return
     if most is None:
         looks_like_ms = (
             _MILLISECONDS_STEP <= seconds <= _MILLISECONDS_MAX

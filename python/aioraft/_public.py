@@ -6,7 +6,7 @@ from ._cluster._client import Client, connect
 from ._cluster._groups import ClientGroups, Group, Groups
 from ._cluster._node import Node
 from ._cluster._workers import Worker
-from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Timeout
+from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Duration, Timeout
 from ._core import Entry
 from ._errors import (
     AppliedWithoutResultError,
@@ -101,6 +101,7 @@ __all__ = [
     "Data",
     "DefaultTimeout",
     "Demote",
+    "Duration",
     "Entry",
     "FatalError",
     "Group",

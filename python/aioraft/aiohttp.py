@@ -32,7 +32,7 @@ from typing import Any, Final, TypeVar, cast, overload
 
 from ._cluster._calls import Calls
 from ._cluster._node import Node
-from ._config import warn_if_milliseconds
+from ._config import Duration, as_seconds, warn_if_milliseconds
 from ._errors import RaftError, safe_repr
 from ._runtime._reaching import SyncCalls, on_loop_of, unwrapped
 from ._system import signals
@@ -77,7 +77,7 @@ def setup(
     *,
     key: web.AppKey[C] | None = None,
     tasks: Iterable[Task] = (),
-    linger: float = 0.0,
+    linger: Duration = 0.0,
     answers_errors: bool = True,
 ) -> web.AppKey[C]:
     """Start `node` when `app` starts, and close it when `app` is cleaned up; return the node's key in `app`.
@@ -126,7 +126,7 @@ def setup(
                 await stack.enter_async_context(running(node))
             await stack.enter_async_context(running_tasks(node, background))
             if _is_run_by_aiohttp(app):
-                _shutdown_handler(app).add(node, linger)
+                _shutdown_handler(app).add(node, as_seconds(linger))
             yield
             await app[_FORWARDER].close()
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import math
 import secrets
 from collections.abc import Callable
 from typing import Any
@@ -17,6 +18,7 @@ from typing import Any
 from aiohttp import web
 from aiohttp_session import AbstractStorage, Session
 
+from ._config import Duration, as_seconds
 from ._errors import AppliedWithoutResultError, describe_type
 from .objects import Dict
 
@@ -31,11 +33,16 @@ class Storage(AbstractStorage):
     """
 
     def __init__(
-        self, sessions: Dict[str], *, key_factory: Callable[[], str] = secrets.token_hex, **options: Any
+        self,
+        sessions: Dict[str],
+        *,
+        key_factory: Callable[[], str] = secrets.token_hex,
+        max_age: Duration | None = None,
+        **options: Any,
     ) -> None:
         if not isinstance(sessions, Dict):
             raise TypeError(f"Storage({describe_type(sessions)}): it takes a Dict[str] of the node or client")
-        super().__init__(**options)
+        super().__init__(max_age=None if max_age is None else math.ceil(as_seconds(max_age)), **options)
         self._sessions, self._key_factory = sessions, key_factory
 
     async def load_session(self, request: web.Request) -> Session:

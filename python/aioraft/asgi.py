@@ -19,7 +19,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import Any, TypeAlias, TypeVar
 
 from ._cluster._calls import Calls
-from ._config import warn_if_milliseconds
+from ._config import Duration, as_seconds, warn_if_milliseconds
 from ._errors import RaftError
 from ._runtime._reaching import SyncCalls, post_to
 from ._web._admin import Admin
@@ -45,7 +45,7 @@ def lifespan(
     own: Callable[[A], contextlib.AbstractAsyncContextManager[Any]] | None = None,
     *,
     tasks: Iterable[Task] = (),
-    linger: float = 0.0,
+    linger: Duration = 0.0,
     answers_errors: bool = True,
 ) -> Callable[[A], contextlib.AbstractAsyncContextManager[Any]]:
     """Return a lifespan in which `node` runs: `FastAPI(lifespan=aioraft.asgi.lifespan(node))`.
@@ -78,7 +78,7 @@ def lifespan(
                 stack.callback(post_to, node, Recorder.of(node).end)
                 handlers = stack.enter_context(contextlib.ExitStack())  # they stay until `own` has ended
                 state = None if own is None else await stack.enter_async_context(own(app))
-            handlers.callback(handle_signals_first(node, linger))
+            handlers.callback(handle_signals_first(node, as_seconds(linger)))
             await stack.enter_async_context(running_tasks(node, background))
             yield state
 

@@ -18,6 +18,7 @@ import traceback
 from collections.abc import Callable
 from typing import Any, Final
 
+from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
 from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
@@ -88,11 +89,16 @@ class Handler:
     """A function of the application, with its limits in seconds."""
 
     def __init__(
-        self, function: Callable[[Any], object], takes: str, time_limit: float | None, hangs_after: float | None = None
+        self,
+        function: Callable[[Any], object],
+        takes: str,
+        time_limit: Duration | None,
+        hangs_after: float | None = None,
     ) -> None:
         """Raises `ConfigError`. Without a `time_limit`, a call is reported once it has run for `hangs_after`."""
         if not takes_arguments(function, 1):
             raise ConfigError(f"handler = {describe_type(function)}: it must be a function that takes {takes}")
+        time_limit = as_seconds(time_limit)
         if time_limit is not None and not (type(time_limit) in (int, float) and time_limit > 0):
             raise ConfigError(f"time_limit = {safe_repr(time_limit)}: it must be a number of seconds above 0, or None")
         self.function = function

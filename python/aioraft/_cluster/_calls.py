@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 
-from .._config import DEFAULT_TIMEOUT, Config, Timeout, check_id, check_timeout, resolve_timeout
+from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, resolve_timeout
 from .._core import Core
 from .._errors import (
     ConfigError,
@@ -138,7 +138,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
             if kind is None:  # an exception that the body raised takes precedence
                 raise
 
-    async def ready(self, *, timeout: float | None = None) -> None:
+    async def ready(self, *, timeout: Duration | None = None) -> None:
         """Wait until there is a leader and this node has applied all that was committed before this call.
 
         `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
@@ -518,7 +518,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         """
         return LeadershipChanges(self._running_log())
 
-    async def wait_for_leader(self, *, timeout: float | None = None) -> Leadership:
+    async def wait_for_leader(self, *, timeout: Duration | None = None) -> Leadership:
         """Wait until a leader is known, and return it and its term.
 
         `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
@@ -603,7 +603,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 class ReplicaCalls(Calls[R]):
     """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` with a replica here."""
 
-    async def snapshot(self, *, timeout: float | None = None) -> int:
+    async def snapshot(self, *, timeout: Duration | None = None) -> int:
         """Take a snapshot of the state machine on this node now, and return its index once it is durable.
 
         Nodes also take snapshots by themselves (`Config.snapshot_entries`, `snapshot_bytes`, and when they close); this

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from .. import _core
 from .._codec._hints import msgspec
-from .._config import Config, check_cluster, check_socket_path, check_timeout, parse_address
+from .._config import Config, Duration, check_cluster, check_socket_path, check_timeout, parse_address
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
 from .._log._route import Route
@@ -35,10 +35,10 @@ def connect(
     addresses: str | Iterable[str],
     *,
     objects: Mapping[str, Any] | None = None,
-    session_ttl: float = 60.0,
+    session_ttl: Duration = 60.0,
     cluster: str = "default",
     config: Config | None = None,
-    timeout: float | None = None,
+    timeout: Duration | None = None,
 ) -> Client:
     """Return a client of the cluster that has nodes at `addresses`. Use it with `async with`.
 
@@ -89,10 +89,10 @@ class Client(Calls[Any]):
         addresses: str | Iterable[str],
         *,
         objects: Mapping[str, Any] | None = None,
-        session_ttl: float = 60.0,
+        session_ttl: Duration = 60.0,
         cluster: str = "default",
         config: Config | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """See `connect`."""
         msgspec()  # now, so that the event loop does not wait for the import at the first result

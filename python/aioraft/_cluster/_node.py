@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Never, Required, TypeVar, Unpack, overloa
 
 from .._config import (
     Config,
+    Duration,
     check_cluster,
     check_data_dir,
     check_id,
@@ -155,7 +156,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         voters: int | None = None,
         zone: str | None = None,
         priority: int | None = None,
-        forget_after: float | None = None,
+        forget_after: Duration | None = None,
         cluster: str = "default",
         config: Config | None = None,
     ) -> None:
@@ -413,7 +414,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 self._groups.continue_handles(handles)
                 return self._core
 
-    async def ready(self, *, timeout: float | None = None) -> None:
+    async def ready(self, *, timeout: Duration | None = None) -> None:
         """Wait until there is a leader and this node has applied all that was committed before this call.
 
         Until it has returned once, it also waits for the copies of groups that are assigned to this node, except those

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Mapping
 from typing import TypedDict
 
-from .._config import check_text
+from .._config import Duration, as_seconds, check_text
 from .._core import Core
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, safe_repr
 
@@ -36,7 +36,7 @@ class PolicySettings(TypedDict, total=False):
     voters: int | None
     zone: str | None
     priority: int | None
-    forget_after: float | None
+    forget_after: Duration | None
 
 
 def check_policy(
@@ -58,6 +58,7 @@ def check_policy(
         zone = check_text("zone", zone)
     if priority is not None and not (type(priority) is int and 0 <= priority <= _PRIORITY_MAX):
         raise ConfigError(f"priority = {safe_repr(priority)}: it must be a whole number from 0 to {_PRIORITY_MAX}")
+    forget_after = as_seconds(forget_after)
     if forget_after is not None and (
         isinstance(forget_after, bool)
         or not isinstance(forget_after, int | float)

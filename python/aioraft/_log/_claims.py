@@ -34,6 +34,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from .._config import as_seconds
 from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
 from .._errors import (
     AppliedWithoutResultError,
@@ -841,6 +842,7 @@ def check_ttl(ttl: Any) -> float:
 
 def check_seconds(argument: str, value: Any, *, least: float, most: float) -> float:
     """Return `value` as a float if it is within the limits."""
+    value = as_seconds(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not least <= value <= most:
         raise ConfigError(
             f"{argument} = {safe_repr(value)}: it must be a number of seconds, from {least:g} to {most:g}"

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from .._cluster._calls import Calls
 from .._cluster._node import Node
+from .._config import Duration, as_seconds
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
 from .._runtime._reaching import SyncCalls, on_loop_of, post_to, unwrapped
 from .._system import signals
@@ -37,7 +38,7 @@ _log: Final = logging.getLogger("aioraft.node")
 _have_run: Final = weakref.WeakSet[Calls[Any] | SyncCalls]()
 
 
-async def hand_over(node: Calls[Any] | SyncCalls, *, linger: float = 0.0) -> None:
+async def hand_over(node: Calls[Any] | SyncCalls, *, linger: Duration = 0.0) -> None:
     """Prepare the end of this process, while it still answers requests. The node continues until it is closed.
 
     From now on `/readyz` answers 503. After `linger` seconds, in which load balancers notice that, the node transfers
@@ -47,7 +48,7 @@ async def hand_over(node: Calls[Any] | SyncCalls, *, linger: float = 0.0) -> Non
     recorder = Recorder.of(node)
     recorder.is_leaving = True
     try:
-        await asyncio.sleep(linger)
+        await asyncio.sleep(as_seconds(linger))
         with contextlib.suppress(NodeClosedError):
             await on_loop_of(node, _transfer_leadership, connects=False)
     finally:

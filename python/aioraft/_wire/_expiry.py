@@ -7,6 +7,8 @@ from __future__ import annotations
 import datetime
 from typing import Final
 
+from .._config import as_seconds
+
 __all__ = ["KEEP", "date_in", "ttl_on_wire"]
 
 KEEP: Final = -(2.0**1000)
@@ -22,7 +24,7 @@ def ttl_on_wire(ttl: object) -> object:
         if ttl.utcoffset() is None:
             raise ValueError("its ttl is a date without a time zone: give it one, as datetime.now(UTC) does")
         return min(max(ttl.timestamp(), 1.0), _DATE_MAX) * _DATE_FACTOR
-    return KEEP if isinstance(ttl, str) and ttl == "keep" else ttl
+    return KEEP if isinstance(ttl, str) and ttl == "keep" else as_seconds(ttl)
 
 
 def date_in(ttl: float) -> float | None:

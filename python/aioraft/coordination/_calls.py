@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 from .._background._loops import Loops
 from .._background._supervisor import Handler
+from .._config import Duration
 from .._errors import ConfigError, safe_repr
 from .._log._claims import DEFAULT_TTL, LISTED_MAX, LockHolder, check_name, check_seconds, check_ttl
 from .._log._log import Log
@@ -52,7 +53,7 @@ class CoordinationCalls:
     _log: Log
 
     def lock(
-        self, name: str, ttl: float = DEFAULT_TTL, timeout: float | None = None, *, note: str | None = None
+        self, name: str, ttl: Duration = DEFAULT_TTL, timeout: Duration | None = None, *, note: str | None = None
     ) -> Lock:
         """Run the body of an `async with` on one node at a time.
 
@@ -82,8 +83,8 @@ class CoordinationCalls:
         self,
         name: str,
         permits: int,
-        ttl: float = DEFAULT_TTL,
-        timeout: float | None = None,
+        ttl: Duration = DEFAULT_TTL,
+        timeout: Duration | None = None,
         *,
         note: str | None = None,
     ) -> Lock:
@@ -95,7 +96,7 @@ class CoordinationCalls:
         """
         return Lock(self._running_log, "semaphore", name, permits=permits, ttl=ttl, timeout=timeout, note=note)
 
-    def election(self, name: str, ttl: float = DEFAULT_TTL, *, note: str | None = None) -> Election:
+    def election(self, name: str, ttl: Duration = DEFAULT_TTL, *, note: str | None = None) -> Election:
         """Take part in an election, or watch who is elected.
 
         ```python
@@ -117,7 +118,7 @@ class CoordinationCalls:
         return Election(self._running_log, name, ttl=ttl, note=note)
 
     @paced_iterator
-    def every(self, interval: float, *, name: str, missed: Missed = "skip", ttl: float = DEFAULT_TTL) -> Timer:
+    def every(self, interval: Duration, *, name: str, missed: Missed = "skip", ttl: Duration = DEFAULT_TTL) -> Timer:
         """Tick every `interval` seconds, on one node of the cluster.
 
         ```python
@@ -158,7 +159,7 @@ class CoordinationCalls:
         name: str,
         missed: Missed = "skip",
         tz: datetime.tzinfo = datetime.UTC,
-        ttl: float = DEFAULT_TTL,
+        ttl: Duration = DEFAULT_TTL,
     ) -> Timer:
         """Tick at the times of a crontab, on one node of the cluster: `node.cron("*/5 * * * *", name="report")`.
 
@@ -184,7 +185,7 @@ class CoordinationCalls:
         return self._timer(name, Cron(expression, tz), missed, ttl)
 
     def present(
-        self, name: str, value: object = None, *, ttl: float = DEFAULT_TTL, timeout: float | None = None
+        self, name: str, value: object = None, *, ttl: Duration = DEFAULT_TTL, timeout: Duration | None = None
     ) -> Attendance:
         """Show this process to `presence(name)` during an `async with`.
 
@@ -213,8 +214,8 @@ class CoordinationCalls:
         shards: int,
         run: Callable[[Shard], object],
         value: object = None,
-        ttl: float = DEFAULT_TTL,
-        time_limit: float | None = None,
+        ttl: Duration = DEFAULT_TTL,
+        time_limit: Duration | None = None,
     ) -> None:
         """Run this process's part of `shards` shards, until this call is cancelled or the node is closed.
 
@@ -270,7 +271,7 @@ class CoordinationCalls:
         await self._log.barrier(self._log.config.read_timeout)
         return await self._log.holders(name, LISTED_MAX)
 
-    def _timer(self, name: str, schedule: Schedule, missed: Missed, ttl: float) -> Timer:
+    def _timer(self, name: str, schedule: Schedule, missed: Missed, ttl: Duration) -> Timer:
         if missed not in ("skip", "run"):
             raise ConfigError(f"missed = {safe_repr(missed)}: it must be 'skip' or 'run'")
         return Timer(self._running_log(), check_name(name), schedule, missed=missed, ttl=check_ttl(ttl))

@@ -8,6 +8,7 @@ import logging
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Protocol
 
+from .._config import Duration, as_seconds
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._log._claims import DEFAULT_TTL
 from .._runtime._reaching import SyncCalls, on_loop_of, unwrapped
@@ -51,8 +52,8 @@ class DistributedLock(Lock):
         name: str,
         node: CoordinationCalls | SyncCalls,
         *,
-        timeout: float | None = None,
-        lifetime: float | None = None,
+        timeout: Duration | None = None,
+        lifetime: Duration | None = None,
         note: str | None = None,
     ) -> None:
         """`timeout` is how long to wait for the lock and `lifetime` its `ttl`, both in seconds; see `Node.lock`."""
@@ -121,9 +122,9 @@ class LeaderElection:
     has expired. Prefer `Node.election` for new code: it cancels the work.
     """
 
-    def __init__(self, node: CoordinationCalls | SyncCalls, name: str, *, ttl: float = DEFAULT_TTL) -> None:
+    def __init__(self, node: CoordinationCalls | SyncCalls, name: str, *, ttl: Duration = DEFAULT_TTL) -> None:
         """Take the arguments of `Node.election`. The election begins with `start`. `node` may be a blocking one."""
-        self._node, self._ttl = node, ttl
+        self._node, self._ttl = node, as_seconds(ttl)
         self._election = unwrapped(node).election(name, ttl)
         self._tasks: list[LeaderTask] = []
         self._started: list[LeaderTask] = []

@@ -10,7 +10,7 @@ from types import TracebackType
 
 from .._background._loops import LoopTask
 from .._background._supervisor import Handler
-from .._config import check_timeout
+from .._config import Duration, check_timeout
 from .._errors import LockLostError, NodeClosedError
 from .._log._claims import Claim, check_name, check_note, check_permits, check_ttl
 from .._log._log import Log
@@ -101,8 +101,8 @@ class Lock:
         name: str,
         *,
         permits: int,
-        ttl: float,
-        timeout: float | None,
+        ttl: Duration,
+        timeout: Duration | None,
         note: str | None = None,
     ) -> None:
         """Locks of another `kind` are independent, even with the same name. `ttl` and `timeout` are in seconds."""
@@ -217,7 +217,7 @@ class Election:
     It can be entered again, to wait for the next election.
     """
 
-    def __init__(self, log: Callable[[], Log], name: str, *, ttl: float, note: str | None = None) -> None:
+    def __init__(self, log: Callable[[], Log], name: str, *, ttl: Duration, note: str | None = None) -> None:
         """`ttl` is in seconds."""
         self._get_log = log
         self._lock = Lock(log, _ELECTION_KIND, name, permits=1, ttl=ttl, timeout=None, note=note)
@@ -253,7 +253,7 @@ class Election:
         finally:
             self._has_left.set()
 
-    async def run(self, handler: Callable[[Grant], Awaitable[object]], *, time_limit: float | None = None) -> None:
+    async def run(self, handler: Callable[[Grant], Awaitable[object]], *, time_limit: Duration | None = None) -> None:
         """Call `handler(grant)` whenever this process is elected, until cancelled or the node or client closes.
 
         The handler is cancelled when the leadership is lost or given up, and when the loop ends. If it raises, the

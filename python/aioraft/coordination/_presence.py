@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from types import TracebackType
 from typing import Any, Final
 
-from .._config import check_timeout
+from .._config import Duration, check_timeout
 from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, ReentrantCallError, describe_type
 from .._log._claims import Claim, LockHolder, check_name, check_ttl, default_note
 from .._log._log import Log
@@ -75,7 +75,9 @@ async def announce(
 class Attendance:
     """Keeps this process present during an `async with`. Made by `Node.present`."""
 
-    def __init__(self, log: Callable[[], Log], name: str, value: object, *, ttl: float, timeout: float | None) -> None:
+    def __init__(
+        self, log: Callable[[], Log], name: str, value: object, *, ttl: Duration, timeout: Duration | None
+    ) -> None:
         self._get_log = log
         self._name = check_name(name)
         self._note = note_of(value)

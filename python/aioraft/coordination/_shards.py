@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 from .._background._loops import LoopTask, retry_delay_s
 from .._background._supervisor import Handler
+from .._config import Duration
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
 from .._log._claims import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
@@ -128,7 +129,7 @@ class Share:
         count: int,
         handler: Handler,
         value: object,
-        ttl: float,
+        ttl: Duration,
     ) -> None:
         """Raises `ConfigError`."""
         if type(count) is not int or not 1 <= count <= _SHARDS_MAX:

@@ -15,6 +15,7 @@ from typing import Final, Literal, TypeAlias
 from .._background._loops import LoopTask
 from .._background._skipped_time import calendars, followers, skipped_ns
 from .._background._supervisor import Handler
+from .._config import Duration
 from .._errors import (
     AppliedWithoutResultError,
     LockLostError,
@@ -158,7 +159,7 @@ class Timer(AsyncIterator[Tick]):
     def __repr__(self) -> str:
         return f"<aioraft.Timer {self._name!r}>"
 
-    async def run(self, handler: Callable[[Tick], Awaitable[object]], *, time_limit: float | None = None) -> None:
+    async def run(self, handler: Callable[[Tick], Awaitable[object]], *, time_limit: Duration | None = None) -> None:
         """Call `handler(tick)` for each tick of this process, until cancelled or the node or client closes.
 
         If the handler raises, the exception is logged, the tick counts as done, and another process gets the next one.

@@ -12,6 +12,7 @@ from typing import Any, Final
 from .._background._loops import LoopTask, is_passing, retry_delay_s
 from .._background._skipped_time import followers
 from .._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
+from .._config import Duration
 from .._errors import ConfigError, RaftError, safe_repr
 from .._log._claims import check_seconds
 from .._runtime import runtime
@@ -52,9 +53,9 @@ class Consumer:
         queue: Any,  # a `Queue`, whose module imports this one
         handler: Callable[[Any], Awaitable[object]],
         concurrency: int,
-        lease: float,
-        retry_after: float,
-        time_limit: float | None,
+        lease: Duration,
+        retry_after: Duration,
+        time_limit: Duration | None,
     ) -> None:
         if type(concurrency) is not int or not 1 <= concurrency <= _CONCURRENCY_MAX:
             raise ConfigError(

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpack
 
 from .._codec._validation import looks_up
+from .._config import Duration
 from .._errors import ConfigError, safe_repr
 from .._runtime import runtime
 from .._wire._catalog import NEEDS_CATALOG, NO_LIMITS, Limits
@@ -28,7 +29,7 @@ from ._waiting import DELETED, Changes, Cursor, Update, Watch
 __all__ = ["Caretaker", "Dict"]
 
 if TYPE_CHECKING:
-    Ttl: TypeAlias = float | datetime.datetime | Literal["keep"] | None
+    Ttl: TypeAlias = Duration | datetime.datetime | Literal["keep"] | None
 else:  # what a command gets: see `ttl_on_wire`
     Ttl = float | None
 

@@ -8,20 +8,25 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypedDict, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypedDict, TypeVar, cast, overload
 
-from .._config import Timeout
+from .._config import Duration, Timeout
 from .._log._fences import Holding
 from . import _replicated
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 from ._replicated import Command, CommandCall, Query, QueryCall, Replicated
 
-__all__ = ["Reads", "Writes", "command", "query"]
+__all__ = ["Reads", "Seconds", "Writes", "command", "query"]
 
 
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
+
+if TYPE_CHECKING:
+    Seconds: TypeAlias = Duration
+else:  # what a command gets: see `Signature.seconds_at`
+    Seconds = float
 
 
 class Writes(TypedDict, total=False):

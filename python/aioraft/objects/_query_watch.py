@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any, ParamSpec, TypeVar, overload
 
-from .._config import check_timeout
+from .._config import Duration, check_timeout
 from .._errors import NodeClosedError, ReadTimeoutError, safe_repr
 from .._runtime._pacing import paced_call
 from .._wire._outcomes import digest_of
@@ -41,7 +41,7 @@ def watch_query(query: QueryCall[P, R], /, *args: P.args, **kwargs: P.kwargs) ->
 @overload
 async def wait_until(query: QueryCall[P, R | None], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 @overload
-async def wait_until(query: QueryCall[..., R | None], /, *args: Any, timeout: float | None, **kwargs: Any) -> R: ...
+async def wait_until(query: QueryCall[..., R | None], /, *args: Any, timeout: Duration | None, **kwargs: Any) -> R: ...
 async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: Any) -> Any:
     """Wait until a query with these arguments returns a true value, such as a list with items, and return that.
 
@@ -52,7 +52,8 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
     The query runs as for `watch_query`, so a value that is true only for a moment may be missed. `timeout`: seconds;
     None waits for ever. Raises `ReadTimeoutError`, `NodeClosedError`, and what the query raises. May be cancelled.
     """
-    watch, limit = _QueryWatch[Any](query, args, kwargs, None), asyncio.timeout(check_timeout(timeout))
+    timeout = check_timeout(timeout)
+    watch, limit = _QueryWatch[Any](query, args, kwargs, None), asyncio.timeout(timeout)
     # No node answers a client within a timeout of 0.
     if timeout == 0 and (result := await query(*args, stale=True, **kwargs)):
         return result

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, ClassVar, Final, TypeVar, Unpack, overload
+from typing import Any, ClassVar, Final, TypeVar, Unpack, cast, overload
 
 from .._codec._lineage import NIL
 from .._codec._results import STAMP_BYTES, bare, parcel_of
-from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
+from .._config import DEFAULT_TIMEOUT, Duration, Timeout, as_seconds, check_timeout
 from .._core import ReadyItems
 from .._errors import RaftError, ReadTimeoutError, UnreadableValueError
 from .._memory import ROW_BYTES
@@ -25,7 +25,7 @@ from ._deadlines import check_positive
 from ._growth import decoded_bytes, grows, handles
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
-from ._options import Reads, Writes, command, query
+from ._options import Reads, Seconds, Writes, command, query
 from ._queue_state import NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
 from ._running_job import SHORT_RESULT_BYTES
 from ._value_signature import V, fills
@@ -113,12 +113,12 @@ class Queue(QueueState[V]):
     @command(version=2)
     @mended
     @grows(4)
-    def put(self, item: V, priority: int = 0, delay: float = 0.0, **_: Unpack[Writes]) -> None:
+    def put(self, item: V, priority: int = 0, delay: Seconds = 0.0, **_: Unpack[Writes]) -> None:
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
         caused by an OverflowError.
         """
         self._use_room()
-        self._admit_job(self._new_number(), item, priority, delay, NO_RECORD)
+        self._admit_job(self._new_number(), item, priority, cast("float", delay), NO_RECORD)
 
     @put.before(1)
     @mended  # or it would be chosen while the newer version waits for the mends
@@ -138,8 +138,8 @@ class Queue(QueueState[V]):
         id: str | None = None,
         ordering_key: str | None = None,
         priority: int = 0,
-        delay: float = 0.0,
-        keep: float = 600.0,
+        delay: Seconds = 0.0,
+        keep: Seconds = 600.0,
         context: str = "",
         **_: Unpack[Writes],
     ) -> str:
@@ -154,6 +154,7 @@ class Queue(QueueState[V]):
         """
         if id is None:
             id = f"{self.entry.index}:{self._home.draw_salt()}" if self._home.has_mends else f"{self.entry.index}"
+        delay, keep = cast("tuple[float, float]", (delay, keep))
         record = JobRecord(id, keep, context, ordering_key)
         _check_job(record, delay)
         if record.id not in self._job_numbers:
@@ -200,16 +201,16 @@ class Queue(QueueState[V]):
         if attempts:
             self._returns[number] = attempts
 
-    async def wait_for_room(self, *, timeout: float | None = None) -> None:
+    async def wait_for_room(self, *, timeout: Duration | None = None) -> None:
         """Wait until the queue is not full. If another producer was quicker, `put` still fails.
 
         One producer is woken for each free place, and another if that one puts nothing for half a second.
 
         `timeout`: seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        await self._until("_has_room", timeout, "the queue was full")
+        await self._until("_has_room", as_seconds(timeout), "the queue was full")
 
-    async def get(self, *, lease: float = 30.0, timeout: float | None = None) -> Job[V]:
+    async def get(self, *, lease: Duration = 30.0, timeout: Duration | None = None) -> Job[V]:
         """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
 
         `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`. After an
@@ -226,9 +227,9 @@ class Queue(QueueState[V]):
         handler: Callable[[V], Awaitable[object]],
         *,
         concurrency: int = 1,
-        lease: float = 30.0,
-        retry_after: float = 1.0,
-        time_limit: float | None = None,
+        lease: Duration = 30.0,
+        retry_after: Duration = 1.0,
+        time_limit: Duration | None = None,
     ) -> None:
         """Call `handler(item)` for each item, `concurrency` at a time, until cancelled or the node or client closes.
 
@@ -250,11 +251,11 @@ class Queue(QueueState[V]):
 
     @command(version=2)
     @grows(3, unless=_has_few_leases)
-    def take(self, lease: float = 30.0, **_: Unpack[Writes]) -> Job[V] | None:
+    def take(self, lease: Seconds = 30.0, **_: Unpack[Writes]) -> Job[V] | None:
         """Lease the next item for `lease` seconds; return None if there is none."""
         if not self._is_counting:
             self._is_counting = True
-        return self._take_next(self.entry.index, lease)
+        return self._take_next(self.entry.index, cast("float", lease))
 
     @take.before(1)
     @grows(3, unless=_has_few_leases)
@@ -272,11 +273,11 @@ class Queue(QueueState[V]):
         return self._take_next(number, lease)
 
     @command
-    def renew(self, lease: int, seconds: float = 30.0, **_: Unpack[Writes]) -> bool:
+    def renew(self, lease: int, seconds: Seconds = 30.0, **_: Unpack[Writes]) -> bool:
         """Let the lease end `seconds` from now; return whether it was still valid."""
         if lease not in self._leases:
             return False
-        self._deadlines.set(lease, seconds)
+        self._deadlines.set(lease, cast("float", seconds))
         return True
 
     @command
@@ -288,12 +289,13 @@ class Queue(QueueState[V]):
         return self._complete_lease(lease, NIL)
 
     @command(version=2)
-    def give_back(self, lease: int, delay: float = 0.0, *, counts: bool = True, **_: Unpack[Writes]) -> bool:
+    def give_back(self, lease: int, delay: Seconds = 0.0, *, counts: bool = True, **_: Unpack[Writes]) -> bool:
         """Put the item back at its former position in the queue, available after `delay` seconds; return whether the
         lease was still valid.
 
         It counts as an attempt unless `counts` is False.
         """
+        delay = cast("float", delay)
         if delay and lease in self._leases and not (counts and self._is_last_attempt(self._leases[lease])):
             check_positive(delay)
         if (job := self._close_lease(lease)) is not None:
@@ -420,10 +422,10 @@ class Queue(QueueState[V]):
         return None if (number := self._number_of_job(id)) is None else self._status_of_job(number)
 
     @overload
-    async def result(self, id: str, *, timeout: float | None = None) -> Any: ...
+    async def result(self, id: str, *, timeout: Duration | None = None) -> Any: ...
     @overload
-    async def result(self, id: str, kind: type[R], *, timeout: float | None = None) -> R: ...
-    async def result(self, id: str, kind: Any = Any, *, timeout: float | None = None) -> Any:
+    async def result(self, id: str, kind: type[R], *, timeout: Duration | None = None) -> R: ...
+    async def result(self, id: str, kind: Any = Any, *, timeout: Duration | None = None) -> Any:
         """Wait until a job from `submit` has ended, and return what its handler has returned.
 
         The result has builtin types, or the type `kind`: `await jobs.result(id, Invoice)`. `timeout`: seconds; None
@@ -590,7 +592,7 @@ class Queue(QueueState[V]):
             hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
             raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
 
-    async def _take(self, lease: float, timeout: Timeout) -> list[Job[V]]:
+    async def _take(self, lease: Duration, timeout: Timeout) -> list[Job[V]]:
         try:
             return [job] if (job := await self.take(lease, timeout=timeout)) else []
         except UnreadableValueError as error:

@@ -26,6 +26,7 @@ from .._codec._values import (
     writer,
 )
 from .._codec._weights import surplus_of
+from .._config import as_seconds
 from .._errors import ConfigError, MemoryLimitError, describe_type
 from .._wire._expiry import ttl_on_wire
 from .._wire._outcomes import Encoded
@@ -76,6 +77,8 @@ class Signature:
     unfiltered: Signature | None = None
     """Set on the copy of a query that hides overdue keys."""
     ttl_at: int | None = None
+    seconds_at: Sequence[int] = ()
+    """The positions of a ready-made method's other durations. Entries have them in seconds."""
     result_at: int | None = None
     """The position of the argument that a ready-made command returns."""
     expected_at: int | None = None
@@ -161,6 +164,9 @@ class Signature:
         try:
             if (at := self.ttl_at) is not None and args[at] is not None:
                 args = *args[:at], ttl_on_wire(args[at]), *args[at + 1 :]
+            for at in self.seconds_at:
+                if type(args[at]) is not float:
+                    args = *args[:at], as_seconds(args[at]), *args[at + 1 :]
             data = self._validate_and_write(args)
             if len(data) > SMALL_BYTES:
                 check_decodable(data, self.what, self.surplus)

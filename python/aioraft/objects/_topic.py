@@ -9,6 +9,7 @@ from itertools import islice
 from typing import Any, ClassVar, Final, Unpack
 
 from .._codec._values import encoder
+from .._config import Duration, as_seconds
 from .._errors import ConfigError, RaftError, safe_repr
 from .._runtime._tracing import trace_context
 from .._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
@@ -76,10 +77,11 @@ class Topic(Collection[V]):
     _audience: Local[Audience]
     _feed: Local[Feed]
 
-    def __init__(self, *, keep: int = 100_000, max_bytes: int = 0, max_age: float = 0) -> None:
+    def __init__(self, *, keep: int = 100_000, max_bytes: int = 0, max_age: Duration = 0) -> None:
         for name, limit in (("keep", keep), ("max_bytes", max_bytes)):
             if type(limit) is not int or not 0 <= limit < 2**63:
                 raise ConfigError(f"Topic({name}={safe_repr(limit)}): give a whole number, or 0 for no limit")
+        max_age = as_seconds(max_age)
         if type(max_age) not in (int, float) or not 0 <= max_age < 2**32:
             raise ConfigError(f"Topic(max_age={safe_repr(max_age)}): give a number of seconds, or 0 for no limit")
         self._declared_limits = Limits(keep, max_bytes, math.ceil(max_age * 1000))

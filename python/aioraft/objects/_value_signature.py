@@ -108,6 +108,7 @@ class ValueSignature(Signature):
         self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
         self._is_command = is_command
         self.ttl_at = [*self.hints].index("ttl") if "ttl" in self.hints else None
+        self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
         if (count := getattr(function, "_former_count", None)) is not None:
             self._allow_only(count)
         shape = shape_of(self.value)

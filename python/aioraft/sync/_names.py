@@ -35,7 +35,7 @@ from .._cluster._changes import ChangesMembers
 from .._cluster._node import _ById, _ByName, _JoinSettings
 from .._cluster._start import founder_count
 from .._codec._hints import fill_in
-from .._config import DEFAULT_TIMEOUT, Config, Timeout
+from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout
 from .._core import Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._log import _commits, _leadership
@@ -155,7 +155,7 @@ class Timer(Steps[Tick], of=_timer.Timer):
 
     name = value(_timer.Timer, lambda timer: timer.name)
 
-    def run(self, handler: Callable[[Tick], object], *, time_limit: float | None = None) -> None:
+    def run(self, handler: Callable[[Tick], object], *, time_limit: Duration | None = None) -> None:
         """As `aioraft.coordination.Timer.run`, for a plain function, which runs on another thread."""
         run_loop(self, handler, lambda timer, call: timer.run(call, time_limit=time_limit))
 
@@ -214,7 +214,7 @@ class Election(ContextManagerProxy[Grant]):
         """Let another process lead. Raises `LockLostError` if the leadership was lost, but not after `resign`."""
         return self._leave(kind, error, trace)
 
-    def run(self, handler: Callable[[Grant], object], *, time_limit: float | None = None) -> None:
+    def run(self, handler: Callable[[Grant], object], *, time_limit: Duration | None = None) -> None:
         """As `aioraft.coordination.Election.run`, for a plain function, which runs on another thread. It must return
         when `Grant.lost` becomes true, which also happens when the loop ends.
         """
@@ -387,8 +387,8 @@ class Calls(ReachedProxy, Generic[R]):
         shards: int,
         run: Callable[[Shard], Any],
         value: Any = None,
-        ttl: float = DEFAULT_TTL,
-        time_limit: float | None = None,
+        ttl: Duration = DEFAULT_TTL,
+        time_limit: Duration | None = None,
     ) -> None:
         """As `aioraft.Node.share`, with a thread for each shard. `run` must return soon after `shard.lost` has become
         true: until then its shard cannot move.
@@ -435,10 +435,10 @@ class Client(Calls[Any]):
         self,
         addresses: str | Iterable[str],
         *,
-        session_ttl: float = 60.0,
+        session_ttl: Duration = 60.0,
         cluster: str = "default",
         config: Config | None = None,
-        timeout: float | None = WAIT_S,
+        timeout: Duration | None = WAIT_S,
     ) -> None:
         """See `connect`."""
         if isinstance(addresses, Iterable) and not isinstance(addresses, str):
@@ -472,10 +472,10 @@ class Client(Calls[Any]):
 def connect(
     addresses: str | Iterable[str],
     *,
-    session_ttl: float = 60.0,
+    session_ttl: Duration = 60.0,
     cluster: str = "default",
     config: Config | None = None,
-    timeout: float | None = WAIT_S,
+    timeout: Duration | None = WAIT_S,
 ) -> Client:
     """Return a client of the cluster that has nodes at `addresses`, for programs without an event loop.
 
@@ -812,7 +812,7 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
         raise NotImplementedError
 
     def get(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, *, lease: float = 30.0, timeout: float | None = WAIT_S
+        self, *, lease: Duration = 30.0, timeout: Duration | None = WAIT_S
     ) -> objects.Job[T]:
         """See `aioraft.objects.Queue.get`."""
         raise NotImplementedError
@@ -822,9 +822,9 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
         handler: Callable[[T], object],
         *,
         concurrency: int = 1,
-        lease: float = 30.0,
-        retry_after: float = 1.0,
-        time_limit: float | None = None,
+        lease: Duration = 30.0,
+        retry_after: Duration = 1.0,
+        time_limit: Duration | None = None,
     ) -> None:
         """As `aioraft.objects.Queue.consume`, for a plain function, which runs on up to `concurrency` other threads."""
         run_loop(
@@ -835,12 +835,12 @@ class Queue(Blocking, objects.Queue[T], Generic[T]):
             ),
         )
 
-    def result(self, id: str, kind: Any = Any, *, timeout: float | None = WAIT_S) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
+    def result(self, id: str, kind: Any = Any, *, timeout: Duration | None = WAIT_S) -> Any:  # pyright: ignore[reportIncompatibleMethodOverride]
         """See `aioraft.objects.Queue.result`."""
         raise NotImplementedError
 
     def wait_for_room(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
-        self, *, timeout: float | None = WAIT_S
+        self, *, timeout: Duration | None = WAIT_S
     ) -> None:
         """See `aioraft.objects.Queue.wait_for_room`."""
         raise NotImplementedError

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, ParamSpec, TypeVar, overload
 
 from .. import objects
+from .._config import Duration
 from ..objects._blocking import BlockingQueryCall
 from ..objects._query_watch import split_query
 from ._wrapping import WAIT_S, Proxy, Steps
@@ -24,7 +25,9 @@ def watch_query(query: BlockingQueryCall[P, R], /, *args: P.args, **kwargs: P.kw
 @overload
 def wait_until(query: BlockingQueryCall[P, R | None], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
 @overload
-def wait_until(query: BlockingQueryCall[..., R | None], /, *args: Any, timeout: float | None, **kwargs: Any) -> R: ...
+def wait_until(
+    query: BlockingQueryCall[..., R | None], /, *args: Any, timeout: Duration | None, **kwargs: Any
+) -> R: ...
 def wait_until(query: Any, /, *args: Any, timeout: Any = WAIT_S, **kwargs: Any) -> Any:
     """As `aioraft.objects.wait_until`, for a query of a blocking object. `timeout` is 10 seconds by default."""
     return _call(objects.wait_until, query, args, {**kwargs, "timeout": timeout})

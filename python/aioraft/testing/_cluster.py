@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from .._cluster._client import Client
 from .._cluster._groups import Groups
 from .._cluster._node import Node
-from .._config import Config
+from .._config import Config, Duration, as_seconds
 from .._core import Faults
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._state_machine import StateMachine
@@ -104,9 +104,9 @@ class Cluster(Generic[R]):
         addresses: str | Iterable[str] | None = None,
         *,
         objects: Mapping[str, Any] | None = None,
-        session_ttl: float = 60.0,
+        session_ttl: Duration = 60.0,
         config: Config | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Client:
         """Return a client of these nodes: `async with cluster.connect() as client`. See `aioraft.connect`."""
         return Client(
@@ -215,7 +215,7 @@ class Cluster(Generic[R]):
 
     # Time
 
-    async def advance(self, seconds: float, *, timeout: float = 10.0) -> None:
+    async def advance(self, seconds: Duration, *, timeout: Duration = 10.0) -> None:
         """Move the time of the cluster and of its groups forward by `seconds`, in one step.
 
         When this returns, each `ttl`, lease, delay and idempotency key that has run out has ended. The timers and
@@ -264,10 +264,10 @@ class Cluster(Generic[R]):
         self._faults.cut(source, target, is_cut)
         (self._cuts.add if is_cut else self._cuts.discard)((source, target))
 
-    def delay(self, seconds: float, *, source: int | None = None, target: int | None = None) -> None:
+    def delay(self, seconds: Duration, *, source: int | None = None, target: int | None = None) -> None:
         """Delay all messages, or those from `source`, or those to `target`. Their order stays the same."""
         for one, other in self._links(source, target):
-            self._faults.delay(one, other, seconds)
+            self._faults.delay(one, other, as_seconds(seconds))
 
     def drop(self, share: float, *, source: int | None = None, target: int | None = None) -> None:
         """Drop a `share`, from 0 to 1, of all messages, or of those from `source`, or of those to `target`."""
@@ -333,7 +333,7 @@ class Cluster(Generic[R]):
 
     # Other members
 
-    async def add(self, number: int | None = None, *, timeout: float = 10.0) -> Node[R]:
+    async def add(self, number: int | None = None, *, timeout: Duration = 10.0) -> Node[R]:
         """Start another node, add it as a learner, and return it. Its id is `number`, by default the next one.
 
         `await node.promote(number)`, on any node, gives it a vote, and `await node.remove(number)` removes it. Raises
@@ -379,7 +379,7 @@ class Cluster(Generic[R]):
 
     # Waiting for the cluster
 
-    async def leader(self, *, timeout: float = 10.0) -> Node[R]:
+    async def leader(self, *, timeout: Duration = 10.0) -> Node[R]:
         """Wait until a node leads and a majority follows it, and return that node.
 
         It has applied what was committed before its term. An isolated former leader is not returned, even if it still
@@ -387,22 +387,24 @@ class Cluster(Generic[R]):
         """
         self._check_opened()
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(as_seconds(timeout)):
                 return await _first_result([_wait_until_leads(node) for node in self._nodes.values()])
         except TimeoutError:
-            raise TimeoutError(f"no node led a majority within {timeout:g} s: {self._describe_nodes()}") from None
+            raise TimeoutError(
+                f"no node led a majority within {as_seconds(timeout):g} s: {self._describe_nodes()}"
+            ) from None
 
-    async def wait_present(self, name: str, processes: int, *, timeout: float = 10.0) -> list[Present]:
+    async def wait_present(self, name: str, processes: int, *, timeout: Duration = 10.0) -> list[Present]:
         """Wait until exactly so many are `present` under this name, and return them. Raises TimeoutError."""
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(as_seconds(timeout)):
             presence = (await self.leader(timeout=timeout)).presence(name)
             return await anext(alive async for alive in presence.watch() if len(alive) == processes)
 
-    async def wait_shared(self, name: str, processes: int, *, timeout: float = 10.0) -> dict[int, int]:
+    async def wait_shared(self, name: str, processes: int, *, timeout: Duration = 10.0) -> dict[int, int]:
         """Wait until all shards of a `share` are spread evenly over so many nodes and clients. Return the id of each
         shard's holder, by the shard's number. Raises TimeoutError.
         """
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(as_seconds(timeout)):
             claims, seen = (await self.leader(timeout=timeout))._log, None
             while True:
                 seen, held = await claims.list_after_change(names_of(name)[1], seen)
@@ -411,17 +413,19 @@ class Cluster(Generic[R]):
                 if is_whole and len(counts) == min(processes, len(held)) and max(counts) - min(counts) <= 1:
                     return dict(sorted((parse_shard(it.name)[0], it.holder) for it in held))
 
-    async def wait_agreement(self, *, timeout: float = 10.0) -> int:
+    async def wait_agreement(self, *, timeout: Duration = 10.0) -> int:
         """Wait until every running node has applied all that is committed, and return that index.
 
         Propose nothing meanwhile. Raises TimeoutError after `timeout` seconds.
         """
         self._check_opened()
         try:
-            async with asyncio.timeout(timeout):
+            async with asyncio.timeout(as_seconds(timeout)):
                 return await self._wait_for_agreement()
         except TimeoutError:
-            raise TimeoutError(f"the nodes did not agree within {timeout:g} s: {self._describe_nodes()}") from None
+            raise TimeoutError(
+                f"the nodes did not agree within {as_seconds(timeout):g} s: {self._describe_nodes()}"
+            ) from None
 
     async def _wait_for_agreement(self) -> int:
         while True:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
+from .._config import Duration, as_seconds
 from .._core import Entry, World
 from .._errors import RaftError, safe_repr
 from .._importing import publish_errors
@@ -202,7 +203,7 @@ class Simulation(Generic[R]):
         """The seed, which decides what happens."""
         return self._seed
 
-    def run(self, *, seconds: float = CLUSTER_DURATION_S) -> SimulationReport:
+    def run(self, *, seconds: Duration = CLUSTER_DURATION_S) -> SimulationReport:
         """Simulate this many virtual seconds, and return the figures. Raises `SimulationError` if a check fails.
 
         The time is rounded up to whole minutes, and each minute simulates a new cluster. A cluster runs with faults
@@ -211,7 +212,7 @@ class Simulation(Generic[R]):
         """
         __tracebackhide__ = True  # pytest shows the test instead
         began = time.monotonic()
-        seeds = list(self._seeds(seconds))
+        seeds = list(self._seeds(as_seconds(seconds)))
         total = dict.fromkeys(("applied", "starts", "leaders", "entries", "stops"), 0)
         faults: dict[str, int] = {}
         snapshots: int | None = None

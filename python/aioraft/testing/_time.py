@@ -20,6 +20,7 @@ from .._background._loops import Loops
 from .._background._skipped_time import calendars
 from .._cluster._calls import Calls
 from .._cluster._node import Node
+from .._config import Duration, as_seconds
 from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
 from .._log._claims import check_seconds
 from .._replica._objects import Objects
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 __all__ = ["advance", "advance_sync"]
 
 
-async def advance(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout: float = 10.0) -> None:
+async def advance(node: Calls[Any] | sync.Calls[Any], seconds: Duration, *, timeout: Duration = 10.0) -> None:
     """Move the time of a node that is the only member of its cluster: see `Cluster.advance`.
 
     The node may come from `Node.from_env`, and run on another thread. Raises `ConfigError` if it has other members.
@@ -44,7 +45,7 @@ async def advance(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout
     await on_loop(loop, _advance_there(target, seconds, timeout))
 
 
-def advance_sync(node: Calls[Any] | sync.Calls[Any], seconds: float, *, timeout: float = 10.0) -> None:
+def advance_sync(node: Calls[Any] | sync.Calls[Any], seconds: Duration, *, timeout: Duration = 10.0) -> None:
     """As `advance`, for a test that is a plain function: with Starlette's `TestClient`, or with `aioraft.sync`."""
     target, loop = _running(node)
     if loop is asyncio._get_running_loop():
@@ -65,12 +66,12 @@ def _running(given: Any) -> tuple[Node[Any], asyncio.AbstractEventLoop]:
     return node, calls._event_loop
 
 
-async def _advance_there(node: Node[Any], seconds: float, timeout: float) -> None:
+async def _advance_there(node: Node[Any], seconds: Duration, timeout: Duration) -> None:
     """The loop of a worker must run meanwhile too: it has the timers and consumers."""
     await node._on_own_loop(lambda: _advance(node, seconds, timeout))
 
 
-async def _advance(node: Node[Any], seconds: float, timeout: float) -> None:
+async def _advance(node: Node[Any], seconds: Duration, timeout: Duration) -> None:
     home = node._loops
     if node._faults is None:  # it does not belong to a `Cluster`, so other members may be those of a real one
         if len(node.members()) == 1:
@@ -101,10 +102,11 @@ class ClusterTime:
         own = {_endpoint(address) for node in nodes for address in (node._address or "", f"unix:{node._client_socket}")}
         return home.test_time is self or not own.isdisjoint(map(_endpoint, home.addresses))
 
-    async def advance(self, seconds: float, timeout: float) -> None:
+    async def advance(self, seconds: Duration, timeout: Duration) -> None:
         seconds = check_seconds("seconds", seconds, least=0, most=1e9)
         calendars[self] = None
         runtime.running_loop()  # the test may have imported freezegun since the node's start
+        timeout = as_seconds(timeout)
         limit = asyncio.timeout(timeout)
         try:
             async with self._one_at_a_time, limit:

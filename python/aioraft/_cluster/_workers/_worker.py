@@ -6,7 +6,15 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
-from ..._config import DEFAULT_TIMEOUT, Timeout, check_cluster, check_id, check_timeout, resolve_timeout
+from ..._config import (
+    DEFAULT_TIMEOUT,
+    Duration,
+    Timeout,
+    check_cluster,
+    check_id,
+    check_timeout,
+    resolve_timeout,
+)
 from ..._errors import (
     ConfigError,
     MembershipTimeoutError,
@@ -146,7 +154,7 @@ class Worker(Client, ChangesMembers):
         if leave and (node := self._node) is not None:
             node._leaves = True
 
-    async def ready(self, *, timeout: float | None = None) -> None:
+    async def ready(self, *, timeout: Duration | None = None) -> None:
         """As `Node.ready`, for the machine's node."""
         deadline = Deadline(check_timeout(timeout))
         await super().ready(timeout=timeout)
@@ -202,7 +210,7 @@ class Worker(Client, ChangesMembers):
             return node.members()
         return {id: MemberInfo(**fields) for id, fields in self._notice().members}
 
-    async def snapshot(self, *, timeout: float | None = None) -> int:
+    async def snapshot(self, *, timeout: Duration | None = None) -> int:
         """As `Node.snapshot`, for the machine's node."""
         try:
             return await self._operate(int, check_timeout(timeout), "snapshot")

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias, cast
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
 from ..._codec._conversion import TypeChanged
+from ..._config import Duration, as_seconds
 from ..._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ._loop import Loop, leaves
 from ._scheduler import Scheduler
@@ -112,8 +113,9 @@ class Machine:
         shutil.rmtree(self.data_dir)
         os.mkdir(self.data_dir)
 
-    def pause(self, seconds: float) -> None:
+    def pause(self, seconds: Duration) -> None:
         """Suspend everything on it, as when a virtual machine is moved. Its clocks go on."""
+        seconds = as_seconds(seconds)
         self._paused_until_ns = until_ns = max(self._paused_until_ns, self._scheduler.after_ns(seconds))
         self._scheduler.tell(f"{self} is suspended for {seconds:.1f} s")
         self._scheduler.machines.pause(self.number, until_ns)
@@ -178,13 +180,13 @@ class Process:
         node = self._node()
         return None if node is None or node._is_starting or not node._running or node._running.stopped else node
 
-    def rounds(self, pause: float = 0.2) -> AsyncIterator[int]:
+    def rounds(self, pause: Duration = 0.2) -> AsyncIterator[int]:
         """Count from 1, with random pauses of this mean in seconds: `async for number in process.rounds():`.
 
         Soon after the last fault, the next round never comes. So `check` finds the cluster at rest, and a round that
         does not end fails the test.
         """
-        rounds = _Rounds(self, pause)
+        rounds = _Rounds(self, as_seconds(pause))
         self._rounds[rounds] = None
         return rounds
 
@@ -211,8 +213,9 @@ class Process:
             raise ProcessLookupError(f"{self} has ended during the call")
         return task.result()
 
-    def block(self, seconds: float) -> None:
+    def block(self, seconds: Duration) -> None:
         """Block its event loop, as a long computation does. Its node's threads go on, with the loop of `from_env`."""
+        seconds = as_seconds(seconds)
         self._loop.blocked_until_ns = max(self._loop.blocked_until_ns, self._scheduler.after_ns(seconds))
         self._scheduler.tell(f"the event loop of {self} is blocked for {seconds:.1f} s")
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
+from ..._config import Duration, as_seconds
 from ..._errors import RemovedError, describe_type
 from ..._runtime import runtime
 from .._clocks import held_datetime_methods
@@ -105,7 +106,7 @@ class World:
     def run(
         self,
         *,
-        seconds: float = 60.0,
+        seconds: Duration = 60.0,
         deploy: Sequence[Main] = (),
         check: Callable[[Node[Any]], object] | Callable[[], object] | None = None,
         faults: Collection[str] | None = None,
@@ -119,6 +120,7 @@ class World:
         - `faults`: the kinds from which the seed chooses; by default all.
         """
         __tracebackhide__ = True
+        seconds = as_seconds(seconds)
         if not 0 < seconds < 1e8:
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e8")
         if faults is not None and not set(faults) <= FAULTS.keys():
@@ -138,13 +140,13 @@ class World:
 
         return self._play(script, 1e9 - 1)
 
-    def play(self, script: Callable[[], Awaitable[object]], *, timeout: float = 3600.0) -> WorldReport:
+    def play(self, script: Callable[[], Awaitable[object]], *, timeout: Duration = 3600.0) -> WorldReport:
         """Run a coroutine function that causes the faults itself, through `machines`. Raises `SimulationError`.
 
         It has a machine of its own, on which it may use `aioraft.connect`, and `timeout` virtual seconds.
         """
         __tracebackhide__ = True
-        return self._play(script, timeout)
+        return self._play(script, as_seconds(timeout))
 
     def isolate(self, *machines: Machine) -> contextlib.AbstractContextManager[None]:
         """For a script: cut these machines off from the others, inside a `with`."""
