@@ -6,6 +6,7 @@ import collections
 import contextlib
 import gc
 import inspect
+import os
 import pathlib
 import random
 import signal
@@ -79,6 +80,8 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", f"{marker}: {meaning}")
     if not NIGHTLY and config.option.raft_seed is None:
         config.option.raft_seed = 5
+    # For `aioraft.UsageWarning` in the programs that tests start. Python reads this before it can import that class.
+    os.environ["PYTHONWARNINGS"] = "error::UserWarning"
     # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:

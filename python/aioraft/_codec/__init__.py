@@ -6,7 +6,7 @@ values for it, `_validation` checks arguments, `_mirrors` and `_composite` decod
 `_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
 refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
 `_derived` updates the fields that a hook computes, if `_determinism` accepts the hook. For operators,
-`_json` converts values, and `_masking` hides their secrets.
+`_json` converts values, and `_masking` hides their secrets. `_round_trip` says how a value would come back changed.
 
 Ready-made objects store each value with the shape that wrote it: begin with `_lineage`. `_descent` identifies fields
 through the shapes, `_translation` shows a value in another one, `_migrating` adds a reader's functions, and `_merging`

@@ -152,6 +152,7 @@ class Transaction:
         """
         target, name = split_command(command)
         self._check_target(target)
+        target._schema().first_puts.check(name, args, kwargs)
         self._calls += 1
         return self._call(target, name, False, args, kwargs)
 
@@ -496,6 +497,7 @@ def _make_view_class(kind: Any) -> type:
     def method(name: str) -> Callable[..., Any]:
         def call(view: _View, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
             transaction, target = view._bound_to
+            target._schema().first_puts.check(name, args, kwargs)
             if not transaction._calls:
                 transaction._unfinished.clear()
                 transaction._gathered = 0

@@ -12,7 +12,7 @@ Inside, `_replicated` reads what a class declares, and passes calls to their `Lo
 and `_traced` a span. `_signature` has the types of a method,
 `_methods` the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
 clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
-`_appearance` shows methods to `help` and to mocks.
+`_appearance` shows methods to `help` and to mocks. `_first_puts` warns of values that will come back changed.
 
 `_dict`, `_queue` and `_ready_made` have the ready-made objects, and `_options` and `_blocking` the types of their
 calls. They are built from `_table`, `_history`, `_deadlines` and `_scan`.

@@ -46,6 +46,7 @@ from .._runtime._tracing import traced_call, tracing
 from .._wire._headers import ObjectCommand, command_header
 from ..coordination._calls import CoordinationCalls
 from ._appearance import HOLDING, STALE, TIMEOUT, as_coroutine_method
+from ._first_puts import FirstPuts
 from ._guarded import Guards, call_guarded, call_in_steps
 from ._raised import Raises, check_raises
 from ._signature import Signature
@@ -476,6 +477,8 @@ class Command(Generic[P, R]):
                 kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
             if (check := DIRECT_WRITE.get()) is not None:
                 check(target, name, args, kwargs)
+            if (schema := target._known_schema) is not None and name in schema.first_puts.arguments:
+                schema.first_puts.check(name, args, kwargs)
             guards = None
             if kwargs:
                 key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
@@ -748,6 +751,7 @@ class Schema:
         own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
         self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
         """The commands that a note lists."""
+        self.first_puts = FirstPuts(kind, self.commands)
 
     def is_method(self, name: str) -> bool:
         """Whether this is a public method, which a test may replace on one object."""
