@@ -29,6 +29,7 @@ from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, Remov
 from .._log._route import Route
 from .._memory import Budget, fit_to_memory
 from .._replica._blueprint import Blueprint
+from .._replica._lost_changes import find_lost_changes
 from .._replica._objects import Objects
 from .._replica._replay import CheckSchedule
 from .._replica._replica import NodeParts, Replica
@@ -344,6 +345,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._inventory = Inventory(self._groups)
         self._groups.inherit(former)
         self._checks = None
+        if former.before_start is not None:
+            self._add_test_checks()
+
+    def _add_test_checks(self) -> None:
+        """Turn on, before the start, the checks that cost too much for production."""
+        find_lost_changes(self._state_machine)
+        self._groups.before_start = find_lost_changes
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.

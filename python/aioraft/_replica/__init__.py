@@ -22,4 +22,5 @@
 | `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
 | `_comparison`, `_doubt`, `_quiet` | compare the copies; ask for that after a migration, and after the last command |
 | `_replay`, `_digests`, `_defects` | check that a replay gives the same state; log what our commands must not raise |
+| `_lost_changes` | in tests, finds commands that change a copy of a row and do not store it |
 """

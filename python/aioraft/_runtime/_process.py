@@ -64,6 +64,11 @@ class Runtime(threading.local):
         """Whether this process accepts connections, and is no shell: the kernel of a notebook listens too."""
         return not hasattr(sys, "ps1") and serving.listens()
 
+    def is_under_test(self) -> bool:
+        """Whether pytest runs a test in this process, or Django's test runner, which gives its mail an outbox."""
+        is_pytest = "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in os.environ
+        return is_pytest or hasattr(sys.modules.get("django.core.mail"), "outbox")
+
     def exit(self, status: int) -> None:
         """End this process at once, from any thread."""
         os._exit(status)

@@ -23,7 +23,6 @@ from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._state_machine import StateMachine
 from ..coordination import Present
 from ..coordination._shards import names_of, parse_shard
-from ._lost_changes import find_lost_changes
 from ._states import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
 
@@ -205,8 +204,7 @@ class Cluster(Generic[R]):
         )
         node._faults = self._faults
         node._is_memory_meant = True
-        find_lost_changes(node._state_machine)
-        node._groups.before_start = find_lost_changes
+        node._add_test_checks()
         node._loops.test_time = self._time
         for kind, given in self._groups.items():
             make, replicas = (given, None) if callable(given) else given

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from .._core import Entry
+from .._replica._lost_changes import LostChange, find_lost_changes
 from .._replica._objects import Objects
 from .._replica._snapshots import _as_bytes, _as_iterator
 from .._state_machine import StateMachine, has_batch, has_snapshot
 from .._wire._entries import APPLICATION, OBJECT, TIME
 from .._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
-from ._lost_changes import LostChange, find_lost_changes
 from ._sets import reorder_sets
 from ._texts import format_difference, format_result
 

@@ -150,7 +150,10 @@ class Build:
         made = [it.blueprint.make() for it in reversed(self._parts) if it.blueprint is not None]
         objects = {name: target for it in made for name, target in it.items()}
         machine: Any = next((it.make_machine() for it in self._parts if it.make_machine is not None), None)
-        return Node(**settings, objects=objects if made else None, state_machine=machine)
+        node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)
+        if runtime.is_under_test():
+            node._add_test_checks()
+        return node
 
     def offer_kinds(self, node: Node[Any], *, is_apart: bool) -> dict[str, str]:
         """Give `node` the kinds of groups that it lacks, which needs no new start. Return the code of all kinds.

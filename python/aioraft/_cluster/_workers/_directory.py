@@ -26,7 +26,11 @@ _log: Final = logging.getLogger("aioraft.node")
 
 def prepare_directory(data_dir: str, environment: Environment) -> None:
     """Raises OSError."""
-    if os.path.isdir(data_dir) and _is_under_test() and os.path.abspath(data_dir) == os.path.abspath(DEFAULT_DIR):
+    if (
+        os.path.isdir(data_dir)
+        and runtime.is_under_test()
+        and os.path.abspath(data_dir) == os.path.abspath(DEFAULT_DIR)
+    ):
         _log.warning(
             "this test uses the application's own data in %s: set %sNODE_DATA_DIR to a temporary directory",
             data_dir,
@@ -39,12 +43,6 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
             VARIABLE_PREFIX,
         )
     pathlib.Path(data_dir, FOLDER).mkdir(0o700, exist_ok=True)
-
-
-def _is_under_test() -> bool:
-    """Django's test runner gives its mail module an outbox."""
-    is_pytest = "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in runtime.environment()
-    return is_pytest or hasattr(sys.modules.get("django.core.mail"), "outbox")
 
 
 def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:

@@ -101,6 +101,9 @@ class _SimulatedRuntime:
     def serves(self) -> bool:
         return False
 
+    def is_under_test(self) -> bool:
+        return True
+
     def exit(self, _: int) -> None:
         self._process().kill()
 

@@ -15,10 +15,10 @@ from typing import Any, Final
 from .._codec._lowering import revealing_encoder
 from .._codec._values import PLAIN
 from .._errors import ConfigError, safe_repr
-from .._replica._objects import Objects
 from ..objects._methods import Method
 from ..objects._replicated import Replicated
 from ..objects._table import Table
+from ._objects import Objects
 
 __all__ = ["LostChange", "find_lost_changes"]
 
