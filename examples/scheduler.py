@@ -32,7 +32,7 @@ async def run_scheduler(_: Grant) -> None:
         scheduler.shutdown()
 
 
-async def schedule(node: aioraft.Node[Any]) -> None:
+async def schedule(node: aioraft.Calls[Any]) -> None:
     await node.election("scheduler").run(run_scheduler)  # stands again after a loss
 
 

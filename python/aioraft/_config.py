@@ -12,7 +12,7 @@ import re
 import sys
 import warnings
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
 
@@ -59,13 +59,7 @@ def as_seconds(value: Duration) -> float: ...
 def as_seconds(value: T | datetime.timedelta) -> T | float: ...
 def as_seconds(value: object) -> object:
     """Return a `timedelta` in seconds, and anything else as it is, for the caller to check."""
-    if isinstance(value, datetime.timedelta):
-        return value.total_seconds()
-    return float(value) if type(value) is _SurelySeconds else value
-
-
-class _SurelySeconds(float):
-    """Was given as a `timedelta`. So `warn_if_milliseconds` accepts it, also when it is passed on and checked again."""
+    return value.total_seconds() if isinstance(value, datetime.timedelta) else value
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -262,14 +256,13 @@ def _check_seconds_field(
     value: Any = getattr(config, field)
     if value is None and optional:
         return
-    if not least <= (seconds := _to_float(value)) <= most:
+    if not least <= _to_float(value) <= most:
         raise ConfigError(
             f"Config.{field} = {safe_repr(value)}: it must be a number of seconds, from {least:g} to {most:g}"
             f"{', or None' if optional else ''}"
         )
     warn_if_milliseconds(f"Config.{field}", value, most=usual_max)
-    if isinstance(value, datetime.timedelta):
-        object.__setattr__(config, field, seconds)
+    object.__setattr__(config, field, as_seconds(value))
 
 
 def _check_int_field(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
@@ -362,7 +355,7 @@ def resolve_timeout(timeout: Timeout, default: float | None) -> float | None:
     return default if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
 
 
-def check_timeout(timeout: Duration | None) -> float | None:
+def check_timeout(timeout: Duration | None, *, warns: bool = True) -> float | None:
     """Return `timeout` in seconds, or None to wait for ever; raises `ConfigError` for anything else."""
     if timeout is None:
         return None
@@ -371,15 +364,13 @@ def check_timeout(timeout: Duration | None) -> float | None:
         raise ConfigError(
             f"timeout = {safe_repr(timeout)}: it must be a number of seconds, 0 or more, or None to wait for ever"
         )
-    warn_if_milliseconds("timeout", seconds)
+    if warns and seconds >= _MILLISECONDS_STEP:
+        warn_if_milliseconds("timeout", timeout)
     return None if math.isinf(seconds) else seconds
 
 
 def _to_float(value: Any) -> float:
-    if type(value) in (float, _SurelySeconds):
-        return cast("float", value)
-    if isinstance(value, datetime.timedelta):
-        return _SurelySeconds(as_seconds(value))
+    value = as_seconds(value)
     if isinstance(value, bool) or not isinstance(value, (int, float)):
         return math.nan
     try:
@@ -597,14 +588,16 @@ _MILLISECONDS_MAX: Final = 300_000
 _HOUR_S: Final = 3600
 _DAY_S: Final = 24 * _HOUR_S
 
+_meant_seconds: Final = set[float]()
+"""Those that look like milliseconds, but were given as a `timedelta`. They are passed on, and checked, as numbers."""
 
-def warn_if_milliseconds(what: str, seconds: Duration, *, most: float | None = None) -> None:
-    """Warn if `seconds` is probably in milliseconds: above `most` or, if that is None, a multiple of 500.
+
+def warn_if_milliseconds(what: str, given: Duration, *, most: float | None = None) -> None:
+    """Warn if `given` is probably in milliseconds: above `most` or, if that is None, a multiple of 500.
 
     With `most`, a whole number of days causes no warning; without it, a whole number of hours causes none.
     """
-    if isinstance(seconds, (datetime.timedelta, _SurelySeconds)):
-        return
+    seconds = as_seconds(given)
     if most is None:
         looks_like_ms = (
             _MILLISECONDS_STEP <= seconds <= _MILLISECONDS_MAX
@@ -614,7 +607,9 @@ def warn_if_milliseconds(what: str, seconds: Duration, *, most: float | None = N
     else:
         # A whole number of days is probably intended.
         looks_like_ms = seconds > most and (seconds % _DAY_S != 0 or seconds >= 1000 * _DAY_S)
-    if looks_like_ms:
+    if looks_like_ms and isinstance(given, datetime.timedelta):
+        _meant_seconds.add(seconds)
+    elif looks_like_ms and seconds not in _meant_seconds:
         means = f"{what} = {seconds:.9g} means {seconds:.9g} seconds"
         warnings.warn(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", stacklevel=caller_stacklevel())
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from typing import Any, Never, assert_type
 
 import aioraft
@@ -50,6 +51,15 @@ async def the_calls(stock: Stock) -> None:
     await stock.add(5)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
     await stock.add("bolt", 5, 6)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]
     await stock.count(5)  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue, reportArgumentType]
+
+
+async def durations(prices: Dict[float], jobs: Queue[str], minute: timedelta) -> None:
+    config = aioraft.Config(key_lifetime=minute, read_timeout=minute)
+    assert_type(config.key_lifetime, float)
+    node: aioraft.Calls[int] = aioraft.Node.from_env(config=config, forget_after=minute)
+    async with node.lock("prices", ttl=minute, timeout=minute):
+        await prices.put("bolt", 1.5, ttl=minute, timeout=minute)
+        await jobs.submit("wash", delay=minute, keep=minute)
 
 
 async def the_built_in_objects(node: aioraft.Node[int]) -> None:

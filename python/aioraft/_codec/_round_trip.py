@@ -45,13 +45,17 @@ def change_of(value: object, hint: Any, *, is_declared: bool) -> Change | None:
     A declared type asks for its conversions, as of a dict into a model, and `Any` for builtin types.
     """
     parts = [_Part(value, decoder(hint)(writer(hint)(value)), shape_of(hint) if is_declared else None)]
+    seen = set[tuple[int, int]]()  # an attribute may refer to a field, or to an outer record
     for part in parts:
         put, back, shape, attribute, is_stored = part
-        if put is back or (shape is not None and any(it.kind == "Any" for it in shape.members)):
+        if put is back or (pair := (id(put), id(back))) in seen:
+            continue
+        seen.add(pair)
+        if shape is not None and any(it.kind == "Any" for it in shape.members):
             continue
         if (inner := _inner_parts(part)) is not None:
             parts += itertools.islice(inner, _PARTS_MAX - len(parts))
-        elif not (_is_converted(part) or _is_same(part)):
+        elif back is _MISSING or not (_is_converted(part) or _is_same(part)):
             kind, other = put.__class__.__name__, back.__class__.__name__
             how = "be lost" if back is _MISSING else "come back " + ("changed" if kind == other else f"as {other}")
             return Change(f"{attribute or 'a value'} of the type {kind} will {how}", is_stored)
@@ -82,7 +86,7 @@ def _inner_parts(part: _Part) -> Iterable[_Part] | None:
         return None if declared is None else ()
     else:
         triples = zip(put, back, shapes, strict=False)
-    return (_Part(*it, part.attribute, part.is_stored) for it in triples)
+    return (part._replace(put=one, back=another, shape=it) for one, another, it in triples)
 
 
 def _attributes(part: _Part, shape: Shape | None) -> Iterator[_Part]:

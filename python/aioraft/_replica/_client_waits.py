@@ -89,6 +89,7 @@ class ClientWaits:
             target, signature = self._answers.find_query(*asked)  # it may have values of a shape that is new
             return signature.write(signature.function(target, *listening))
         if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
-            await target._turns_for(query, *signature.read_arguments(arguments)).wait(check_timeout(detail))
+            seconds = check_timeout(detail, warns=False)  # it was written in another program
+            await target._turns_for(query, *signature.read_arguments(arguments)).wait(seconds)
             return signature.write(True)
         raise ConfigError(f"the client waits for {safe_repr(kind)}, which needs a newer aioraft: upgrade the nodes")

@@ -6,6 +6,8 @@ import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+from .._config import Duration, as_seconds
+
 if TYPE_CHECKING:
     from ._replicated import Replicated
     from ._table import Table
@@ -38,8 +40,9 @@ class Deadlines(Generic[K]):
         self._times = times
         times._rows.index_times()
 
-    def set(self, key: K, seconds: float) -> None:
+    def set(self, key: K, seconds: Duration) -> None:
         """Make a key due in `seconds` seconds. Raises ValueError, and changes nothing, unless `seconds` is positive."""
+        seconds = as_seconds(seconds)
         check_positive(seconds)
         self._times[key] = self._owner.now + seconds
         self._schedule_wake()

@@ -7,7 +7,7 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias, TypeVar
 
-from .._codec._hints import fill_in, hints_of, parameters
+from .._codec._hints import fill_in, hints_of, parameters, style_of
 from .._codec._round_trip import CONTAINERS, Change, change_of
 from .._codec._shapes import shape_of
 from .._codec._validation import roles_of
@@ -57,8 +57,10 @@ class FirstPuts:
                 return
             try:
                 change = change_of(value, hint, is_declared=untyped is None)
-            except Exception:  # the call itself refuses the value, or has validators that convert it
-                change = None
+            except Exception:
+                if untyped is not None or style_of(kind):  # the call refuses it, so the next value is the first
+                    return
+                change = None  # builtin types that only the call's validators can convert
             if change is not None:
                 warn_of_usage(f"{what}: {change.text}. {_cure(change, untyped)}")
             tried.add(kind)  # only now: as an error, the warning refuses each such call
@@ -85,7 +87,8 @@ def _untyped_class(kind: Any) -> Any:
         return None
     if getattr(kind, "__parameters__", ()):
         return kind
-    return next(filter(None, map(_untyped_class, vars(kind).get("__orig_bases__", kind.__bases__))), None)
+    bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
+    return next((found for base in bases if (found := _untyped_class(base)) is not None), None)
 
 
 def _cure(change: Change, untyped: Any) -> str:

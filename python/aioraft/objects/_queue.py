@@ -277,7 +277,7 @@ class Queue(QueueState[V]):
         """Let the lease end `seconds` from now; return whether it was still valid."""
         if lease not in self._leases:
             return False
-        self._deadlines.set(lease, cast("float", seconds))
+        self._deadlines.set(lease, seconds)
         return True
 
     @command

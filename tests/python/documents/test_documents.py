@@ -18,6 +18,7 @@ import pytest
 import yaml
 from markdown_it import MarkdownIt
 
+import aioraft
 from aioraft import _cli
 from documents import DOCUMENTS, ROOT, blocks, check_programs, files
 
@@ -147,6 +148,13 @@ def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None
             name = re.sub(r"\W", "_", document)
             programs |= {f"{name}_{place}.py": block for place, block in enumerate(blocks(document, language))}
     check_programs(programs, tmp_path)
+
+
+def test_what_from_env_returns_fits_the_annotations_of_the_pages() -> None:
+    texts = "\n".join((ROOT / document).read_text() for document in DOCUMENTS)
+    names = set(re.findall(r"\b(?:nodes?|cluster): aioraft\.([A-Z]\w+)", texts))
+    assert names
+    assert [name for name in names if not issubclass(aioraft.Worker, getattr(aioraft, name))] == []
 
 
 def test_make_targets_and_extras_named_in_documents_exist() -> None:

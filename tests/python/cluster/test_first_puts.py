@@ -1,0 +1,216 @@
+# mypy: ignore-errors
+"""The warning about a value that will not come back as it was put. In these tests it is an error, unless expected."""
+
+import asyncio
+import collections
+import dataclasses
+import datetime
+import enum
+import functools
+import math
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Annotated, Any, Generic, TypedDict, TypeVar
+
+import pydantic
+import pytest
+
+import aioraft
+import aioraft.sync
+from aioraft.objects import Dict, List, Map, Queue, Set, Topic
+from aioraft.objects._replicated import Schema
+
+T = TypeVar("T")
+
+
+class Color(enum.StrEnum):
+    RED = "secret"
+
+
+class Rule(pydantic.BaseModel):
+    pattern: str = "secret"
+    _compiled: re.Pattern
+
+    @pydantic.model_validator(mode="after")
+    def compile(self):
+        self._compiled = re.compile(self.pattern)
+        return self
+
+
+class Line(pydantic.BaseModel):
+    _tax: int = 0
+
+    def __init__(self):
+        super().__init__()
+        self._tax = 19
+
+
+class Hook(pydantic.BaseModel):
+    url: Annotated[pydantic.HttpUrl, pydantic.AfterValidator(str)]
+
+
+@dataclasses.dataclass(init=False)
+class Row:
+    id: int
+
+    def __init__(self):
+        self.id, self.session = 1, object()
+
+
+class Rules(TypedDict):
+    first: Rule
+
+
+class Prices(Dict): ...
+
+
+class Page(pydantic.BaseModel, Generic[T], extra="allow"):
+    item: T
+    number: Annotated[int, pydantic.AfterValidator(lambda it: it + 1)] = 0
+    _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
+
+    @functools.cached_property
+    def text(self):
+        return str(self.item)
+
+
+@dataclasses.dataclass(eq=False)
+class Reading:
+    value: float
+    tags: Sequence[str] = ("a",)
+    notes: Any = (Decimal(1),)
+
+    def __post_init__(self):
+        self.twice, self.itself, self.again = 2 * self.value, self, self.__post_init__
+
+
+def read_page():
+    page = Page[int](item=1, number=1, extra=(1, 2))
+    assert page.text
+    return page
+
+
+def put(kind, *values):
+    first_puts = Schema(kind).first_puts
+    for value in values:
+        first_puts.check("put", ("key", value), {})
+
+
+@pytest.mark.parametrize(
+    ("kind", "values", "words"),
+    [
+        (Dict, [1, Decimal(25)], r"Decimal will come back as str.*Dict\[Any\]"),
+        (Prices, [(1, 2)], "tuple will come back as list"),
+        (Map, [{}, {"a": object()}, {"secret": [Color.RED]}], r"Color.*Map\[Any, Any\]"),
+        (Dict, [Reading(1)], "Reading will come back as dict"),
+        (Dict[Rule], [Rule()], "Rule._compiled .* lost.*model_post_init"),
+        (Dict[Line | Reading], [Reading(1), Line()], "Line._tax .* changed"),
+        (Dict[Hook], [Hook(url="https://example.org/secret")], "Hook.url .* Declare"),
+        (Dict[list[Row]], [[], [Row()]], "Row.session"),
+        (Dict[Page[dict[str, Rule] | None]], [Page(item={"secret": Rule()})], "Rule._compiled"),
+        (Dict[Rules], [{"first": Rule()}], "Rule._compiled"),
+    ],
+)
+def test_a_change_is_named_without_the_value(kind, values, words):
+    with pytest.raises(aioraft.UsageWarning, match=words) as caught:
+        put(kind, *values)
+    assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (Dict, {"a": [1, math.nan, None, b"", datetime.datetime.now(datetime.UTC)], "b": collections.OrderedDict(a=1)}),
+        (Dict[Any], Rule()),
+        (Dict[Reading], Reading(math.nan)),
+        (Dict[Reading], Reading(1)),
+        (Dict[Reading], {"value": 1}),
+        (Dict[tuple[Reading, Decimal]], [Reading(1), "1.5"]),
+        (Dict[Page[int]], read_page()),
+        (Dict[Page[Reading]], Page(item={"value": 1})),
+        (Dict[Page[set[int]]], Page(item={8, 0, 16})),
+        (Dict[Page[pydantic.JsonValue]], Page(item={"a": [1]})),
+        (Dict[Page[pydantic.SecretStr]], Page(item=pydantic.SecretStr("a"))),
+    ],
+)
+def test_a_correct_program_draws_none(kind, value):
+    put(kind, value)
+
+
+def test_a_class_is_tried_once():
+    first_puts = Schema(Dict[Rule]).first_puts
+    with pytest.warns(aioraft.UsageWarning) as caught:
+        first_puts.check("put", ("a", Rule()), {})
+        first_puts.check("put", ("b", Rule()), {})
+        first_puts.check("update", ({"c": Rule()},), {})
+    assert len(caught) == 1
+
+
+class Filter(aioraft.Replicated):
+    rules: list[Rule]
+
+    @aioraft.command
+    def add(self, rule: Rule) -> None:
+        self.rules.append(rule)
+
+
+@pytest.mark.asyncio
+async def test_every_way_to_store_is_refused_while_the_warning_is_an_error(tmp_path):
+    made = rules, jobs, news, row, colors, own = (
+        Dict[Rule](),
+        Queue[Rule](),
+        Topic[Rule](),
+        List[Rule](),
+        Set(),
+        Filter(),
+    )
+    async with aioraft.Node.from_env(objects=dict(zip("abcdef", made, strict=True)), data_dir=tmp_path) as node:
+        group = await node.groups("rules", Dict[Rule]).open("a")
+        for store in (
+            lambda: rules.put("a", value=Rule()),
+            lambda: rules.update({"a": Rule()}),
+            lambda: aioraft.using(rules, key="1").compare_and_set("a", None, Rule()),
+            lambda: jobs.submit(Rule()),
+            lambda: news.publish(Rule()),
+            lambda: row.extend([Rule()]),
+            lambda: colors.add(Color.RED),
+            lambda: own.add(Rule()),
+            lambda: group.state.put("a", Rule()),
+            lambda: node.transact(lambda t: t.on(rules).put("a", Rule())),
+            lambda: node.transact(lambda t: t.write(row.append, Rule())),
+        ):
+            with pytest.raises(aioraft.UsageWarning):
+                await store()
+        assert not await rules.compare_and_delete("a", Rule())
+        assert await rules.size() == await row.size() == 0
+
+
+@pytest.mark.asyncio
+async def test_it_names_the_line_of_a_call_that_runs_in_a_task(tmp_path):
+    prices = Prices()
+    async with aioraft.Node.from_env(objects={"prices": prices}, data_dir=tmp_path):
+        with pytest.warns(aioraft.UsageWarning) as caught:
+            await asyncio.gather(prices.put("a", Decimal(25)), prices.put("b", Decimal(25)))
+        assert [(it.filename, it.lineno) for it in caught] == [(__file__, sys._getframe().f_lineno - 1)]
+        assert await prices.get("a") == "25"
+
+
+def test_it_names_the_line_of_a_blocking_call(tmp_path):
+    with aioraft.sync.Node.from_env(objects={"prices": Dict()}, data_dir=tmp_path) as node:
+        prices, size = node.object(aioraft.sync.Dict, "prices"), enum.Enum("Size", "S").S
+        with pytest.warns(aioraft.UsageWarning) as caught:
+            prices.put("a", size)
+        assert [(it.filename, it.lineno) for it in caught] == [(__file__, sys._getframe().f_lineno - 1)]
+        with aioraft.sync.connect(node.address, cluster=node.cluster) as client, pytest.raises(aioraft.UsageWarning):
+            client.object(aioraft.sync.Dict, "prices").put("a", Color.RED)
+
+
+def test_it_is_an_error_in_the_programs_that_our_tests_start():
+    program = "import aioraft, warnings; warnings.warn('a slip', aioraft.UsageWarning)"
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "UsageWarning: a slip" in done.stderr
