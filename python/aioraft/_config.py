@@ -256,7 +256,7 @@ def _check_seconds_field(
     value: Any = getattr(config, field)
     if value is None and optional:
         return
-    if not least <= _to_float(value) <= most:
+    if value is None or not least <= _to_float(value) <= most:
         raise ConfigError(
             f"Config.{field} = {safe_repr(value)}: it must be a number of seconds, from {least:g} to {most:g}"
             f"{', or None' if optional else ''}"

@@ -24,8 +24,8 @@ class FirstPuts:
 
     def __init__(self, kind: Any, commands: Mapping[str, Mapping[int, Signature]]) -> None:
         self._known, self._untyped = parameters(kind), _untyped_class(kind)
-        self._tried: dict[str, set[type]] = {}
-        """For each declared type, the classes that have been tried as it."""
+        self._tried: dict[tuple[str, bool], set[type]] = {}
+        """For each declared type of keys or values, the classes that have been tried as it."""
         self.arguments = {name: found for name, it in commands.items() if (found := self._arguments_of(it[max(it)]))}
         """The arguments that could change, for the commands that have any."""
 
@@ -39,24 +39,29 @@ class FirstPuts:
         return [
             (at, name, check)
             for at, name in enumerate(signature.hints)
-            if name not in looked_up and (check := self._check_for(hints.get(name, Any), signature.what)) is not None
+            if name not in looked_up
+            and (check := self._check_for(hints.get(name, Any), signature.what, is_key=name == "key")) is not None
         ]
 
-    def _check_for(self, written: Any, what: str) -> _Check | None:
+    def _check_for(self, written: Any, what: str, *, is_key: bool) -> _Check | None:
         """`written` is an annotation that still has its type variables."""
-        if typing.get_origin(written) in (list, dict):  # as for `extend` and `update`: each item counts as a put
-            checks = [self._check_for(it, what) for it in typing.get_args(written)]
+        if (origin := typing.get_origin(written)) in (list, dict):  # as for `update`: each item counts as a put
+            checks = [
+                self._check_for(it, what, is_key=origin is dict and at == 0)
+                for at, it in enumerate(typing.get_args(written))
+            ]
             return functools.partial(_check_items, checks) if any(checks) else None
         hint, untyped = fill_in(written, self._known), self._untyped if _has_variable(written) else None
         if untyped is None and not any(it.style for it in shape_of(hint).walk()):
             return None
-        tried = self._tried.setdefault(repr(hint), {type(None)})
+        tried = self._tried.setdefault((repr(hint), is_key), {type(None)})
 
         def check(value: Any) -> None:
             if (kind := value.__class__) in tried or (kind in CONTAINERS and not value):
                 return
             try:
-                change = change_of(value, hint, is_declared=untyped is None)
+                sample = {value: None} if is_key and hint is Any else value  # as a key, a tuple stays a tuple
+                change = change_of(sample, hint, is_declared=untyped is None)
             except Exception:
                 if untyped is not None or style_of(kind):  # the call refuses it, so the next value is the first
                     return
