@@ -81,7 +81,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if not NIGHTLY and config.option.raft_seed is None:
         config.option.raft_seed = 5
     # For `aioraft.UsageWarning` in the programs that tests start. Python reads this before it can import that class.
-    os.environ["PYTHONWARNINGS"] = "error::UserWarning"
+    of_others = "The configuration option", "It is recommended to use web."  # pytest-asyncio, aiohttp-session
+    os.environ["PYTHONWARNINGS"] = ",".join(["error::UserWarning", *(f"default:{it}" for it in of_others)])
     # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:

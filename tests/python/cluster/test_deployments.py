@@ -44,7 +44,7 @@ async def test_e6_no_replica_runs_the_applications_code():
         await cluster.nodes[0].snapshot()
         await (await cluster.add()).ready()
         assert (await items.pop("a")).n == 1
-        assert made == [1, 1]
+        assert made == [1, 1, 1]  # the caller has made it, tried its round trip, and read it
 
 
 async def test_e7_no_way_to_the_log_waits_or_erases_a_field(tmp_path):

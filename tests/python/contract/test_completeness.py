@@ -44,7 +44,7 @@ def test_every_public_method_is_called_with_each_of_its_options(kind):
     options = {
         (method, name)
         for method in public_methods(kind)
-        for name, parameter in inspect.signature(getattr(kind, method)).parameters.items()
+        for name, parameter in inspect.signature(inspect.unwrap(getattr(kind, method))).parameters.items()
         if parameter.default is not parameter.empty
     }
     assert options - {(method, name) for method, names in calls for name in names} == set()

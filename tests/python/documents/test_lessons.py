@@ -75,7 +75,7 @@ def run(commands: list[str], folder: pathlib.Path) -> list[str]:
         "NO_COLOR": "1",
         "no_proxy": "*",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",  # a reader has only these two, and the others take long to import
-        "PYTEST_ADDOPTS": "-p asyncio -p aioraft",
+        "PYTEST_ADDOPTS": "-p pytest_asyncio.plugin -p aioraft.testing.plugin",
     }
     shell = subprocess.Popen(
         ["bash", "-c", "\n".join(script)], cwd=folder, env=variables, stdin=subprocess.DEVNULL, start_new_session=True
