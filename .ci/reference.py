@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 import aioraft
-from aioraft._cli._serve_settings import OBJECTS, Http, Logging
+from aioraft._cli._server._settings import OBJECTS, Http, Logging
 from aioraft._cluster._settings import SECTIONS, VARIABLE_PREFIX
 from aioraft._field_docs import field_docs
 from aioraft._wire import _metrics

@@ -17,7 +17,7 @@ import prometheus_client
 
 import aioraft
 from aioraft._memory import _system
-from aioraft._replica import _comparison
+from aioraft._replica._checks import _comparison
 from aioraft.objects import Queue
 from aioraft.prometheus import RaftCollector
 

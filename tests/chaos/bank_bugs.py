@@ -10,10 +10,10 @@ from typing import Any
 from unittest import mock
 
 from aioraft._log import _log
-from aioraft._replica._ledger import Ledger
+from aioraft._replica._transactions._ledger import Ledger
 from aioraft._transactions._transaction import Transaction
 from aioraft._wire._transactions import KEY, PREFIX, RANGE, Commit
-from aioraft.objects._history import History
+from aioraft.objects._tables._history import History
 
 VARIABLE = "CHAOS_BREAKS"
 """Names the bug. A node needs it before it replays its log."""

@@ -1,21 +1,13 @@
 """The command line tool `aioraft`, which manages data directories and clusters.
 
 Each module lists its commands in `COMMANDS`, and is imported when one of them is called. `_index` says which module
-has which command. These modules have none:
+has which command.
 
 | module | what |
 |---|---|
-| `_command`, `_parser`, `_output` | what a command is and how it ends; parsing of arguments; tables and notices |
-| `_connect`, `_others` | the options with which a command reaches a cluster, and its calls; calls to all members |
-| `_nearby` | finds the node of the application in the current folder |
-| `_files`, `_content`, `_kinds` | for commands that read or write data: files; values as JSON; the ready-made classes |
-| `_locked_command`, `_locked_job` | run the command of `aioraft lock`: on Unix, on Windows |
-| `_export_values`, `_import_types` | the types in an exported file |
-| `_keyboard` | reads the keys of `aioraft top` |
-| `_serve_settings`, `_serve_node` | the settings of `aioraft serve`; its process, imported only to run a node |
-| `_serve_imported` | imports an application's objects for it |
-| `_serve_app`, `_serve_requests` | its web application; how that reads parameters and bodies |
-| `_serve_keys`, `_serve_objects`, `_openapi` | its routes for keys and for other objects; their description |
+| `_cluster`, `_data`, `_disk`, `_holding`, `_server` | the commands, by their subjects |
+| `_command`, `_parser`, `_output`, `_files` | what a command is and how it ends; arguments; tables and notices; files |
+| `_connect`, `_nearby` | how a command reaches a cluster; finds the node of the application in the current folder |
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.

@@ -47,7 +47,7 @@ from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
 from .._wire._status import Status, from_core, why_no_leader
 from ..coordination._calls import CoordinationCalls
-from ..objects._replicated import Replicated, check_object_name
+from ..objects._classes._replicated import Replicated, check_object_name
 
 __all__ = ["Calls", "ReplicaCalls"]
 

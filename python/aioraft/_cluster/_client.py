@@ -17,7 +17,7 @@ from .._runtime import runtime
 from .._runtime._pacing import paced_calls
 from .._session._session import Session
 from .._wire._metrics import Metrics
-from ..objects._replicated import Replicated
+from ..objects._classes._replicated import Replicated
 from ._calls import Calls
 
 __all__ = ["Client", "connect"]

@@ -11,9 +11,9 @@ import re
 import zlib
 from typing import Final
 
-from .._replica._browsing import describe_object
 from .._replica._objects import Objects
 from .._replica._replica import Replica
+from .._replica._serving._browsing import describe_object
 from .._runtime import runtime
 from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
 from ..coordination._last_ticks import last_and_next

@@ -29,9 +29,9 @@ from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, Remov
 from .._log._route import Route
 from .._memory import Budget, fit_to_memory
 from .._replica._blueprint import Blueprint
+from .._replica._checks._replay import CheckSchedule
 from .._replica._lost_changes import find_lost_changes
 from .._replica._objects import Objects
-from .._replica._replay import CheckSchedule
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted

@@ -266,7 +266,7 @@ class Conversion:
                 value[UNSET_KEY] = [
                     key for key in may_be_unset if encoder()(value.get(key)) == revealing_encoder()(defaults[key])
                 ]
-            replaced = {} if is_outermost else without(replaced, *new.parts)
+            replaced = dict[str, Any]() if is_outermost else without(replaced, *new.parts)
             return with_beyond({TAG: new.name} | value if TAG in stored else value, replaced, dict.fromkeys(replaced))
 
         return step

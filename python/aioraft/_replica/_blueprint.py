@@ -6,7 +6,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
-from ..objects._replicated import UNATTACHED, Replicated, check_objects, check_target
+from ..objects._classes._replicated import UNATTACHED, Replicated, check_objects, check_target
 
 __all__ = ["Blueprint"]
 

@@ -12,14 +12,14 @@ from .._errors import ConfigError
 from .._log._route import Route
 from .._state_machine import StateMachine, has_snapshot, is_durable
 from .._wire._entries import APPLICATION, NOTE, OBJECT
-from ._catalog import has_rows
-from ._comparison import Digests, StateComparison, decode_report, encode_report, value_digest
+from ._checks._comparison import Digests, StateComparison, decode_report, encode_report, value_digest
+from ._contents._catalog import has_rows
 from ._objects import Objects
 from ._snapshots import OBJECTS_MAGIC
 
 if TYPE_CHECKING:
     from .._core import Entry
-    from ._replay import ReplayCheck
+    from ._checks._replay import ReplayCheck
 
 __all__ = ["ComparedMachine", "ObjectsMissing", "digests_of"]
 

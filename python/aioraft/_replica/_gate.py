@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 from .._errors import MemoryLimitError, ProposalTimeoutError
 from .._memory import Clearance, Need, Size
-from ..objects._growth import ENTRY_COPIES, SMALL_BYTES
+from ..objects._classes._growth import ENTRY_COPIES, SMALL_BYTES
 from ._site import CopySite
 
 if TYPE_CHECKING:
     from .._core import Entry
-    from ..objects._methods import Method
-    from ..objects._replicated import Replicated
+    from ..objects._classes._methods import Method
+    from ..objects._classes._replicated import Replicated
 
 __all__ = ["Gate"]
 

@@ -15,9 +15,9 @@ from typing import Any, Final
 from .._codec._lowering import revealing_encoder
 from .._codec._values import PLAIN
 from .._errors import ConfigError, safe_repr
-from ..objects._methods import Method
-from ..objects._replicated import Replicated
-from ..objects._table import Table
+from ..objects._classes._methods import Method
+from ..objects._classes._replicated import Replicated
+from ..objects._tables._table import Table
 from ._objects import Objects
 
 __all__ = ["LostChange", "find_lost_changes"]

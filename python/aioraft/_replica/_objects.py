@@ -34,34 +34,34 @@ from .._wire._headers import split_header
 from .._wire._levels import BEGIN_MENDS
 from .._wire._outcomes import Encoded
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
-from ..objects._dict import Dict
-from ..objects._methods import Method, Methods
-from ..objects._replicated import Replicated, check_objects, check_target
-from ._agreement import Agreement
-from ._answers import Answers
-from ._catalog import Catalog, has_rows
-from ._client_waits import ClientWaits
-from ._comparison import Digests, StateComparison
-from ._defects import log_if_defect
-from ._digests import ObjectDigests
-from ._fields import InitialFields, read_fields, write_fields
-from ._known_commands import KnownCommands
-from ._ledger import Ledger, Step
-from ._logged_types import LoggedTypes
-from ._lookup import Lookup, ObjectGoneError, name_in
-from ._orders import Orders
-from ._past import Past
-from ._results import Results
+from ..objects._classes._methods import Method, Methods
+from ..objects._classes._replicated import Replicated, check_objects, check_target
+from ..objects._collections._dict import Dict
+from ._builds._agreement import Agreement
+from ._builds._known_commands import KnownCommands
+from ._builds._logged_types import LoggedTypes
+from ._checks._comparison import Digests, StateComparison
+from ._checks._defects import log_if_defect
+from ._checks._digests import ObjectDigests
+from ._contents._catalog import Catalog, has_rows
+from ._contents._fields import InitialFields, read_fields, write_fields
+from ._contents._lookup import Lookup, ObjectGoneError, name_in
+from ._drafts._past import Past
+from ._serving._answers import Answers
+from ._serving._client_waits import ClientWaits
+from ._serving._orders import Orders
+from ._serving._results import Results
 from ._shared_watches import restore_watches
 from ._site import CopySite
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
+from ._transactions._ledger import Ledger, Step
 from ._upkeep import Upkeep
 
 if TYPE_CHECKING:
     from .._core import Core
     from .._state_machine import StateMachine
-    from ._replay import ReplayCheck
+    from ._checks._replay import ReplayCheck
 
 __all__ = [
     "Objects",

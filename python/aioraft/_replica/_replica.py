@@ -16,11 +16,11 @@ from .._log._log import Log
 from .._memory import Budget
 from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
 from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
-from ..objects._hidden import hide_state
+from ..objects._classes._hidden import hide_state
+from ._checks._comparison import StateComparison
+from ._checks._replay import CheckSchedule, ReplayCheck
 from ._compared_machine import ComparedMachine
-from ._comparison import StateComparison
 from ._objects import Objects
-from ._replay import CheckSchedule, ReplayCheck
 from ._route import LocalRoute
 from ._site import CopySite, NodeCatalogs
 

@@ -16,16 +16,16 @@ from .._wire._entries import OBJECT
 from .._wire._moved import CopyMovedError
 from .._wire._questions import Browse, RunQuery
 from .._wire._transactions import Ask, Read, Reading, entry_of
-from ..objects._methods import Method
-from ..objects._replicated import Replicated
-from ..objects._signature import Signature
-from ._agreement import Agreement
-from ._answers import Answers
-from ._browsing import browse
+from ..objects._classes._methods import Method
+from ..objects._classes._replicated import Replicated
+from ..objects._classes._signature import Signature
+from ._builds._agreement import Agreement
+from ._checks._replay import ReplayCheck
+from ._contents._views import ViewSignature
 from ._objects import Objects
-from ._replay import ReplayCheck
-from ._results import OWN
-from ._views import ViewSignature
+from ._serving._answers import Answers
+from ._serving._browsing import browse
+from ._serving._results import OWN
 
 __all__ = ["LocalRoute"]
 

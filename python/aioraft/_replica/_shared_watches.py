@@ -13,8 +13,8 @@ from typing import Any
 
 from .._errors import RaftError
 from .._wire._entries import NOTE
-from ..objects._replicated import Replicated
-from ..objects._waiting import Changes
+from ..objects._classes._replicated import Replicated
+from ..objects._watching._waiting import Changes
 from ._site import CopySite
 
 __all__ = ["WatchAnnouncer", "changes_of", "restore_watches", "save_watches"]

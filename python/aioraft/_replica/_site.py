@@ -15,7 +15,7 @@ from .._errors import RaftError
 from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_core
-from ._trials import Trials
+from ._contents._trials import Trials
 
 __all__ = ["CopySite", "NodeCatalogs"]
 

@@ -14,15 +14,15 @@ from .._state_machine import (
     StateMachine,
 )
 from .._wire._catalog import TAGS_TABLE
-from ..objects._originals import Originals
-from ..objects._replicated import Replicated
-from ..objects._stored_types import types_of
-from ._fields import Fields, check_fields, read_fields, write_fields
-from ._known_commands import KnownCommands
-from ._ledger import Ledger
+from ..objects._classes._replicated import Replicated
+from ..objects._classes._stored_types import types_of
+from ..objects._tables._originals import Originals
+from ._builds._known_commands import KnownCommands
+from ._contents._fields import Fields, check_fields, read_fields, write_fields
 from ._shared_watches import save_watches
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot
+from ._transactions._ledger import Ledger
 
 if TYPE_CHECKING:
     from .._state_machine import StateMachine

@@ -12,17 +12,17 @@ from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
 from .._memory import is_half_used
 from .._runtime import runtime
+from ..objects._classes._replicated import Replicated
+from ..objects._classes._stored_types import Upgrade, types_of, upgrade_of
 from ..objects._declarations import was_always_plain
-from ..objects._kept import KeptValues
-from ..objects._replicated import Replicated
-from ..objects._stored_types import Upgrade, types_of, upgrade_of
-from ..objects._table import Table
-from ._catalog import Catalog
-from ._fields import Fields, InitialFields, encode_migrated
-from ._held import Held
-from ._ledger import SavedLedger
-from ._logged_types import later_builds
+from ..objects._tables._kept import KeptValues
+from ..objects._tables._table import Table
+from ._builds._logged_types import later_builds
+from ._contents._catalog import Catalog
+from ._contents._fields import Fields, InitialFields, encode_migrated
+from ._contents._held import Held
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
+from ._transactions._ledger import SavedLedger
 
 __all__ = ["StagedSnapshot"]
 

@@ -14,14 +14,14 @@ from .._runtime import runtime
 from .._transactions._scopes import ready_made_methods, scope_of
 from .._wire._entries import TIME
 from .._wire._transactions import KEY, PREFIX, WHOLE
-from ..objects._dict import Caretaker, Dict
-from ._draft import Draft
+from ..objects._collections._dict import Caretaker, Dict
+from ._drafts._draft import Draft
 
 if TYPE_CHECKING:
-    from ..objects._replicated import Replicated
-    from ..objects._signature import Signature
+    from ..objects._classes._replicated import Replicated
+    from ..objects._classes._signature import Signature
+    from ._drafts._state import State
     from ._site import CopySite
-    from ._state import State
 
 __all__ = ["Upkeep"]
 

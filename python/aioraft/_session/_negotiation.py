@@ -28,9 +28,9 @@ from .._wire._questions import (
     encode_question,
 )
 from .._wire._transactions import decoder_of
-from ..objects._builds import describe_unknown_version, why_not_held
-from ..objects._methods import Method
-from ..objects._stored_types import Described, stored_types
+from ..objects._classes._builds import describe_unknown_version, why_not_held
+from ..objects._classes._methods import Method
+from ..objects._classes._stored_types import Described, stored_types
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
 __all__ = ["Negotiation"]

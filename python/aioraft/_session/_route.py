@@ -76,9 +76,9 @@ from .._wire._transactions import (
     fingerprint_error,
     steps_of,
 )
-from ..objects._methods import Method
-from ..objects._raised import revive
-from ..objects._replicated import Replicated
+from ..objects._classes._methods import Method
+from ..objects._classes._raised import revive
+from ..objects._classes._replicated import Replicated
 from ._asking import Poll
 from ._generations import Generations
 from ._key_lifetime import KeyLifetime

@@ -18,8 +18,8 @@ from .._runtime import runtime
 from .._runtime._pacing import wait_uninterrupted
 from .._wire import _outcomes
 from .._wire._entries import APPLICATION
-from ..objects._hidden import hide_state
-from ..objects._replicated import Replicated, check_object_name, check_objects, check_target
+from ..objects._classes._hidden import hide_state
+from ..objects._classes._replicated import Replicated, check_object_name, check_objects, check_target
 from ._route import RemoteRoute
 
 __all__ = ["Session"]

@@ -15,8 +15,8 @@ from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline, pause_after_failures
 from .._runtime._usage import warn_of_usage
 from .._wire._transactions import READS_MAX, WHOLE, Read
+from ..objects._classes._replicated import Replicated
 from ..objects._declarations import ready_made_base
-from ..objects._replicated import Replicated
 from ._scopes import may_change, ready_made_methods
 from ._transaction import Conflict, Transaction, subject_of
 

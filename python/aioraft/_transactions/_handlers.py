@@ -10,7 +10,7 @@ from typing import Any, TypeVar, TypeVarTuple
 from .._background._supervisor import HandlerError, takes_arguments
 from .._errors import ConfigError, NotCommittedError, describe_type
 from .._runtime._inside import DIRECT_CALLS
-from ..objects._running_job import HeldJob, held_job
+from ..objects._queues._running_job import HeldJob, held_job
 from ._run import Run, transact
 from ._transaction import Transaction
 

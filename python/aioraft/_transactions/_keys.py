@@ -14,9 +14,9 @@ from .._codec._conversion import Conversion, first_version_of
 from .._codec._migrations import TypeChanged
 from .._codec._shapes import Shape, shape_of
 from .._codec._values import decoder, encoder
-from ..objects._history import shortened
-from ..objects._ready_made import Map, Set
-from ..objects._stored_types import types_of
+from ..objects._classes._stored_types import types_of
+from ..objects._collections._ready_made import Map, Set
+from ..objects._tables._history import shortened
 
 __all__ = ["converter_of", "plain_key"]
 

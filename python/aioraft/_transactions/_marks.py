@@ -23,7 +23,7 @@ from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of
 from ._scopes import ready_made_methods
 
 if TYPE_CHECKING:
-    from ..objects._methods import Method
+    from ..objects._classes._methods import Method
 
 __all__ = [
     "NO_MARK",

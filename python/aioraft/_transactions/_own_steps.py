@@ -6,11 +6,11 @@ from typing import Any, Final
 
 from .._runtime import runtime
 from .._wire._transactions import NEW_DRAFT_BYTES, draft_after
+from ..objects._classes._replicated import Replicated
+from ..objects._collections._dict import Dict
+from ..objects._collections._ready_made import Set
 from ..objects._declarations import ready_made_base
-from ..objects._dict import Dict
-from ..objects._ready_made import Set
-from ..objects._replicated import Replicated
-from ..objects._topic import Topic
+from ..objects._topics._topic import Topic
 from ._scopes import has_one_key
 
 __all__ = ["OwnSteps"]

@@ -52,7 +52,7 @@ from .._wire._transactions import (
     digest_key,
     reads_objects,
 )
-from ..objects._guarded import result_of
+from ..objects._classes._guarded import result_of
 from ._direct import DirectCalls
 from ._marks import STRANGER, Marks, as_read, digest_fingerprint, marks_of_function
 from ._transaction import Conflict, Transaction, Wanted, failed_step_error

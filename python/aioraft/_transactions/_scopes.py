@@ -10,14 +10,14 @@ from typing import Any, Final
 
 from .._wire._ranges import Range
 from .._wire._transactions import KEY, KEYS, PREFIX, RANGE, SIZE, WHOLE, Read
+from ..objects._classes._replicated import Replicated, members_of
+from ..objects._collections._dict import Dict
+from ..objects._collections._ready_made import Map, Set
 from ..objects._declarations import ready_made_base
-from ..objects._dict import Dict
-from ..objects._history import shortened
-from ..objects._queue import Queue
-from ..objects._queue_state import key_of_job
-from ..objects._ready_made import Map, Set
-from ..objects._replicated import Replicated, members_of
-from ..objects._scan import page_of
+from ..objects._queues._queue import Queue
+from ..objects._queues._state import key_of_job
+from ..objects._tables._history import shortened
+from ..objects._tables._scan import page_of
 from ._keys import plain_key
 
 __all__ = [

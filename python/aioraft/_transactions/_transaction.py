@@ -42,14 +42,14 @@ from .._wire._transactions import (
     own_command_error,
     reads_objects,
 )
+from ..objects._classes._methods import Method
+from ..objects._classes._raised import revive
+from ..objects._classes._replicated import Command, CommandCall, Replicated, members_of
+from ..objects._classes._signature import Signature
+from ..objects._classes._traced import as_submit
 from ..objects._declarations import ready_made_base
-from ..objects._methods import Method
-from ..objects._queue import Queue
-from ..objects._queue_state import new_lease
-from ..objects._raised import revive
-from ..objects._replicated import Command, CommandCall, Replicated, members_of
-from ..objects._signature import Signature
-from ..objects._traced import as_submit
+from ..objects._queues._queue import Queue
+from ..objects._queues._state import new_lease
 from ._own_steps import OwnSteps
 from ._scopes import ready_made_methods, scope_of
 

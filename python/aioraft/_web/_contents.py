@@ -12,7 +12,7 @@ from .._config import is_utf8
 from .._errors import ConfigError, RaftError, safe_repr
 from .._wire._contents import ListedObject, ListedTimer
 from .._wire._questions import Browse
-from ..objects._queue import Queue
+from ..objects._queues._queue import Queue
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 
 __all__ = ["answer_objects", "read_rows", "retry_job"]

@@ -8,28 +8,12 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 docs/objects.md has the guarantees, and docs/deploying.md the rules of changes.
 
-Inside, `_replicated` reads what a class declares, and passes calls to their `Log`; `_guarded` adds a key or a fence,
-and `_traced` a span. `_signature` has the types of a method,
-`_methods` the versions of a command, `_growth` estimates its memory, and `_raised` brings its exceptions to
-clients. `_stored_types` and `_builds` compare the types of two builds. `_hidden` is for objects without a copy.
-`_appearance` shows methods to `help` and to mocks. `_first_puts` warns of values that will come back changed.
-
-`_dict`, `_queue` and `_ready_made` have the ready-made objects, and `_options` and `_blocking` the types of their
-calls. They are built from `_table`, `_history`, `_deadlines` and `_scan`.
-`_waiting` has `Waiters` and `Watch`, and `_query_watch` follows
-the result of any query.
-
-A queue has its tables in `_queue_state`, and the types of its results in `_jobs`. `_turns` decides which of its waiters
-are woken, and `_job_results` waits for one job. `_consumer` is its loop, which leases jobs through `_intake`,
-`_rests` after failures, and ends them through `_running_job`.
-
-`_topic` stores `_messages`. Each `_subscription` of a process gets them from one `_feed`, which waits in the
-`_audience` of a replica.
-
-Replicas hold their values encoded (`_kept`), if `_declarations` allows it. `_collection` is their base class,
-`_value_signature` reads their results, and `_caller_steps` does what needs the application's code. `_numbers` is the
-arithmetic of `increment`. In the tables of other classes, `_originals` keeps the fields that a build lacks.
-`_unknown_keys` reports the keys that its enum lacks.
+| module | what |
+|---|---|
+| `_classes` | what a class declares, and how its calls reach a log |
+| `_tables`, `_watching` | rows on a replica; waiting for their changes |
+| `_collections`, `_queues`, `_topics` | the ready-made objects |
+| `_declarations` | which objects replicas can hold without the application's code |
 """
 
 import importlib as _importlib
@@ -37,19 +21,19 @@ import typing as _typing
 
 from .._codec._determinism import deterministic
 from .._codec._migrations import added, migration, removed, rename, retire_migrations
-from ._deadlines import Deadlines
-from ._dict import Dict
-from ._jobs import FailedJob, Job, JobCounts, JobStatus
-from ._messages import Message
-from ._query_watch import wait_until, watch_query
-from ._queue import Queue
-from ._ready_made import Counter, List, Map, Set
-from ._replicated import Command, Local, Query, QueryCall, Replicated, command, query
-from ._running_job import RunningJob, current_job
-from ._subscription import Subscription
-from ._table import Table
-from ._topic import Topic
-from ._waiting import Update, Waiters, Watch
+from ._classes._replicated import Command, Local, Query, QueryCall, Replicated, command, query
+from ._collections._deadlines import Deadlines
+from ._collections._dict import Dict
+from ._collections._ready_made import Counter, List, Map, Set
+from ._queues._jobs import FailedJob, Job, JobCounts, JobStatus
+from ._queues._queue import Queue
+from ._queues._running_job import RunningJob, current_job
+from ._tables._table import Table
+from ._topics._messages import Message
+from ._topics._subscription import Subscription
+from ._topics._topic import Topic
+from ._watching._query_watch import wait_until, watch_query
+from ._watching._waiting import Update, Waiters, Watch
 
 if _typing.TYPE_CHECKING:
     from .._replica._objects import Objects, ObjectsMismatch

@@ -13,14 +13,14 @@ from .._codec._keys import builtin_hint, has_members, is_holdable
 from .._codec._shapes import Shape, dump, load, shape_of
 from .._codec._values import builtin, encoder, raw
 from .._wire._catalog import STAMP_MIN, Declaration
-from ._collection import Collection
-from ._dict import Dict
-from ._queue import Queue
-from ._ready_made import Counter, List, Map, Set
-from ._replicated import Replicated, Schema, members_of, schema_of
-from ._stored_types import types_of
-from ._topic import Topic
-from ._value_signature import K, V
+from ._classes._replicated import Replicated, Schema, members_of, schema_of
+from ._classes._stored_types import types_of
+from ._collections._collection import Collection
+from ._collections._dict import Dict
+from ._collections._ready_made import Counter, List, Map, Set
+from ._collections._value_signature import K, V
+from ._queues._queue import Queue
+from ._topics._topic import Topic
 
 __all__ = [
     "declaration_of",

@@ -23,7 +23,7 @@ Calls have these deadlines. If a call takes `timeout`, None removes its deadline
 a thread of its own.
 """
 
-from ..objects._blocking import Blocking
+from ..objects._classes._blocking import Blocking
 from ._handlers import transactional
 from ._names import (
     Attendance,

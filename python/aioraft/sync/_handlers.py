@@ -19,7 +19,7 @@ from .._runtime._pacing import acted_for
 from .._runtime._tracing import tracing
 from .._system.signals import block_sigterm
 from .._transactions._handlers import begin_for_job, finish_in
-from ..objects._running_job import HELD_JOB, HeldJob, held_job
+from ..objects._queues._running_job import HELD_JOB, HeldJob, held_job
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 

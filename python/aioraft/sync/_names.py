@@ -46,10 +46,10 @@ from .._transactions._options import check_options
 from .._transactions._run import Keyed
 from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
-from ..objects._blocking import Blocking
-from ..objects._options import Reads
-from ..objects._replicated import Replicated, find_on, is_declared, members_of
-from ..objects._scan import Scan
+from ..objects._classes._blocking import Blocking
+from ..objects._classes._options import Reads
+from ..objects._classes._replicated import Replicated, find_on, is_declared, members_of
+from ..objects._tables._scan import Scan
 from ._background_start import start_soon
 from ._handlers import run_loop
 from ._process import process_state

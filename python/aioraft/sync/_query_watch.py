@@ -6,8 +6,8 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from .. import objects
 from .._config import Duration
-from ..objects._blocking import BlockingQueryCall
-from ..objects._query_watch import split_query
+from ..objects._classes._blocking import BlockingQueryCall
+from ..objects._watching._query_watch import split_query
 from ._wrapping import WAIT_S, Proxy, Steps
 
 __all__ = ["wait_until", "watch_query"]

@@ -12,8 +12,8 @@ from .._runtime._tracing import tracing
 from .._transactions import _transaction
 from .._transactions._run import Run, is_conflict
 from .._transactions._transaction import Conflict, split_command
-from ..objects._blocking import BlockingCommandCall
-from ..objects._scan import Scan
+from ..objects._classes._blocking import BlockingCommandCall
+from ..objects._tables._scan import Scan
 from ._wrapping import Proxy, Runner
 
 __all__ = ["Transaction", "transact"]

@@ -36,8 +36,8 @@ from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
 from .._runtime._usage import WAITING_THREAD
 from ..coordination import Grant
-from ..objects._appearance import as_plain_method
-from ..objects._scan import Scan
+from ..objects._classes._appearance import as_plain_method
+from ..objects._tables._scan import Scan
 from ._process import (
     KeyedCache,
     check_threads,

@@ -14,7 +14,7 @@ from .._log._fences import LogId
 from .._runtime import runtime
 from .._runtime._other_loops import on_loop
 from ..coordination._timer import Timer
-from ..objects._consumer import Consumer
+from ..objects._queues._consumer import Consumer
 
 __all__ = ["POLL_S", "Followers"]
 

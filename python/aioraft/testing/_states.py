@@ -8,7 +8,7 @@ from typing import TypeAlias, TypeVar
 from .._replica._blueprint import Blueprint
 from .._replica._objects import Objects
 from .._state_machine import StateMachine, check_factory, claim
-from ..objects._replicated import Replicated
+from ..objects._classes._replicated import Replicated
 
 __all__ = ["GivenGroups", "GivenObjects", "state_factory"]
 

@@ -18,7 +18,7 @@ use crate::node::identity::NodeRecord;
 use crate::node::peer_record::PeerRecord;
 use crate::storage::snapshot::{FileState, FileView};
 
-/// Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
+/// Return what a data directory contains, under the keys of `aioraft._cli._disk._data_dir.Report`. Private: use `aioraft
 /// inspect`. `group` selects a group (a further Raft log) by its kind and name. If the directory has that group, the
 /// report describes its log instead of the cluster's own log.
 ///

@@ -325,7 +325,7 @@ class Core:
     With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
     node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
     name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
-    calls the methods of `state_machine.replay`, an `aioraft._replica._replay.ReplayCheck`.
+    calls the methods of `state_machine.replay`, an `aioraft._replica._checks._replay.ReplayCheck`.
     `bookmarks` says that the state machine has `make_durable`.
     """
     def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False) -> Core: ...
@@ -1084,7 +1084,7 @@ def end_by_sigterm() -> None:
 
 def inspect(data_dir: "str", group: "tuple[str, str] | None" = None) -> dict[str, Any]:
     """
-    Return what a data directory contains, under the keys of `aioraft._cli._data_dir.Report`. Private: use `aioraft
+    Return what a data directory contains, under the keys of `aioraft._cli._disk._data_dir.Report`. Private: use `aioraft
     inspect`. `group` selects a group (a further Raft log) by its kind and name. If the directory has that group, the
     report describes its log instead of the cluster's own log.
 

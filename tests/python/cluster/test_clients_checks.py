@@ -10,7 +10,7 @@ import pathlib
 import pytest
 
 import aioraft
-from aioraft._replica._answers import Answers
+from aioraft._replica._serving._answers import Answers
 from aioraft.objects import Counter, Objects, Set
 from aioraft.testing import Cluster
 from processes import DEADLINE_S

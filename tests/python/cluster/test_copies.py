@@ -12,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._replica import _comparison as _copies
+from aioraft._replica._checks import _comparison as _copies
 from aioraft._web._report import report
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster

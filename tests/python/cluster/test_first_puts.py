@@ -22,7 +22,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Dict, List, Map, Queue, Set, Topic
-from aioraft.objects._replicated import Schema
+from aioraft.objects._classes._replicated import Schema
 
 T = TypeVar("T")
 

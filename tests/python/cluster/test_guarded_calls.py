@@ -12,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft import using
-from aioraft._replica import _receipts
+from aioraft._replica._transactions import _receipts
 from aioraft.testing import TEST_CONFIG
 from shops import PLACES, ClosedError, Shop, make, shops
 from waiting import until

@@ -348,7 +348,7 @@ async def test_small_commands_that_amplify_are_refused(monkeypatch: pytest.Monke
 
 
 async def test_a_node_does_not_decode_what_a_larger_client_sends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("aioraft.objects._signature.check_decodable", lambda *_: None)
+    monkeypatch.setattr("aioraft.objects._classes._signature.check_decodable", lambda *_: None)
     async with alone_with(monkeypatch, 64) as cluster, cluster.connect(objects={"map": Map[Any, Any]()}) as client:
         heavy: list[Any] = [{}] * 300_000
         pairs = Map[Any, Any].on(client, "map")

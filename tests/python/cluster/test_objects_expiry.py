@@ -167,7 +167,9 @@ async def test_e11_a_narrower_limit_that_a_rollback_overtakes_drops_nothing(tmp_
         await cluster[1].update(dict.fromkeys("abc", ""))
         with monkeypatch.context() as patch:
             late = asyncio.Queue()
-            patch.setattr("aioraft._replica._registrar.Registrar._propose", lambda _, *entry: late.put_nowait(entry))
+            patch.setattr(
+                "aioraft._replica._builds._registrar.Registrar._propose", lambda _, *entry: late.put_nowait(entry)
+            )
             await cluster.deploy(1, it=cache(maxsize=1))
             entry = await late.get()
         await (await cluster.deploy(1, it=cache(maxsize=9))).put("d", "")

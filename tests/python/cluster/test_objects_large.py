@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 from aioraft._replica import _staged_snapshot
-from aioraft._replica._replay import ReplayCheck
+from aioraft._replica._checks._replay import ReplayCheck
 from aioraft.objects import Dict, List, Objects
 from aioraft.testing import TEST_CONFIG, Cluster
 

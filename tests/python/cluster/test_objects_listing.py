@@ -11,7 +11,8 @@ import aioraft
 import aioraft.sync
 from aioraft._wire._ranges import Range, Ranges
 from aioraft._wire._transactions import RANGE
-from aioraft.objects import Dict, Set, _scan
+from aioraft.objects import Dict, Set
+from aioraft.objects._tables import _scan
 from deployments import Deployment, side_by_side
 from shops import PLACES, shops
 

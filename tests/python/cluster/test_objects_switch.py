@@ -22,7 +22,7 @@ aioraft.rename(Renamed, count="amount")
 
 @pytest.fixture
 def founded_before():
-    with mock.patch("aioraft._replica._registrar.Registrar._is_new", return_value=False):
+    with mock.patch("aioraft._replica._builds._registrar.Registrar._is_new", return_value=False):
         yield
 
 

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 import aioraft
 from aioraft import _cli
-from aioraft._cli._serve_settings import Http, read_settings
+from aioraft._cli._server._settings import Http, read_settings
 from aioraft._web._report import report
 from aioraft.testing import TEST_CONFIG, Cluster
 from certificates import Authority

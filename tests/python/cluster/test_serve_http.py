@@ -19,10 +19,10 @@ from aiohttp.typedefs import Handler
 from yarl import URL
 
 import aioraft
-from aioraft._cli import _serve_node
-from aioraft._cli._serve_app import make_app
-from aioraft._cli._serve_objects import _encode_result, make_objects
-from aioraft._cli._serve_settings import Http
+from aioraft._cli._server import _node as _serve_node
+from aioraft._cli._server._app import make_app
+from aioraft._cli._server._objects import _encode_result, make_objects
+from aioraft._cli._server._settings import Http
 from aioraft.objects import Dict
 from aioraft.testing import TEST_CONFIG
 from processes import make_random, reserved_addresses

@@ -9,7 +9,8 @@ import pytest
 
 import aioraft
 from aioraft import MissedMessagesError, UnreadableValueError
-from aioraft.objects import Counter, Topic, _audience, _feed, _topic
+from aioraft.objects import Counter, Topic
+from aioraft.objects._topics import _audience, _feed, _topic
 from aioraft.testing import Cluster
 from deployments import Deployment, side_by_side
 from machines import Kept

@@ -15,7 +15,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft import Transaction
-from aioraft._replica._ledger import Ledger
+from aioraft._replica._transactions._ledger import Ledger
 from aioraft._wire._transactions import Commit, Decision
 from aioraft.objects import Counter, Dict, Job, Queue, watch_query
 from aioraft.testing import TEST_CONFIG

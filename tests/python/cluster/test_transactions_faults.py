@@ -10,7 +10,7 @@ import pytest
 
 import aioraft
 from aioraft import Transaction
-from aioraft.objects import _history
+from aioraft.objects._tables import _history
 from aioraft.testing import Cluster
 from rooms import has_copy
 from shops import PLACES, Shop, make, shops

@@ -7,10 +7,10 @@ import contextvars
 import pytest
 
 import aioraft
-from aioraft._replica import _past
-from aioraft._replica._reader import Reader
+from aioraft._replica._drafts import _past
+from aioraft._replica._transactions._reader import Reader
 from aioraft._transactions import _run
-from aioraft.objects import _scan
+from aioraft.objects._tables import _scan
 from shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]

@@ -90,7 +90,9 @@ async def test_a_replay_that_reaches_another_verdict_is_refused(
         assert replay is not None
         replay.store()
         await numbers.put("after the check", 1)
-    monkeypatch.setattr("aioraft.objects._numbers.Numbers.zero", lambda _: None)  # in this build, the increment fails
+    monkeypatch.setattr(
+        "aioraft.objects._collections._numbers.Numbers.zero", lambda _: None
+    )  # in this build, the increment fails
     with pytest.raises(aioraft.FatalError, match="another result"):
         async with node_with(tmp_path, numbers=Dict[int]()) as node:
             await node.read_barrier()

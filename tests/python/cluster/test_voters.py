@@ -14,7 +14,7 @@ import pytest_asyncio
 
 import aioraft
 import aioraft.sync
-from aioraft._cli._serve_settings import read_settings
+from aioraft._cli._server._settings import read_settings
 from aioraft._cluster._forgotten import finish_setting_aside, is_retired
 from aioraft._cluster._settings import make_config, parse_environment
 from aioraft._core import AdminClient, recorded

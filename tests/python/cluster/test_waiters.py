@@ -14,7 +14,9 @@ import pytest_asyncio
 import aioraft
 from aioraft._log._remote_wait import RemoteWait
 from aioraft._wire._outcomes import DeclinedError
-from aioraft.objects import Dict, Objects, Queue, _turns, _waiting, wait_until, watch_query
+from aioraft.objects import Dict, Objects, Queue, wait_until, watch_query
+from aioraft.objects._queues import _turns
+from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
 from beside import beside
 from processes import DEADLINE_S

@@ -5,7 +5,7 @@ from __future__ import annotations
 import yaml
 
 from aioraft import _cli
-from aioraft._cli._serve_settings import read_settings
+from aioraft._cli._server._settings import read_settings
 from documents import ROOT
 
 FOLDER = ROOT / "examples" / "compose"

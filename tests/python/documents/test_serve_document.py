@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._serve_settings import example, lists_members_or_seeds, read_settings
+from aioraft._cli._server._settings import example, lists_members_or_seeds, read_settings
 from certificates import Authority
 from documents import blocks, commands
 from served import QUICK, Served, serving, three_served

@@ -10,10 +10,10 @@ import subprocess
 import pytest
 
 import aioraft
-from aioraft._cli import _serve
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._serve_node import DRAIN_S
-from aioraft._cli._serve_settings import read_settings
+from aioraft._cli._server import _serve
+from aioraft._cli._server._node import DRAIN_S
+from aioraft._cli._server._settings import read_settings
 from documents import ROOT, blocks
 
 FOLDER = ROOT / "examples" / "systemd"

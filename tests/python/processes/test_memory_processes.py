@@ -16,7 +16,7 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._cli._serve_settings import example
+from aioraft._cli._server._settings import example
 from aioraft.objects import Dict
 from served import Served, serving
 

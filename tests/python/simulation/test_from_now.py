@@ -9,7 +9,8 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft._log import _commits
-from aioraft.objects import Counter, Topic, _feed
+from aioraft.objects import Counter, Topic
+from aioraft.objects._topics import _feed
 from aioraft.testing import Cluster, World
 from machines import Adder, Kept
 from processes import DEADLINE_S

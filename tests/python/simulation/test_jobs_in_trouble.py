@@ -242,7 +242,7 @@ async def test_j4_in_a_full_store_a_job_keeps_its_own_error_and_what_never_fits_
 
 @in_a_worker(FULL)
 async def test_j4_errors_take_a_bounded_room_beyond_the_limit(monkeypatch, *, jobs, rows):
-    monkeypatch.setattr("aioraft.objects._queue._FREE_LEASES_MAX", 3)
+    monkeypatch.setattr("aioraft.objects._queues._queue._FREE_LEASES_MAX", 3)
     count = await fill(jobs, rows, 0)
     async with consumed(jobs, lambda _: 1 / 0):
         await asyncio.sleep(10)

@@ -6,7 +6,7 @@ import asyncio
 import pytest
 
 import aioraft
-from aioraft._replica._known_commands import KnownCommands
+from aioraft._replica._builds._known_commands import KnownCommands
 from aioraft._replica._site import CopySite
 from aioraft.objects import List, Local
 from aioraft.testing import World

@@ -7,7 +7,7 @@ import contextlib
 import pytest
 
 import aioraft
-from aioraft._replica import _trials
+from aioraft._replica._contents import _trials
 from aioraft._runtime._chores import Chores
 from aioraft.objects import Dict, Queue
 from records import Item, migrated, record

@@ -6,7 +6,7 @@ import asyncio
 import pytest
 
 import aioraft
-from aioraft._replica._answers import Answers
+from aioraft._replica._serving._answers import Answers
 from aioraft.objects import Dict
 from aioraft.testing import World
 

@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from aioraft._cli._serve_settings import example
+from aioraft._cli._server._settings import example
 from processes import DEADLINE_S, FAULT, reserved_addresses
 
 QUICK = "[config]\nelection_timeout = 0.3\nheartbeat_interval = 0.03\npropose_timeout = 2\nread_timeout = 2\n"

@@ -19,9 +19,10 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._cli import _clients, _data_dir, _members
+from aioraft._cli._cluster import _clients, _members
 from aioraft._cli._command import CommandError
 from aioraft._cli._command import ExitStatus as Status
+from aioraft._cli._disk import _data_dir
 
 OPERATIONS = pathlib.Path(__file__).parents[3] / "docs" / "operations.md"
 

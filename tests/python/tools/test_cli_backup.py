@@ -16,8 +16,8 @@ import pytest
 import aioraft
 from aioraft import _core
 from aioraft._cli import main
-from aioraft._cli._backup import Backup, Checked, Restored
 from aioraft._cli._command import ExitStatus as Status
+from aioraft._cli._disk._backup import Backup, Checked, Restored
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept

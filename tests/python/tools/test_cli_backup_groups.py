@@ -9,8 +9,8 @@ import pathlib
 import pytest
 
 import aioraft
-from aioraft._cli._backup import Backup, Restored
 from aioraft._cli._command import ExitStatus
+from aioraft._cli._disk._backup import Backup, Restored
 from aioraft.objects import Counter
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder, Kept

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from aioraft._cli import _drain
+from aioraft._cli._cluster import _drain
 from aioraft._cli._command import CommandError, ExitStatus
 
 WAITING = {"node": 1, "finished": False, "failed": False, "detail": ""}

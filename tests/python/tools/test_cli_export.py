@@ -19,8 +19,8 @@ import pytest
 import aioraft
 from aioraft._cli import main
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._content import records
-from aioraft._cli._import import _Line
+from aioraft._cli._data._content import records
+from aioraft._cli._data._import import _Line
 from aioraft._log._log import Log
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster

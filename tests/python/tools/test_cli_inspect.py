@@ -22,7 +22,7 @@ import pytest_asyncio
 import aioraft
 import make_archive
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._data_dir import Report
+from aioraft._cli._disk._data_dir import Report
 from banks import FORMER, POISON, Ledger
 from test_cli import command
 
@@ -228,7 +228,8 @@ def inspect_unprivileged(data_dir: pathlib.Path) -> subprocess.CompletedProcess[
     """Run `inspect` without the rights of root, who ignores file modes."""
     program = """
 import locale, os, shutil, sys  # argparse imports locale and shutil late, when the user "nobody" might lack access
-from aioraft._cli import _data_dir, main
+from aioraft._cli._disk import _data_dir
+from aioraft._cli import main
 if os.geteuid() == 0:
     os.setgroups([])
     os.setgid(65534)

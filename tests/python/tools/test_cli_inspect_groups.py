@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._data_dir import Report
+from aioraft._cli._disk._data_dir import Report
 from aioraft.testing.plugin import RaftCluster
 from machines import Kept
 from rooms import Room

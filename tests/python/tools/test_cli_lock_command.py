@@ -11,8 +11,8 @@ import sys
 
 import pytest
 
-from aioraft._cli import _locked_command
 from aioraft._cli._command import ExitStatus as Status
+from aioraft._cli._holding import _locked_command
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder
 from processes import DEADLINE_S

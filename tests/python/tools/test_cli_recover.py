@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._data_dir import Recovery
+from aioraft._cli._disk._data_dir import Recovery
 from aioraft.testing.plugin import RaftCluster
 from processes import DEADLINE_S, reserved_addresses
 from rooms import Room, groups_of, open_on_all

@@ -15,7 +15,7 @@ from aioraft import _cli
 from aioraft._cli import _files
 from aioraft._cli._command import CommandError, Subcommand
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._serve_node import _PrintableFormatter, _read_file
+from aioraft._cli._server._node import _PrintableFormatter, _read_file
 from processes import DEADLINE_S
 
 LATIN_1 = os.fsdecode("grün".encode("latin-1"))

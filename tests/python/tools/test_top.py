@@ -23,9 +23,9 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from aioraft._cli._cluster._members import CountedGroups, Member, Members, NodeStatus, Peer
+from aioraft._cli._cluster._top import NodeAnswer, Overview, PolledNode, Samples, overview, screen
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._members import CountedGroups, Member, Members, NodeStatus, Peer
-from aioraft._cli._top import NodeAnswer, Overview, PolledNode, Samples, overview, screen
 from processes import DEADLINE_S
 from served import Served, hears_hang_ups, three_served
 from test_cli import command

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from aioraft._cli._content import records
+from aioraft._cli._data._content import records
 from aioraft._cli._files import LineError
 from aioraft._codec._json import from_json, to_json
 

@@ -10,8 +10,8 @@ import pytest
 
 from aioraft._codec._results import STAMP_BYTES, bare, marked, parcel_of, result_decoder, stamped_shape
 from aioraft._codec._values import encoder
-from aioraft._replica._ledger import SavedLedger
-from aioraft._replica._receipts import Receipts
+from aioraft._replica._transactions._ledger import SavedLedger
+from aioraft._replica._transactions._receipts import Receipts
 from aioraft._wire._transactions import Receipt, RequestKey
 from records import BOLT, Item, doubled, migrated, record, renamed
 

@@ -9,8 +9,8 @@ import re
 import aioraft
 import aioraft.objects
 import aioraft.sync
-from aioraft._cli._kinds import KINDS
-from aioraft._cli._members import NodeStatus
+from aioraft._cli._cluster._members import NodeStatus
+from aioraft._cli._data._kinds import KINDS
 
 COUNTERS = pathlib.Path(__file__).parents[3] / "src/core/port/counters.rs"
 

@@ -16,7 +16,7 @@ import aioraft
 from aioraft._wire._entries import OBJECT, TIME
 from aioraft._wire._headers import command_header
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
-from aioraft.objects import _replicated as _schema
+from aioraft.objects._classes import _replicated as _schema
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
 

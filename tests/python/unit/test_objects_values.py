@@ -18,10 +18,10 @@ from aioraft._codec._composite import Reading
 from aioraft._codec._losses import losses
 from aioraft._codec._shapes import shape_of
 from aioraft._codec._values import decoder, encoder, writer
-from aioraft._replica._digests import ObjectDigests
+from aioraft._replica._checks._digests import ObjectDigests
 from aioraft.objects import Dict, List, Map, Objects, Table
-from aioraft.objects._methods import Methods
-from aioraft.objects._stored_types import types_of
+from aioraft.objects._classes._methods import Methods
+from aioraft.objects._classes._stored_types import types_of
 from replicas import alone, snapshot
 
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from aioraft._replica._ledger import SavedLedger
-from aioraft._replica._receipts import Receipts
+from aioraft._replica._transactions._ledger import SavedLedger
+from aioraft._replica._transactions._receipts import Receipts
 from aioraft._wire._transactions import Receipt, RequestKey, digest_key
 
 MARK, OTHER = b"callbody", b"elsebody"

@@ -12,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._serve_settings import (
+from aioraft._cli._server._settings import (
     SECTIONS,
     Http,
     Logging,

@@ -15,7 +15,7 @@ from ..._replica._objects import Objects
 from ..._replica._replica import Replica
 from ..._state_machine import StateMachine, _overrides, claim, is_claimed
 from ..._wire._metrics import LockMetrics
-from ...objects._replicated import UNATTACHED, Replicated
+from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls, ReplicaCalls
 
 if TYPE_CHECKING:

@@ -27,7 +27,7 @@ from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
 from ..._wire._questions import HasCopies, HasGroup, LifetimeOfKeys, WhyStopped
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
-from ...objects._replicated import Replicated
+from ...objects._classes._replicated import Replicated
 from .._calls import Calls
 from ._arrival import Arrival
 from ._group import Group, display_name, machine_of, make_state
@@ -36,7 +36,7 @@ from ._remote import Connections, RemoteGroup, close_all
 from ._table import check_group_id, outcome_timeout, remove_group
 
 if TYPE_CHECKING:
-    from ..._replica._replay import ReplayCheck
+    from ..._replica._checks._replay import ReplayCheck
 
 __all__ = ["Groups", "NodeGroups", "check_kind"]
 

@@ -23,7 +23,7 @@ from ..._runtime import runtime
 from ..._runtime._pacing import paced_calls
 from ..._session._session import Session
 from ..._wire._questions import WhyStopped
-from ...objects._replicated import UNATTACHED, Replicated
+from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls
 from ._group import STATE, Group, check_state, display_name, make_state
 

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from ..._errors import OutcomeUnknownError
 from ..._log._claims import Claim
-from ...objects._running_job import HELD_JOB, HeldJob
+from ...objects._queues._running_job import HELD_JOB, HeldJob
 from ._machines import Machine, Process
 from ._places import Place, describe_place
 from ._scheduler import Scheduler

@@ -22,8 +22,8 @@ from ..._log._log import Log
 from ..._log._moving import MovingLog
 from ..._log._route import Call, Compound, Plain, Request
 from ..._wire._entries import Data
-from ...objects._consumer import Consumer
-from ...objects._running_job import HeldJob
+from ...objects._queues._consumer import Consumer
+from ...objects._queues._running_job import HeldJob
 from ._borders import on_this_thread
 from ._call_faults import CallFaults, Step
 from ._loop import Loop

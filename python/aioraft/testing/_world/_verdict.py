@@ -7,8 +7,8 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from ..._replica._checks._comparison import Digests
 from ..._replica._compared_machine import digests_of
-from ..._replica._comparison import Digests
 from ..._replica._objects import Objects
 from ..._replica._replica import Replica
 from ._machines import Machine, Process, Site

@@ -17,11 +17,11 @@ from . import Outcomes, config_of, despite_faults
 
 BUGS = {
     "refusals-use-attempts": (
-        mock.patch("aioraft.objects._running_job._is_lack_of_room", lambda *_: False),
+        mock.patch("aioraft.objects._queues._running_job._is_lack_of_room", lambda *_: False),
         "set aside",
     ),
     "ended-jobs-make-no-room": (mock.patch("aioraft._replica._gate._bytes_of_ended_jobs", lambda _: 0), "flow"),
-    "long-rests": (mock.patch("aioraft.objects._rests._REST_S", 300), "flow"),
+    "long-rests": (mock.patch("aioraft.objects._queues._rests._REST_S", 300), "flow"),
 }
 
 ATTEMPTS = 5

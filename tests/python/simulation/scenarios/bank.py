@@ -46,12 +46,15 @@ class CarelessTeller(Teller):
 
 
 BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items()} | {
-    "phantom-in-a-range": (mock.patch("aioraft._replica._reader.narrowed", between_its_keys), "phantom in its range"),
+    "phantom-in-a-range": (
+        mock.patch("aioraft._replica._transactions._reader.narrowed", between_its_keys),
+        "phantom in its range",
+    ),
     "direct-reads-forgotten": (
         mock.patch("aioraft._transactions._direct.DirectCalls._note", lambda *_: None),
         "is_serializable",
     ),
-    "changes-not-undone": (mock.patch("aioraft._replica._past.Past._add", lambda *_: None), "did not exist"),
+    "changes-not-undone": (mock.patch("aioraft._replica._drafts._past.Past._add", lambda *_: None), "did not exist"),
 }
 
 

@@ -13,7 +13,7 @@ from . import config_of, despite_faults, node_or_client
 
 BUGS = {
     "dates-never-checked": (mock.patch.object(Upkeep, "find_dates", lambda *_: None), "outlived"),
-    "limit-never-set": (mock.patch("aioraft._replica._held.Held.set_limits", lambda *_: None), "too many"),
+    "limit-never-set": (mock.patch("aioraft._replica._contents._held.Held.set_limits", lambda *_: None), "too many"),
 }
 
 

@@ -11,10 +11,13 @@ from aioraft.testing import World
 from . import config_of, despite_faults, node_or_client
 
 BUGS = {
-    "new-node-not-caught-up": (mock.patch("aioraft.objects._feed.Feed._detach", lambda *_: None), "gap|behind"),
-    "snapshot-not-noticed": (mock.patch("aioraft.objects._audience.Audience.reset", lambda _: None), "gap|behind"),
-    "drops-not-noticed": (mock.patch("aioraft.objects._topic.Topic._has_dropped", lambda *_: False), "gap"),
-    "any-drop-counts": (mock.patch("aioraft.objects._topic._DROPPED_SUBJECTS_MAX", 0), "has missed nothing"),
+    "new-node-not-caught-up": (mock.patch("aioraft.objects._topics._feed.Feed._detach", lambda *_: None), "gap|behind"),
+    "snapshot-not-noticed": (
+        mock.patch("aioraft.objects._topics._audience.Audience.reset", lambda _: None),
+        "gap|behind",
+    ),
+    "drops-not-noticed": (mock.patch("aioraft.objects._topics._topic.Topic._has_dropped", lambda *_: False), "gap"),
+    "any-drop-counts": (mock.patch("aioraft.objects._topics._topic._DROPPED_SUBJECTS_MAX", 0), "has missed nothing"),
 }
 
 KEPT = 30

@@ -8,7 +8,7 @@ from unittest import mock
 
 import aioraft
 from aioraft.objects import List, Queue, current_job
-from aioraft.objects._queue_state import QueueState
+from aioraft.objects._queues._state import QueueState
 from aioraft.testing import World
 
 from . import Outcomes, config_of, despite_faults, node_or_client
@@ -27,7 +27,7 @@ BUGS = {
         mock.patch("aioraft._transactions._handlers.finish_in", finish_without_lease),
         "effects",
     ),
-    "ordering-keys-ignored": (mock.patch("aioraft.objects._queue_state._line_of", lambda it: it.id + " "), "order"),
+    "ordering-keys-ignored": (mock.patch("aioraft.objects._queues._state._line_of", lambda it: it.id + " "), "order"),
     "lines-not-restored": (
         mock.patch.object(QueueState, "_prepare_load", without_lines),
         "order|differ|KeyError|gives another result",

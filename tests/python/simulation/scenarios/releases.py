@@ -12,9 +12,12 @@ from aioraft.testing import World
 from . import Outcomes, config_of, despite_faults, node_or_client
 
 BUGS = {
-    "field-dropped-by-an-old-build": (mock.patch("aioraft.objects._builds.losses", lambda *_: ()), "differ|email"),
+    "field-dropped-by-an-old-build": (
+        mock.patch("aioraft.objects._classes._builds.losses", lambda *_: ()),
+        "differ|email",
+    ),
     "migrated-copies-not-compared": (
-        mock.patch("aioraft._replica._comparison.StateComparison.request", lambda *_: None),
+        mock.patch("aioraft._replica._checks._comparison.StateComparison.request", lambda *_: None),
         "opening.* differs",
     ),
 }

@@ -16,7 +16,7 @@ BUGS = {
     "unknown-fields-erased": (mock.patch("aioraft._codec._merging._is_unknown", lambda *_: False), _LOST),
     "values-not-translated": (mock.patch("aioraft._codec._translation.Translation.of", lambda _, data: data), _LOST),
     "migrated-values-do-not-wait": (
-        mock.patch("aioraft._replica._registrar.Registrar.behind", lambda *_: []),
+        mock.patch("aioraft._replica._builds._registrar.Registrar.behind", lambda *_: []),
         "cannot use the orders",
     ),
 }

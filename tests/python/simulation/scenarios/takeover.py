@@ -17,7 +17,7 @@ from . import Outcomes, config_of, despite_faults
 
 BUGS = {
     "keys-not-restored": (
-        mock.patch("aioraft._replica._receipts.Receipts.save", lambda _: iter(())),
+        mock.patch("aioraft._replica._transactions._receipts.Receipts.save", lambda _: iter(())),
         "applied twice|differs|replay",
     ),
     "node-stays-where-it-is": (mock.patch("aioraft._cluster._workers._keeper.chosen", list), "wrong process"),

@@ -11,8 +11,14 @@ from aioraft.testing import World
 from . import despite_faults, node_or_client
 
 BUGS = {
-    "only-the-host-records": (mock.patch("aioraft.objects._waiting.Changes.share", lambda _: None), "has a gap"),
-    "key-wakes-no-wait": (mock.patch("aioraft._replica._results._Watched.note_key", lambda *_: None), "is behind"),
+    "only-the-host-records": (
+        mock.patch("aioraft.objects._watching._waiting.Changes.share", lambda _: None),
+        "has a gap",
+    ),
+    "key-wakes-no-wait": (
+        mock.patch("aioraft._replica._serving._results._Watched.note_key", lambda *_: None),
+        "is behind",
+    ),
 }
 
 SETTLED = 20

@@ -1,0 +1,87 @@
+"""`aioraft drain`: has a node hand its votes over before it is stopped."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import time
+from typing import TYPE_CHECKING, Any, Final
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_node_arguments, call_cluster
+from .._output import printable
+
+if TYPE_CHECKING:
+    from aioraft import _core
+
+__all__ = ["COMMANDS"]
+
+_POLL_S: Final = 0.25
+_TAKEOVER_S: Final = 15.0
+"""How long a node that has answered may be away, while another worker starts it."""
+
+
+def _add_arguments(parser: argparse.ArgumentParser) -> None:
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument("--leave", action="store_true", help="have the cluster remove the node once it has stopped")
+    kinds.add_argument("--cancel", action="store_true", help="end the drain, so that the node may vote again")
+    add_node_arguments(parser, timeout=3600)
+
+
+def _wait(arguments: argparse.Namespace) -> dict[str, Any]:
+    """Return the node's last answer."""
+
+    def ask(client: _core.AdminClient, timeout: float) -> dict[str, Any]:
+        return client.cancel_drain(timeout) if arguments.cancel else client.drain(arguments.leave, timeout)
+
+    deadline = time.monotonic() + arguments.timeout
+    state, answered_at = call_cluster(arguments, ask, changes=False), time.monotonic()
+    while not (state["finished"] or state["failed"] or time.monotonic() >= deadline):
+        time.sleep(_POLL_S)
+        try:
+            state, answered_at = call_cluster(arguments, ask, changes=False), time.monotonic()
+        except CommandError:
+            if time.monotonic() >= answered_at + _TAKEOVER_S:
+                raise
+    return state
+
+
+def _run(arguments: argparse.Namespace) -> ExitStatus:
+    if len(arguments.nodes) > 1:
+        raise CommandError("--node must name only the node to drain", ExitStatus.USAGE)
+    state = _wait(arguments)
+    node, detail = state["node"], printable(state["detail"])
+    if not state["finished"]:
+        what = "may still be drained" if arguments.cancel else "is not drained, so keep its data directory"
+        status = ExitStatus.REFUSED if state["failed"] else ExitStatus.TIMED_OUT
+        raise CommandError(f"node {node} {what}: {detail}", status)
+    if arguments.cancel:
+        line = json.dumps({"cancelled": node}) if arguments.json else f"node {node} is not drained, and may vote"
+    elif arguments.json:
+        line = json.dumps({"drained": node, "keeps_votes": bool(detail)})
+    elif detail:
+        line = f"node {node} has handed over what it can, and must come back with its data directory: {detail}"
+    else:
+        line = f"node {node} is drained: nothing needs its vote"
+    sys.stdout.write(f"{line}\n")
+    return ExitStatus.OK
+
+
+_DRAIN = Subcommand(
+    name="drain",
+    summary="have a node hand its votes over, before it is stopped",
+    description="""\
+Has the node at --node hand its votes to other members, also those in groups, and waits while that makes progress. The
+node goes on serving calls, and gets no vote until --cancel, or until all processes that share it have ended. Use it in
+a preStop hook.
+
+The exit status is 0 once the drain has finished. If the command ends before that, the node goes on handing over: repeat
+it to wait again. Without --leave, a node keeps a vote that no other member can take. The command fails if the node's
+stop would then cost the cluster or a group its majority.
+""",
+    add_arguments=_add_arguments,
+    run=_run,
+)
+
+COMMANDS = (_DRAIN,)

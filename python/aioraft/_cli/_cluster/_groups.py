@@ -1,0 +1,157 @@
+"""`aioraft groups`: lists the groups of a cluster, or removes one."""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import json
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from aioraft._errors import format_bytes
+from aioraft._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_node_arguments, call_cluster, parse_group
+from .._output import columns, printable
+from .._parser import count
+from ._others import ask_others
+
+if TYPE_CHECKING:
+    from aioraft import _core
+
+    from ._members import Members, NodeStatus
+
+__all__ = ["COMMANDS"]
+
+
+def _groups_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--kind", default="", help="list only groups of this kind")
+    parser.add_argument("--name", metavar="TEXT", default="", help="list only groups with this text in their names")
+    parser.add_argument(
+        "--sort", choices=ORDERS, default="name", help="what to sort by: the largest or busiest come first"
+    )
+    parser.add_argument("--limit", metavar="COUNT", type=count, help="list no more groups than this")
+    parser.add_argument(
+        "--remove", metavar="KIND/NAME", type=parse_group, help="remove this group with its whole state"
+    )
+    parser.add_argument("--force", action="store_true", help="remove it without a majority of its copies")
+    add_node_arguments(parser, timeout=10)
+
+
+class _NodeGroups(NamedTuple):
+    """The groups that one node knows."""
+
+    node: int
+    rows: list[GroupRow]
+
+
+def _run(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.remove is None:
+        if arguments.force:
+            raise CommandError("--force belongs to --remove KIND/NAME", ExitStatus.USAGE)
+        return _show_groups(arguments)
+    if arguments.kind or arguments.name:
+        raise CommandError("--remove takes one group: leave out --kind and --name", ExitStatus.USAGE)
+    return _remove_group(arguments)
+
+
+def _remove_group(arguments: argparse.Namespace) -> ExitStatus:
+    group = arguments.remove
+    try:
+        call_cluster(
+            arguments, lambda client, timeout: client.remove_group(group, arguments.force, timeout), changes=True
+        )
+    except CommandError as error:
+        if error.status is not ExitStatus.UNKNOWN or arguments.force:
+            raise
+        advice = "A removal needs a majority of the group's copies. If that is lost for good, add --force"
+        raise CommandError(f"{error}. {advice}", error.status) from error
+    path = "/".join(group)
+    sys.stdout.write(json.dumps({"removed": path}) + "\n" if arguments.json else f"group {path!r} is removed\n")
+    return ExitStatus.OK
+
+
+def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
+    def query(client: _core.AdminClient, timeout: float) -> list[GroupRow]:
+        return client.groups(arguments.kind, arguments.name, timeout)
+
+    def query_first_node(client: _core.AdminClient, timeout: float) -> tuple[list[GroupRow], NodeStatus, Members]:
+        return (
+            query(client, timeout),
+            cast("NodeStatus", client.status(timeout)),
+            cast("Members", client.members(timeout)),
+        )
+
+    rows, status, members = call_cluster(arguments, query_first_node, changes=False)
+    answers, errors = [_NodeGroups(status["id"], rows)], list[str]()
+    if any(copy is None for *_, copy in rows) or ((health := status.get("group_health")) and health["failed"]):
+        others, errors = ask_others(arguments, members, status["id"], query, "does not list its groups")
+        answers += [_NodeGroups(*it) for it in others.items()]
+    groups = sorted(_merge_groups(answers), key=_SORT_KEYS[arguments.sort])
+    shown = groups[: arguments.limit]
+    if arguments.json:
+        result = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": errors}
+        lines = [json.dumps(result, indent=2)]
+    else:
+        lines = (
+            columns(_table_of_groups(shown))
+            if shown
+            else ["there is no such group" if arguments.kind or arguments.name else "there are no groups"]
+        )
+        lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
+        lines += [printable(error) for error in errors]
+    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    return ExitStatus.OK
+
+
+def _merge_groups(answers: Sequence[_NodeGroups]) -> list[GroupInfo]:
+    """Return the groups of the first answer. Each has the figures of a failed copy, or else of the first copy."""
+    groups_by_id = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
+    for answer in answers[1:]:
+        for row in answer.rows:
+            known, other = groups_by_id.get(row[0]), group_info_from_core(row, answer.node)
+            if known is not None and (known.node is None or (other.has_failed and not known.has_failed)):
+                groups_by_id[row[0]] = other
+    return list(groups_by_id.values())
+
+
+_SORT_KEYS: dict[str, Callable[[GroupInfo], tuple[object, ...]]] = {
+    "name": lambda it: (it.kind, it.name),
+    "size": lambda it: (-(it.size_bytes or 0), it.kind, it.name),
+    "rate": lambda it: (-(it.commands_per_s or 0), it.kind, it.name),
+}
+
+
+def _table_of_groups(groups: Sequence[GroupInfo]) -> Iterator[tuple[object, ...]]:
+    has_failures = any(it.has_failed for it in groups)
+    yield ("kind", "name", "leader", "members", "size", "commands/s", *(("state",) if has_failures else ()))
+    for it in groups:
+        leader = "-" if it.leader is None else str(it.leader)
+        members = ",".join(map(str, it.members))
+        size = "-" if it.size_bytes is None else format_bytes(it.size_bytes)
+        rate = "-" if it.commands_per_s is None else f"{it.commands_per_s:.1f}"
+        state = f"has failed on node {it.node}: see its log" if it.has_failed else ""
+        yield (it.kind, it.name, leader, members, size, rate, *((state,) if has_failures else ()))
+
+
+_GROUPS = Subcommand(
+    name="groups",
+    summary="list the groups with their leaders, sizes and rates, or remove one",
+    description="""\
+Lists the groups of a cluster: their leaders, their members, the size of their logs and snapshots on the node that is
+asked, and how many commands a second that node has applied to each lately.
+
+A node knows this of the groups of which it has a copy. For other groups, the other nodes are asked as well. "-" stands
+for what is not known, such as the leader of a group that has none.
+
+--remove removes a group from all nodes, for good. --force is safe only if its missing copies never run again: copies
+that are only cut off go on acknowledging writes, which are lost.
+""",
+    add_arguments=_groups_arguments,
+    run=_run,
+)
+
+
+COMMANDS = (_GROUPS,)

@@ -1,0 +1,196 @@
+"""`aioraft locks`: shows who holds what, and releases locks."""
+
+from __future__ import annotations
+
+import argparse
+import dataclasses
+import json
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, TypeAlias, cast
+
+from aioraft._log._claims import LockHolder, holder_from_core
+from aioraft._wire._admin import AdminError
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import (
+    add_group_argument,
+    add_node_arguments,
+    call_cluster,
+)
+from .._output import columns, printable
+from ._others import ask_others
+
+if TYPE_CHECKING:
+    from aioraft import _core
+
+    from ._members import Members, NodeStatus
+
+__all__ = ["COMMANDS", "HOLDERS_MAX", "HeldIn", "fetch_group_holders"]
+
+
+HOLDERS_MAX = 5000
+"""How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""
+
+HeldIn: TypeAlias = tuple[str | None, LockHolder]
+"""A group as "kind/name", or None for the cluster's own log, and the holder of a lock in it."""
+
+_GroupLocks: TypeAlias = tuple[list[tuple[str, int, tuple[str, int, int, int | None, int, str]]], bool, bool]
+
+_KINDS = ("lock", "semaphore", "election", "every", "cron", "presence", "share", "shard")
+
+
+def _listing_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("text", metavar="TEXT", nargs="?", default="", help="list only locks with this in their names")
+    add_node_arguments(parser, timeout=5)
+    parser.add_argument("--release", metavar="NAME", help="release this lock, which its holder then loses")
+    add_group_argument(parser)
+    parser.add_argument(
+        "--kind",
+        choices=_KINDS,
+        metavar="KIND",
+        default="lock",
+        help="what is to be released: %(choices)s (default: %(default)s)",
+    )
+    parser.add_argument("--token", type=int, help="the fencing token of the holder, where there are several")
+    parser.add_argument(
+        "--with-others",
+        action="store_true",
+        help="release it even if its holder is a client, which then loses all its other locks",
+    )
+
+
+def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.release is not None:
+        if arguments.text:
+            raise CommandError(f"--release takes one name, and {arguments.text!r} is another", ExitStatus.USAGE)
+        return _release(arguments)
+    own, is_truncated = _fetch_matching(arguments, arguments.text)
+    held: list[HeldIn] = [(arguments.group and "/".join(arguments.group), it) for it in own]
+    errors: list[str] = []
+    if arguments.group is None:
+        in_groups, has_more, errors = fetch_group_holders(arguments, arguments.text)
+        held, is_truncated = held + in_groups, is_truncated or has_more
+    if arguments.json:
+        locks = [{**dataclasses.asdict(it), "group": group} for group, it in held]
+        lines = [
+            json.dumps({"locks": locks, "more": is_truncated} | ({"troubles": errors} if errors else {}), indent=2)
+        ]
+    else:
+        none = f"no lock with {arguments.text!r} in its name is held" if arguments.text else "no lock is held"
+        has_groups = len(held) > len(own)
+        lines = columns(row if has_groups else row[1:] for row in _table_of_locks(held)) if held else [none]
+        lines += ["and more: the list is truncated"] if is_truncated else []
+        lines += [printable(error) for error in errors]
+    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    return ExitStatus.OK
+
+
+def fetch_group_holders(arguments: argparse.Namespace, text: str) -> tuple[list[HeldIn], bool, list[str]]:
+    """Return the holders in all groups of the locks with `text` in their names, whether some may be missing, and
+    which nodes did not answer.
+    """
+    failure = "does not list the locks of its groups"
+
+    def query(client: _core.AdminClient, timeout: float) -> _GroupLocks:
+        return client.group_locks(text, timeout)
+
+    def query_all(client: _core.AdminClient, timeout: float) -> tuple[dict[int, _GroupLocks], list[str]]:
+        status = cast("NodeStatus", client.status(timeout))
+        node, counts = status["id"], status["groups"]
+        if counts is None or not counts["known"]:
+            return {}, []
+        own: dict[int, _GroupLocks] = {}
+        own_errors: list[str] = []
+        try:
+            own[node] = query(client, timeout)
+        except AdminError as error:
+            own_errors.append(f"node {node} {failure}: {error}")
+        if own and counts["copies"] >= counts["known"]:
+            return own, []
+        others, errors = ask_others(arguments, cast("Members", client.members(timeout)), node, query, failure)
+        return own | others, own_errors + errors
+
+    answers, errors = call_cluster(arguments, query_all, changes=False)
+    held: list[HeldIn] = []
+    sources: dict[str, tuple[int, int]] = {}
+    for node, (rows, _, _) in answers.items():
+        for group, source, row in rows:
+            # What a node has heard from another one is older than that node's own answer. One copy speaks for a group.
+            if (source == node or source not in answers) and sources.setdefault(group, (node, source)) == (
+                node,
+                source,
+            ):
+                held.append((group, holder_from_core(row)))
+    has_more = any(is_cut or (errors and lacks_reported) for _, is_cut, lacks_reported in answers.values())
+    return sorted((it for it in held if text in it[1].name), key=lambda it: it[0] or ""), has_more, errors
+
+
+def _fetch_matching(arguments: argparse.Namespace, text: str) -> tuple[list[LockHolder], bool]:
+    """Return the holders of the locks with `text` in their names, and whether some may be missing."""
+    held, is_truncated = fetch_holders(arguments, "")
+    held = [it for it in held if text in it.name]
+    if text and is_truncated:  # a node finds a whole name even beyond the end of its list
+        exact = [it for kind in _KINDS for it in fetch_holders(arguments, f"{kind}:{text}")[0]]
+        held = exact + [it for it in held if it.name != text]
+    return held, is_truncated
+
+
+def fetch_holders(arguments: argparse.Namespace, name: str) -> tuple[list[LockHolder], bool]:
+    """Return the holders of the lock `name`, or of all locks if `name` is empty, and whether some are missing."""
+    group: tuple[str, str] | None = arguments.group
+    rows, is_truncated = call_cluster(
+        arguments, lambda client, timeout: client.locks(HOLDERS_MAX, name, timeout, group), changes=False
+    )
+    return [holder_from_core(row) for row in rows], is_truncated
+
+
+def _release(arguments: argparse.Namespace) -> ExitStatus:
+    what, name = f"{arguments.kind} {arguments.release!r}", f"{arguments.kind}:{arguments.release}"
+    held, _ = fetch_holders(arguments, name)
+    matching = [it for it in held if arguments.token in (None, it.token)]
+    token_hints = "; ".join(f"--token {it.token} for {it}" for it in held)
+    if not held:
+        raise CommandError(f"{what}: no node or client holds it", ExitStatus.REFUSED)
+    if not matching:
+        raise CommandError(f"{what}: no holder has the token {arguments.token}; give {token_hints}", ExitStatus.REFUSED)
+    if len(matching) > 1 and arguments.token is None:
+        raise CommandError(
+            f"{what} has {len(matching)} holders: say which one loses it, {token_hints}", ExitStatus.REFUSED
+        )
+    holder = matching[0]  # several can match: a semaphore's holders share a token if one entry granted it to them
+    call_cluster(
+        arguments,
+        lambda client, timeout: client.release(name, holder.token, arguments.with_others, timeout, arguments.group),
+        changes=True,
+    )
+    released = json.dumps({"released": dataclasses.asdict(holder)}, indent=2)
+    sys.stdout.write(f"{released if arguments.json else f'{what} is released; it was held by {holder}'}\n")
+    return ExitStatus.OK
+
+
+def _table_of_locks(held: list[HeldIn]) -> Iterator[tuple[object, ...]]:
+    yield ("group", "kind", "name", "holder", "held for", "waiting", "token", "note")
+    for group, it in held:
+        since = "not known" if it.held_s is None else f"{it.held_s:.0f} s"
+        yield (group or "-", it.kind, it.name, it.who, since, it.waiting, it.token, it.note)
+
+
+_LOCKS = Subcommand(
+    name="locks",
+    summary="show who holds which lock in a running cluster, or release one",
+    description="""\
+Shows who holds which lock, semaphore, election or timer, in the cluster's own log and in all groups. For groups
+without a copy on the node that is asked, the other nodes are asked as well.
+
+A lock of a group is released with --group.
+With --release the holder loses a lock, and the next waiter gets it. The holder's work is cancelled, but the next
+holder may already have begun: so what the lock protects has to check the fencing token.
+A lock that was taken less than its time to live ago is not released yet: the error says when to try again.
+""",
+    add_arguments=_listing_arguments,
+    run=_show_locks,
+)
+
+
+COMMANDS = (_LOCKS,)

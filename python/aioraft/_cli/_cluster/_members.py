@@ -1,0 +1,617 @@
+"""Commands for a running cluster: `aioraft status` and `members` show it; `add`, `remove`, `snapshot` and
+others act on it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
+
+from aioraft._errors import format_bytes
+from aioraft._wire._admin import AdminError
+from aioraft._wire._status import MemoryStatus, failures_tolerated
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
+from .._output import columns, sections
+from .._parser import member, node_address, node_id
+
+if TYPE_CHECKING:
+    from aioraft import _core
+
+__all__ = [
+    "COMMANDS",
+    "CountedGroups",
+    "HealthOfGroups",
+    "Member",
+    "Members",
+    "NodeMemory",
+    "NodeStatus",
+    "Peer",
+    "StatusAnswer",
+    "resolve_member_ids",
+    "role_of",
+]
+
+
+def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
+    add_node_arguments(parser, timeout=5)
+
+
+def _show_status(arguments: argparse.Namespace) -> ExitStatus:
+    status = call_cluster(arguments, _fetch_status, changes=False)
+    text = json.dumps(status, indent=2) + "\n" if arguments.json else sections(_status_sections(status))
+    sys.stdout.write(text)
+    health = status["group_health"]
+    is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
+    return ExitStatus.PROBLEM_FOUND if is_troubled else ExitStatus.OK
+
+
+def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
+    status, membership = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
+    voters = [it for it in membership["members"] if it["votes"]]
+    connected = sum(it["connected"] for it in voters)
+    in_groups = None if status["group_health"] is None else status["group_health"]["failures_tolerated"]
+    own = next((it["metadata"] for it in membership["members"] if it["id"] == status["id"]), dict[str, str]())
+    return {
+        **status,
+        # After a rollback, the former release clears only the departure.
+        "drain": own.get("aioraft.drain") if "aioraft.departure" in own else None,
+        "voters": len(voters),
+        "voters_connected": connected,
+        "failures_tolerated": failures_tolerated(len(voters), connected, in_groups),
+    }
+
+
+_STATUS = Subcommand(
+    name="status",
+    summary="show the status of a running node",
+    description="""\
+Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
+connections to the others. Of several nodes it asks the first that can be reached.
+
+Ends with status 1 if the node knows of no leader, or if any group of the cluster has failed or has no leader.
+""",
+    add_arguments=_add_query_arguments,
+    run=_show_status,
+)
+
+
+def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
+    starts = f"started {status['boot']} time{'s' if status['boot'] != 1 else ''}"
+    yield "node", [f"{status['id']} of cluster {status['cluster']!r} at {status['address']}, {starts}"]
+    yield "version", [f"aioraft {status['version']}"]
+    yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
+    if status["trouble"] is not None:
+        yield "trouble", [status["trouble"]]
+    if status["drain"] is not None:
+        leaves = ", and is removed once it has stopped" if status["drain"] == "leaves" else ""
+        yield "drain", [f"this node hands its votes over{leaves}; `aioraft drain --cancel` ends that"]
+    yield "voters", [_voters_line(status)]
+    if status["difference"] is not None:
+        yield "difference", [f"the copies of the state differ: {status['difference']}"]
+    if logs := status["unswitched_logs"]:
+        waiting = f"the ready-made objects in {logs} of this node's logs wait for `aioraft switch`"
+        yield "switch", [waiting, "it keeps fields safe from rollbacks, and ends the way back to aioraft c65567d6"]
+    if (memory := status["memory"]) is not None:
+        trouble = status["memory_trouble"]
+        yield "memory", [_memory_line(memory), *([] if trouble is None else [trouble])]
+    yield "log", list(_log_lines(status))
+    snapshot = f"of entry {status['snapshot_index']}, {format_bytes(status['snapshot_bytes'])}"
+    yield "snapshot", [snapshot if status["snapshot_index"] else "none yet"]
+    yield "proposals", [f"{status['pending_proposals']} of this node pending, {status['reproposals']} sent again"]
+    took = f"the last took {_format_ms(status['fsync_last_ns'])}, the longest {_format_ms(status['fsync_max_ns'])}"
+    yield "fsyncs", [f"{status['fsyncs']}; {took}" if status["fsyncs"] else "none yet"]
+    if status["groups"] is not None and status["groups"]["known"]:
+        yield "groups", [_groups_line(status["groups"], status["group_health"])]
+    if status["peers"]:
+        yield "peers", columns(_peer_rows(status))
+
+
+def _voters_line(status: StatusAnswer) -> str:
+    voters, connected, tolerated = (status[key] for key in ("voters", "voters_connected", "failures_tolerated"))
+    if connected <= voters // 2:
+        return (
+            f"{connected} of {voters} are connected: no majority, so nothing can be changed. Start the others again; "
+            "if their disks are lost, see `aioraft recover`"
+        )
+    where = ", in the weakest group" if tolerated < failures_tolerated(voters, connected, None) else ""
+    return f"{connected} of {voters} are connected; failures tolerated: {tolerated}{where}"
+
+
+def _memory_line(memory: NodeMemory) -> str:
+    figures = MemoryStatus(**memory)
+    return (
+        f"{format_bytes(figures.used_bytes)} of {format_bytes(figures.limit_bytes)}; objects have "
+        f"{format_bytes(figures.state_bytes)}, and may grow to {format_bytes(figures.state_limit_bytes)}"
+    )
+
+
+def _groups_line(counts: CountedGroups, health: HealthOfGroups | None) -> str:
+    text = f"{counts['known']}; this node leads {counts['led']}"
+    if leaderless := (health or counts)["leaderless"]:
+        text += f"; {leaderless} without a leader"
+    if counts["failed"]:
+        text += f"; the state of {counts['failed']} has failed on this node: see its log"
+    return text
+
+
+def _leader_suffix(status: StatusAnswer) -> str:
+    leader = status["leader"]
+    return "" if leader == status["id"] else "; no leader is known" if leader is None else f"; node {leader} leads"
+
+
+def _peer_rows(status: StatusAnswer) -> Iterator[tuple[object, ...]]:
+    # Only the leader knows how much of the log each peer has.
+    is_leader = status["leader"] == status["id"]
+    yield ("node", "address", *(("holds", "sent as") if is_leader else ()), "connection")
+    for peer in status["peers"]:
+        matched = "" if peer["matched"] is None else peer["matched"]
+        connection = "up" if peer["connected"] else peer["trouble"] or "down"
+        yield (peer["id"], peer["address"], *((matched, peer["state"] or "") if is_leader else ()), connection)
+
+
+def _log_lines(status: StatusAnswer) -> Iterator[str]:
+    if status["last_index"] < status["first_index"]:
+        yield f"no entries, begins at {status['first_index']}"
+    else:
+        yield f"entries {status['first_index']} to {status['last_index']}, {format_bytes(status['log_bytes'])} on disk"
+    behind = status["applied"] - status["python_applied"]
+    yield f"committed through {status['commit']}, applied through {status['python_applied']}" + (
+        f" ({behind} wait for the application)" if behind > 0 else ""
+    )
+
+
+def _format_ms(nanoseconds: int) -> str:
+    return f"{nanoseconds / 1e6:.1f} ms"
+
+
+def _show_members(arguments: argparse.Namespace) -> ExitStatus:
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
+    lines = [json.dumps(membership, indent=2)] if arguments.json else columns(_table_of_members(membership))
+    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    return ExitStatus.OK
+
+
+_MEMBERS = Subcommand(
+    name="members",
+    summary="show who belongs to a running cluster",
+    description="""\
+Shows who belongs to a running cluster, as far as the node that is asked knows: ids, addresses, who votes, who leads. Of
+several nodes it asks the first that can be reached.
+""",
+    add_arguments=_add_query_arguments,
+    run=_show_members,
+)
+
+
+def _table_of_members(membership: Members) -> Iterator[tuple[object, ...]]:
+    has_metadata = any(it["metadata"] for it in membership["members"])
+    yield ("node", "address", "role", "connection", "identity", *(("metadata",) if has_metadata else ()))
+    for it in membership["members"]:
+        metadata = ", ".join(f"{key}={value}" for key, value in it["metadata"].items())
+        identity = it["identity"] or "not known yet"
+        connection = "up" if it["connected"] else "down"
+        address = it["address"] or "not known"
+        yield (it["id"], address, role_of(it, membership), connection, identity, *((metadata,) if has_metadata else ()))
+
+
+def role_of(member: Member, membership: Members) -> str:
+    return "leader" if member["id"] == membership["leader"] else "voter" if member["votes"] else "learner"
+
+
+class Peer(TypedDict):
+    """What the node knows of another one: fields of `aioraft.PeerStatus`."""
+
+    id: int
+    address: str
+    connected: bool
+    trouble: str | None
+    matched: int | None
+    state: str | None
+
+
+class CountedGroups(TypedDict):
+    """How many groups there are: fields of `aioraft.GroupCounts`."""
+
+    known: int
+    copies: int
+    led: int
+    leaderless: int
+    failed: int
+
+
+class HealthOfGroups(TypedDict):
+    """The state of all groups of the cluster: fields of `aioraft.GroupHealth`."""
+
+    leaderless: int
+    failed: int
+    failures_tolerated: int
+    commits_per_s: int
+    trouble: str | None
+
+
+class NodeMemory(TypedDict):
+    """The fields of `aioraft.MemoryStatus`."""
+
+    limit_bytes: int
+    used_bytes: int
+    spare_bytes: int
+    state_bytes: int
+    common_bytes: int
+    capacity_bytes: int
+    max_state_bytes: int | None
+
+
+class NodeStatus(TypedDict):
+    """The status of a node. Keys without a description are the fields of `aioraft.Status` with the same names."""
+
+    cluster: str
+    """The name of the cluster."""
+    id: int
+    address: str
+    version: str
+    """The version of aioraft."""
+    role: str
+    term: int
+    leader: int | None
+    trouble: str | None
+    """Says why there is no leader, which nodes cannot be reached, and which groups have failed or have no leader."""
+    difference: str | None
+    unswitched_logs: int
+    """How many of the node's logs, its own and those of its groups, wait for `aioraft switch`."""
+    memory: NodeMemory | None
+    """None from a node of an older version."""
+    memory_trouble: str | None
+    commit: int
+    applied: int
+    python_applied: int
+    first_index: int
+    last_index: int
+    snapshot_index: int
+    snapshot_bytes: int
+    timestamp_ns: int
+    boot: int
+    pending_proposals: int
+    reproposals: int
+    duplicates_skipped: int
+    fsyncs: int
+    fsync_last_ns: int
+    fsync_max_ns: int
+    log_bytes: int
+    groups: CountedGroups | None
+    """None from a node of an older version."""
+    group_health: HealthOfGroups | None
+    """None without groups, and from a node of an older version."""
+    peers: list[Peer]
+
+
+class StatusAnswer(NodeStatus):
+    """`NodeStatus`, and figures about the members that the node knows."""
+
+    drain: str | None
+    """After `aioraft drain`, "closes"; with `--leave`, "leaves". None if the node is not drained."""
+    voters: int
+    """The number of members that vote."""
+    voters_connected: int
+    """How many of them this node is connected to, itself included."""
+    failures_tolerated: int
+    """How many connected voters may fail before the cluster, or its weakest group, stops."""
+
+
+class Member(TypedDict):
+    """A member of a cluster."""
+
+    id: int
+    address: str
+    votes: bool
+    """Whether it votes; otherwise it is a learner."""
+    connected: bool
+    """Whether the node that was asked is connected to this member. True for that node itself."""
+    identity: str | None
+    """The identity of its data directory: 32 hexadecimal digits; None until it has connected."""
+    metadata: dict[str, str]
+
+
+class Members(TypedDict):
+    """Who belongs to a cluster, as far as the node that was asked knows."""
+
+    leader: int | None
+    incarnation: int
+    """Counts removals of members, and recoveries of the cluster."""
+    members: list[Member]
+
+
+# Commands that change the members
+
+
+_Change: TypeAlias = tuple[str, int, str, dict[str, str] | None]
+"""A change as `AdminClient.change` takes it: what to do, the member's id (0: the cluster chooses one), its address, and
+its metadata."""
+
+
+def _add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("address", metavar="HOST:PORT", type=node_address, help="where the other nodes will reach it")
+    parser.add_argument("--id", metavar="ID", type=node_id, default=0, help="its id; the cluster chooses one otherwise")
+    parser.add_argument(
+        "--metadata",
+        metavar="KEY=VALUE",
+        type=_parse_key_value,
+        action="append",
+        default=[],
+        help="metadata of the node, which all nodes can read; repeat the option for several",
+    )
+    add_node_arguments(parser, timeout=30)
+
+
+def _add(arguments: argparse.Namespace) -> ExitStatus:
+    existing = _find_existing_member(arguments)
+    number = arguments.id if existing is None else existing["id"]
+    (added,) = _change_members(arguments, [("add", number, arguments.address, dict(arguments.metadata))])
+    if not arguments.json:
+        sys.stdout.write(f"node {added} {_added_message(arguments.address, added, existing)}\n")
+    return ExitStatus.OK
+
+
+def _added_message(address: str, number: int, existing: Member | None) -> str:
+    if existing and existing["votes"]:
+        return "is a member already, and votes"
+    vote = f"give it a vote with `aioraft promote {number}`"
+    if existing and existing["identity"]:
+        return f"is a member already: {vote}"
+    return f"may join, without a vote: start it at {address} with id={number}, and {vote}"
+
+
+def _find_existing_member(arguments: argparse.Namespace) -> Member | None:
+    """Return the member that `aioraft add` describes, if it was added before.
+
+    Raises CommandError if another member has its id, or a connected one has its address.
+    """
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
+    for it in membership["members"]:
+        if it["id"] == arguments.id:
+            if it["address"] == arguments.address:
+                return it
+            raise CommandError(
+                f"node {it['id']} is a member already, reached at {it['address']}: leave out --id to have the cluster "
+                "choose another one",
+                ExitStatus.REFUSED,
+            )
+    for it in membership["members"]:
+        if it["address"] == arguments.address:
+            # A learner at this address: assume that the answer to an earlier `aioraft add` for it was lost.
+            if arguments.id == 0 and not it["votes"]:
+                return it
+            # A new node may take the address of one that is gone.
+            if it["connected"]:
+                raise CommandError(
+                    f"node {it['id']} runs at {it['address']}: give the new one an address of its own",
+                    ExitStatus.REFUSED,
+                )
+    return None
+
+
+def _ids_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("ids", metavar="ID", nargs="+", type=member, help="ids or names of nodes, changed together")
+    parser.add_argument(
+        "--force", action="store_true", help="do it even if no majority of the voters would remain reachable"
+    )
+    add_node_arguments(parser, timeout=30)
+
+
+def _promote(arguments: argparse.Namespace) -> ExitStatus:
+    return _change_each(arguments, "promote", "votes now")
+
+
+def _demote(arguments: argparse.Namespace) -> ExitStatus:
+    return _change_each(arguments, "demote", "is a learner now, and does not vote")
+
+
+def _remove(arguments: argparse.Namespace) -> ExitStatus:
+    return _change_each(arguments, "remove", "is no longer a member, and its id is never used again")
+
+
+def _change_each(arguments: argparse.Namespace, action: str, success_text: str) -> ExitStatus:
+    wanted = resolve_member_ids(arguments, arguments.ids)
+    ids = _change_members(arguments, [(action, number, "", {}) for number in wanted], force=arguments.force)
+    if not arguments.json:
+        sys.stdout.write("".join(f"node {number} {success_text}\n" for number in ids))
+    return ExitStatus.OK
+
+
+def _change_members(arguments: argparse.Namespace, changes: list[_Change], *, force: bool = False) -> list[int]:
+    """Make the changes together, and return the ids of the members."""
+    try:
+        index, ids = call_cluster(
+            arguments, lambda client, timeout: client.change(changes, timeout, force), changes=True
+        )
+    except CommandError as error:
+        # The leader's message names the Python argument `force`; here the option is `--force`.
+        raise CommandError(str(error).replace("; force makes", "; --force makes"), error.status) from error
+    if arguments.json:
+        sys.stdout.write(json.dumps({"ids": ids, "index": index}) + "\n")
+    return ids
+
+
+def _parse_key_value(text: str) -> tuple[str, str]:
+    key, equals, value = text.partition("=")
+    if not key or not equals:
+        raise argparse.ArgumentTypeError(f"{text!r} is not KEY=VALUE")
+    return key, value
+
+
+def _transfer_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("to", metavar="ID", nargs="?", type=member, help="id or name of the node that is to lead")
+    add_group_argument(parser)
+    add_node_arguments(parser, timeout=10)
+
+
+def _transfer(arguments: argparse.Namespace) -> ExitStatus:
+    to = None if arguments.to is None else resolve_member_ids(arguments, [arguments.to])[0]
+    leader = call_cluster(
+        arguments, lambda client, timeout: client.transfer_leader(to, timeout, arguments.group), changes=True
+    )
+    if to is not None and leader != to:
+        raise CommandError(
+            f"node {leader} leads, not node {to}: another leadership transfer came first", ExitStatus.REFUSED
+        )
+    what = "" if arguments.group is None else " group {1!r} of {0!r}".format(*arguments.group)
+    sys.stdout.write(json.dumps({"leader": leader}) + "\n" if arguments.json else f"node {leader} leads{what}\n")
+    return ExitStatus.OK
+
+
+def _snapshot_arguments(parser: argparse.ArgumentParser) -> None:
+    add_group_argument(parser)
+    add_node_arguments(parser, timeout=60)
+
+
+def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
+    def take(client: _core.AdminClient, timeout: float) -> tuple[int, int, list[tuple[str, AdminError]]]:
+        index = client.snapshot(timeout, arguments.group)
+        groups = [] if arguments.group else _groups_with_copy(client, timeout)
+        failures = list(filter(None, _snapshot_groups(client, groups, timeout)))
+        return index, len(groups) - len(failures), failures
+
+    index, groups, failures = call_cluster(arguments, take, changes=True)
+    text = f"a snapshot of entry {index} is on the node's disk"
+    text += f", and those of {groups} group{'s' if groups > 1 else ''}" if groups else ""
+    if failures:
+        more = f", nor of {len(failures) - 1} other groups" if len(failures) > 1 else ""
+        name, error = failures[0]
+        raise CommandError(
+            f"{text}; there is no snapshot of the group {name}: {error}{more}", exit_status_of_admin(error)
+        )
+    if arguments.json:
+        text = json.dumps({"index": index} | ({"groups": groups} if groups else {}))
+    sys.stdout.write(f"{text}\n")
+    return ExitStatus.OK
+
+
+def _groups_with_copy(client: _core.AdminClient, timeout: float) -> list[tuple[str, str]]:
+    """Return the groups of which the node has a copy (a replica)."""
+    try:
+        return [(kind, name) for _, kind, name, _, copy in client.groups("", "", timeout) if copy is not None]
+    except AdminError as error:
+        if error.kind == "unsupported":  # an earlier version, which has no groups
+            return []
+        raise
+
+
+def _snapshot_groups(
+    client: _core.AdminClient, groups: list[tuple[str, str]], timeout: float
+) -> Iterator[tuple[str, AdminError] | None]:
+    """Have the node take a snapshot of each group. Yield None for a success, else the group's name and the error."""
+    from concurrent.futures import ThreadPoolExecutor  # most commands do not need it
+
+    def take(group: tuple[str, str]) -> tuple[str, AdminError] | None:
+        try:
+            client.snapshot(timeout, group)
+        except AdminError as error:
+            return "/".join(group), error
+        return None
+
+    with ThreadPoolExecutor(_SNAPSHOTS_AT_ONCE) as threads:  # the node writes them to its disk together
+        yield from threads.map(take, groups)
+
+
+_SNAPSHOTS_AT_ONCE = 16
+
+
+def resolve_member_ids(arguments: argparse.Namespace, ids_or_names: Iterable[int | str]) -> list[int]:
+    """Return the ids of members that are given by id or name. Raises CommandError."""
+    wanted = list(dict.fromkeys(ids_or_names))
+    if all(isinstance(it, int) for it in wanted):
+        return cast("list[int]", wanted)
+    membership = cast(
+        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
+    )
+    by_name: dict[str, list[int]] = {}
+    for entry in membership["members"]:
+        if "name" in entry["metadata"]:
+            by_name.setdefault(entry["metadata"]["name"], []).append(entry["id"])
+    ids: list[int] = []
+    for it in wanted:
+        matching_ids = [it] if isinstance(it, int) else by_name.get(it, [])
+        if not matching_ids:
+            names = f"their names are {', '.join(by_name)}" if by_name else "none of them has a name"
+            raise CommandError(f"{it!r} is not a member's id or name: {names}", ExitStatus.REFUSED)
+        if len(matching_ids) > 1:
+            raise CommandError(
+                f"nodes {' and '.join(map(str, matching_ids))} have the name {it!r}: give an id", ExitStatus.REFUSED
+            )
+        ids += matching_ids
+    return list(dict.fromkeys(ids))
+
+
+COMMANDS = (
+    _STATUS,
+    _MEMBERS,
+    Subcommand(
+        name="add",
+        summary="let a new node join a running cluster",
+        description="""\
+Lets a new node join a running cluster, without a vote: it is sent the log and follows it. Start it afterwards, with its
+id, its address, and the existing members. Ids of removed nodes are never used again.
+""",
+        add_arguments=_add_arguments,
+        run=_add,
+    ),
+    Subcommand(
+        name="promote",
+        summary="give learners a vote",
+        description="""\
+Gives learners a vote when they have caught up. Those that have not caught up in time stay learners.
+""",
+        add_arguments=_ids_arguments,
+        run=_promote,
+    ),
+    Subcommand(
+        name="demote",
+        summary="make voters learners",
+        description="""\
+Makes voters learners: they follow the log and do not vote. A leader first transfers leadership.
+""",
+        add_arguments=_ids_arguments,
+        run=_demote,
+    ),
+    Subcommand(
+        name="remove",
+        summary="remove members from a running cluster for good",
+        description="""\
+Removes members from a running cluster for good, whether they run or not: their ids are never used again, and a node
+that was removed stops. A leader first transfers leadership. A removal that would leave the leader without a connected
+majority of the voters is refused, because nothing could be changed after it.
+""",
+        add_arguments=_ids_arguments,
+        run=_remove,
+    ),
+    Subcommand(
+        name="transfer",
+        summary="transfer leadership to another node",
+        description="""\
+Transfers leadership to the named node, or else to the voter with the longest log. Any node may be asked: if it does
+not lead, the command asks the leader. Proposals continue meanwhile.
+
+The nodes spread the leaders of groups by themselves: with --group, another node may lead again after ten seconds.
+""",
+        add_arguments=_transfer_arguments,
+        run=_transfer,
+    ),
+    Subcommand(
+        name="snapshot",
+        summary="have a node take a snapshot",
+        description="""\
+Has a node take a snapshot of its state machine and of its groups, and waits until they are on that node's disk; the log
+is then compacted. Only one node takes a snapshot: of several nodes, the first that can be reached.
+""",
+        add_arguments=_snapshot_arguments,
+        run=_take_snapshot,
+    ),
+)

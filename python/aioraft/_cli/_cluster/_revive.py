@@ -1,0 +1,66 @@
+"""`aioraft revive`: continues a group that has lost its majority for good."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from typing import Any
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_node_arguments, call_cluster, parse_group
+
+__all__ = ["COMMANDS"]
+
+
+def _add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("group", metavar="KIND/NAME", type=parse_group, help="the group")
+    parser.add_argument("--yes", action="store_true", help="do it; without this, only say what may be lost")
+    add_node_arguments(parser, timeout=30)
+
+
+def _run(arguments: argparse.Namespace) -> ExitStatus:
+    group, is_confirmed = arguments.group, arguments.yes
+    revival = call_cluster(
+        arguments, lambda client, timeout: client.revive_group(group, is_confirmed, timeout), changes=is_confirmed
+    )
+    if arguments.json:
+        sys.stdout.write(json.dumps({"revived": is_confirmed, **revival}) + "\n")
+    else:
+        sys.stdout.write(_describe("/".join(group), revival, is_done=is_confirmed))
+    if not is_confirmed:
+        raise CommandError("nothing was changed: if those nodes are lost for good, add --yes", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+def _describe(group: str, revival: dict[str, Any], *, is_done: bool) -> str:
+    lost = " and ".join(f"node {it}" for it in revival["lost"])
+    last, doubtful = revival["last_index"], revival["last_index"] - revival["commit"]
+    lines = [
+        f"Group {group!r} {'continues' if is_done else 'would continue'} from the copy on node {revival['node']}.",
+        f"- Writes after its entry {last}, which only {lost} had, are lost, even if they were acknowledged.",
+        "- A lock that such an entry has granted can be granted again, with a higher fencing token.",
+        f"- The cluster removes {lost}. Never start a removed node with its data directory again.",
+    ]
+    if doubtful:
+        lines.append(
+            f"- Entries after {revival['commit']} take effect, although their callers may have seen a timeout."
+        )
+    return "".join(f"{line}\n" for line in lines)
+
+
+_REVIVE = Subcommand(
+    name="revive",
+    summary="continue a group that has lost its majority, from a surviving copy",
+    description="""\
+Continues one group from the best copy on a running member, while the cluster and its other groups go on. Writes that
+only the missing copies had are lost, and the members with those copies are removed from the cluster.
+
+If those members can still be started, do that instead: it loses nothing. Copies that are only cut off go on
+acknowledging writes, which are lost too.
+""",
+    add_arguments=_add_arguments,
+    run=_run,
+)
+
+COMMANDS = (_REVIVE,)

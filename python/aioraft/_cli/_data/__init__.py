@@ -1,0 +1,7 @@
+"""The commands that read and write objects. The modules in this table only serve them.
+
+| module | what |
+|---|---|
+| `_content`, `_kinds` | values as JSON; the ready-made classes |
+| `_export_values`, `_import_types` | the types in an exported file |
+"""

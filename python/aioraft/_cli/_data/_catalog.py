@@ -1,0 +1,176 @@
+"""`aioraft switch` and `aioraft drop`: the changes of the catalog of ready-made objects that only an operator makes."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from aioraft._errors import ConfigError, RaftError
+from aioraft._wire._status import group_info_from_core
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import (
+    add_client_arguments,
+    add_group_argument,
+    add_node_arguments,
+    call_cluster,
+    client_config,
+    connect_client,
+    exit_status_of,
+    open_group,
+)
+from .._files import progress
+from .._output import printable
+
+if TYPE_CHECKING:
+    from aioraft._cluster._calls import Calls
+    from aioraft._cluster._client import Client
+
+__all__ = ["COMMANDS"]
+
+_GROUPS_AT_ONCE: Final = 16
+"""Each copy writes a snapshot after its switch."""
+
+_Log: TypeAlias = tuple[str, str] | None
+"""The kind and name of a group, or None for the cluster's own log."""
+
+
+async def _open(client: Client, log: _Log) -> Calls[Any]:
+    from aioraft.objects import Counter  # any class will do: no object is called
+
+    return client if log is None else await open_group(client, log, Counter, creates=False)
+
+
+class _Switch:
+    """Switches all logs of a cluster, and collects the outcomes."""
+
+    def __init__(self, arguments: argparse.Namespace) -> None:
+        self._arguments = arguments
+        self.switched = 0
+        self.refused: dict[_Log, CommandError] = {}
+
+    async def run(self) -> None:
+        groups = await self._list_groups()  # first, so that a caller who is no operator changes nothing
+        async with connect_client(self._arguments, client_config(self._arguments), self._arguments.timeout) as client:
+            await self._switch_each(client, iter([None]))
+            await self._switch_groups(client, groups)
+            # Groups that are created from here on need no switch.
+            present = await self._list_groups()
+            await self._switch_groups(client, present - groups)
+        for removed in groups - present:
+            self.refused.pop(removed, None)
+
+    async def _list_groups(self) -> set[tuple[str, str]]:
+        rows = await asyncio.to_thread(
+            lambda: call_cluster(self._arguments, lambda client, timeout: client.groups("", "", timeout), changes=False)
+        )
+        return {(it.kind, it.name) for it in (group_info_from_core(row, 0) for row in rows)}
+
+    async def _switch_groups(self, client: Client, groups: set[tuple[str, str]]) -> None:
+        shared = iter(sorted(groups))
+        await asyncio.gather(*(self._switch_each(client, shared) for _ in range(_GROUPS_AT_ONCE)))
+
+    async def _switch_each(self, client: Client, logs: Iterator[_Log]) -> None:
+        from aioraft._wire._outcomes import NO_OBJECTS
+
+        for log in logs:
+            try:
+                async with asyncio.timeout(self._arguments.timeout):
+                    names = await (await _open(client, log))._log.on_route(lambda route: route.order("switch", ""))
+                self.switched += bool(names)
+            except CommandError as error:
+                self.refused[log] = error
+            except RaftError as error:
+                if not (isinstance(error, ConfigError) and str(error) == NO_OBJECTS):
+                    self.refused[log] = CommandError(str(error), exit_status_of(error))
+            except TimeoutError:
+                self.refused[log] = CommandError("it has not answered in time, and may be switched", ExitStatus.UNKNOWN)
+
+
+def _run_switch(arguments: argparse.Namespace) -> ExitStatus:
+    switch = _Switch(arguments)
+    with progress(lambda: f"{_count(switch.switched)} switched"):
+        asyncio.run(switch.run())
+    refused = [(log and "/".join(log), str(error)) for log, error in switch.refused.items()]
+    if arguments.json:
+        listed = [{"group": group, "reason": reason} for group, reason in refused]
+        lines = [json.dumps({"switched": switch.switched, "refused": listed})]
+    else:
+        lines = [printable(f"{group or 'the log of the cluster'}: {reason}") for group, reason in refused]
+        if switch.switched or not refused:
+            done = f"{_count(switch.switched)} switched" if switch.switched else "no log waits for the switch"
+            lines.append(f"{done}; there is no way back to aioraft c65567d6 for a switched log")
+    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    for first in switch.refused.values():
+        raise CommandError(f"{_count(len(refused))} refused, so repeat this later. The first: {first}", first.status)
+    return ExitStatus.OK
+
+
+def _count(logs: int) -> str:
+    return f"{logs} log{'s' if logs != 1 else ''}"
+
+
+_SWITCH = Subcommand(
+    name="switch",
+    summary="let a cluster of a former release keep values as their writers sent them",
+    description="""\
+Makes the ready-made objects of a cluster that a former release has founded keep their values as bytes, as new clusters
+do. Then builds with different types run side by side, and a rollback erases no field. Calls go on meanwhile.
+
+This ends the way back to aioraft c65567d6 for the nodes. Its clients keep working.
+
+All members must run, with this release and one build of your program. The cluster's own log and each group are switched
+separately, if their copies are equal. Repeating the command is harmless.
+""",
+    add_arguments=lambda parser: add_node_arguments(parser, timeout=30),
+    run=_run_switch,
+)
+
+
+def _drop_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("name", metavar="NAME", help="the name of the object")
+    parser.add_argument("--yes", action="store_true", help="do it; without this, nothing is changed")
+    add_client_arguments(parser, timeout=30)
+    add_group_argument(parser)
+
+
+def _run_drop(arguments: argparse.Namespace) -> ExitStatus:
+    what = repr(arguments.name) + ("" if arguments.group is None else f" of group {'/'.join(arguments.group)!r}")
+    if not arguments.yes:
+        raise CommandError(
+            f"nothing was changed: to delete {what} with all its data for good, add --yes. `aioraft export` saves it",
+            ExitStatus.REFUSED,
+        )
+
+    async def drop() -> bool:
+        async with connect_client(arguments, client_config(arguments), arguments.timeout) as client:
+            return await (await _open(client, arguments.group)).drop_object(arguments.name)
+
+    try:
+        was_there = asyncio.run(drop())
+    except RaftError as error:
+        raise CommandError(str(error), exit_status_of(error)) from error
+    if not was_there:
+        raise CommandError(f"there is no object {what}", ExitStatus.REFUSED)
+    sys.stdout.write(f"{what} is dropped\n")
+    return ExitStatus.OK
+
+
+_DROP = Subcommand(
+    name="drop",
+    summary="delete a ready-made object that no member declares any more",
+    description="""\
+Deletes a ready-made object with all its data, on every node, for good.
+
+Nodes keep an object that their build leaves out, so that a rollback finds it. The command is refused while a member
+declares the object, even a member that is down.
+""",
+    add_arguments=_drop_arguments,
+    run=_run_drop,
+)
+
+COMMANDS = (_SWITCH, _DROP)

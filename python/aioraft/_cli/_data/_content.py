@@ -1,0 +1,46 @@
+"""The lines of JSON that have the content of ready-made replicated objects."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any, TypeAlias, cast
+
+from .._files import LineError, decode_text
+
+__all__ = ["Record", "records"]
+
+
+Record: TypeAlias = dict[str, Any]
+"""The JSON object in a line."""
+
+
+def records(data: bytes) -> Iterator[tuple[int, Record]]:
+    """Yield the number and the object of each line. The file may have a byte-order mark, UTF-16, UTF-32 or CRLF.
+
+    Raises `LineError`.
+    """
+    for number, line in enumerate(decode_text(data).split("\n"), start=1):
+        if line.strip():
+            yield number, _parse_record(number, line)
+
+
+def _parse_record(number: int, line: str) -> Record:
+    try:
+        parsed = json.loads(line, parse_constant=_refuse_constant, object_pairs_hook=_refuse_duplicate_keys)
+    except (ValueError, RecursionError) as error:
+        raise LineError(number, f"it is not JSON: {error}") from error
+    if not isinstance(parsed, dict):
+        raise LineError(number, 'it must be an object, such as {"object": "hits", "kind": "Counter", "value": 5}')
+    return cast("Record", parsed)
+
+
+def _refuse_constant(constant: str) -> Any:
+    raise ValueError(f'{constant} is not a JSON value: write {{"$float": "{float(constant)!r}"}}')
+
+
+def _refuse_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    mapping = dict(pairs)
+    if len(mapping) < len(pairs):
+        raise ValueError("a key occurs twice in an object")
+    return mapping

@@ -1,0 +1,62 @@
+"""`ExportedValues`: the values of an object in the catalog, for `aioraft export`."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Iterable
+from types import GenericAlias
+from typing import Any
+
+from aioraft._codec._lineage import Tag, split
+from aioraft._codec._shapes import dump, load
+from aioraft._codec._values import builtin, encoder, raw
+from aioraft._replica._contents._held import Held
+from aioraft._wire._transactions import decoder_of
+
+from ._content import Record
+
+__all__ = ["ExportedValues"]
+
+
+class ExportedValues:
+    """Each value is written as it is stored, with all its fields.
+
+    The first line's types have the "shapes" of their "lineage", with the renames and defaults. If the object has had
+    several shapes, every line has its own types, so that a sorted or filtered file is not misread.
+    """
+
+    def __init__(self, kind: str, keys: bytes, links: Iterable[Any], current: int) -> None:
+        """The arguments are those of `Held.save`."""
+        self._held = held = Held(kind, encoder()("Any"), links, current, None)
+        self.target = held.target
+        for table, values in held.tables.items():
+            getattr(self.target, table)._keep(values)
+        if kind == "Map":
+            vars(self.target)["_items"]._read = _read_pair
+        self._of_keys: Record = {"key" if kind == "Map" else "value": builtin(keys)} if kind in ("Map", "Set") else {}
+        self._needs_types = held.lineage.may_have_tags or any(it.name for it in load(builtin(keys), []).walk())
+        self._types: dict[Tag, Record | None] = {}
+        """For the further lines with each tag."""
+
+    def decode(self, stored: Any) -> tuple[Any, Record | None]:
+        """Return the value of the next line as builtin types, and the line's types if it needs some."""
+        if not self._held.tables:
+            is_first, self._needs_types = self._needs_types, False
+            return stored, self._of_keys or None if is_first else None
+        tag, data = split(bytes(stored))
+        return builtin(data), self._types[tag] if tag in self._types else self._first_types(tag)
+
+    def _first_types(self, tag: Tag) -> Record | None:
+        lineage, current, is_first = self._held.lineage, self._held.current, not self._types
+        if not self._needs_types:
+            return None
+        name = hashlib.blake2b(encoder()((lineage.links, current)), digest_size=6).hexdigest()
+        types = {**self._of_keys, "value": dump(lineage.shape(tag), {}), "lineage": name, "tag": tag}
+        self._types[tag] = None if len(lineage.links) == 1 else types
+        return {**types, "shapes": [base64.b64encode(lineage.packed).decode(), current]} if is_first else types
+
+
+def _read_pair(row: bytes) -> tuple[Any, Any]:
+    key, value = decoder_of(GenericAlias(list, raw()))(row)
+    return builtin(key), value

@@ -1,0 +1,402 @@
+"""`aioraft import`: puts the lines that `aioraft export` has written into replicated objects.
+
+Nothing is written before every line has passed two checks: one here, and one on the nodes, which know the declared
+types.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import dataclasses
+import json
+import math
+import secrets
+import sys
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from typing import Any, Final, cast
+
+from aioraft._cluster import _client
+from aioraft._cluster._groups._group import STATE
+from aioraft._codec._json import from_json, to_hashable
+from aioraft._config import Config
+from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import (
+    add_cluster_arguments,
+    add_group_argument,
+    client_addresses,
+    exit_status_of,
+    has_group,
+    tls_from_arguments,
+)
+from .._files import LineError, progress
+from .._output import printable
+from .._parser import seconds
+from ._content import Record, records
+from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
+from ._kinds import KINDS, Call, is_whole
+
+__all__ = ["COMMANDS"]
+
+_FORMAT: Final = 3
+"""The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
+`limits`. Format 3 adds `types`, in the first line of an object, or in each if they differ; and a queue's `job`."""
+
+_BATCH_LEVELS_MAX: Final = 90
+"""A line with more levels than this gets its own command: a batch nests its values one level deeper."""
+
+_BATCH_LINES_MAX: Final = 500
+_BATCH_CHARACTERS_MAX: Final = 64 * 1024
+"""How many lines and characters one command contains at most, unless a single line is longer."""
+
+
+def _import_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="what `aioraft export` has written; - for standard input")
+    add_cluster_arguments(parser, role="client", addresses=client_addresses)
+    parser.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        default=30.0,
+        help="give up after this time without progress (default: %(default)g)",
+    )
+    parser.add_argument(
+        "--migrate",
+        action=argparse.BooleanOptionalAction,
+        help="run all migrations on lines without types; or run none, and take all values as they are",
+    )
+    parser.add_argument("--drop-fields", action="store_true", help="leave out fields that the nodes' types lack")
+    add_group_argument(parser)
+
+
+class _Line(TypedLine):
+    """A line of the imported file. The constructor makes all checks that do not need the cluster."""
+
+    def __init__(self, number: int, record: Record) -> None:
+        self.number = number
+        self.object, self.kind = record.pop("object", None), record.pop("kind", None)
+        if not isinstance(self.object, str):
+            raise LineError(number, "it does not say which object it belongs to: see `aioraft export`")
+        if not isinstance(self.kind, str) or self.kind not in KINDS:
+            raise LineError(number, f"its kind is {self.kind!r}, and must be one of {', '.join(KINDS)}")
+        if (found := record.pop("format", 1)) not in range(1, _FORMAT + 1):
+            raise LineError(number, f"it has format {found!r}, and this aioraft reads up to {_FORMAT}: upgrade it")
+        kind, types = KINDS[self.kind], record.pop("types", None)
+        allowed_keys = (kind.settings_key,) if kind.settings_key and kind.settings_key in record else kind.keys
+        if not {it for it in allowed_keys if it[-1] != "?"} <= record.keys() <= {it.rstrip("?") for it in allowed_keys}:
+            raise LineError(
+                number, f"a line of a {self.kind} has object, kind, {', '.join(allowed_keys)} (? marks an optional key)"
+            )
+        try:
+            self.decoded = {key: from_json(value) for key, value in record.items()}
+            self.types = None if types is None else check_types(self.kind, types)
+            self.characters = len(json.dumps(record))
+            is_deep = _has_more_levels(list(record.values()), _BATCH_LEVELS_MAX)
+            self._is_single = kind.put_many is None or "ttl" in self.decoded or is_deep
+        except (ValueError, TypeError) as error:
+            raise LineError(number, error) from error
+        except RecursionError as error:
+            raise LineError(number, "its values are nested too deeply") from error
+        if (problem := kind.problem(self.decoded)) is not None:
+            raise LineError(number, problem)
+        for key, (is_valid, expected) in _RULES.items():
+            if key in self.decoded and not is_valid(self.decoded[key]):
+                raise LineError(number, f"its {key} must be {expected}")
+
+    @property
+    def key(self) -> Any:
+        return to_hashable(self.decoded.get("key"))
+
+    @property
+    def needs_own_command(self) -> bool:
+        """Whether this line cannot be batched with others."""
+        return self._is_single or not _is_hashable(self.key)
+
+
+def _has_more_levels(values: list[Any], levels: int) -> bool:
+    for _ in range(levels):
+        containers: list[Any] = [it for it in values if isinstance(it, (list, dict))]
+        values = [part for it in containers for part in (it.values() if hasattr(it, "values") else it)]
+        if not values:
+            return False
+    return True
+
+
+def _is_seconds(value: object) -> bool:
+    return (type(value) is float and 0 < value < math.inf) or is_whole(value, 1)
+
+
+def _are_limits(value: object) -> bool:
+    limits = cast("dict[str, object]", value) if isinstance(value, dict) else {}
+    return limits.keys() == {"maxsize", "attempts"} and all(is_whole(it, -(2**63)) for it in limits.values())
+
+
+_RULES: Final[dict[str, tuple[Callable[[Any], bool], str]]] = {
+    "ttl": (
+        lambda it: it is None or _is_seconds(it) or getattr(it, "tzinfo", None) is not None,
+        "a number of seconds above 0, or a time",
+    ),
+    "delay": (lambda it: it == 0 or _is_seconds(it), "a number of seconds, 0 or more"),
+    "attempts": (lambda it: is_whole(it, 0), "a whole number, 0 or more"),
+    "failed": (lambda it: isinstance(it, bool), "true or false"),
+    "limits": (_are_limits, 'such as {"maxsize": 100, "attempts": 3}'),
+}
+"""Checks of the keys whose types alone do not keep a command from failing, with what each expects."""
+
+
+def _is_hashable(key: object) -> bool:
+    try:
+        hash(key)
+    except TypeError:
+        return False
+    return True
+
+
+def _call_for(batch: list[_Line]) -> Call:
+    """Return the command that puts these lines into their object.
+
+    One line gets the command for one item, so that the largest and deepest value that it takes can be imported.
+    """
+    kind = KINDS[batch[0].kind]
+    if len(batch) > 1 and kind.put_many is not None:
+        return kind.put_many([(line.key, line.decoded["value"]) for line in batch])
+    return kind.put(batch[0].decoded)
+
+
+def _run_import(arguments: argparse.Namespace) -> ExitStatus:
+    data = _read(arguments.file)
+    kind_by_object: dict[str, str] = {}
+    lines: list[_Line] = []
+    try:
+        with progress(lambda: f"{len(lines)} lines read"):
+            for number, record in records(data):
+                lines.append(line := _Line(number, record))
+                if kind_by_object.setdefault(line.object, line.kind) != line.kind:
+                    raise LineError(
+                        number, f"{line.object!r} is a {line.kind}, and was a {kind_by_object[line.object]} before"
+                    )
+    except LineError as error:
+        raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
+    share_lineages(lines)
+    # Types count until the next ones of their object. The first also count backwards: the file may have been sorted.
+    types = {line.object: line.types for line in reversed(lines) if line.types is not None}
+    for line in lines:
+        if line.object in types:
+            line.types = types[line.object] = line.types or types[line.object]
+    names = ", ".join(map(repr, kind_by_object)) or "no object"
+    if arguments.group is not None and lines:
+        names = "/".join(arguments.group)
+    if lines:
+        done = _Progress()
+        with progress(lambda: f"{done.checked} of {lines[-1].number} lines checked, {done.imported} imported"):
+            asyncio.run(_put_lines(arguments, lines, kind_by_object, done))
+    sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {printable(names)}\n")
+    return ExitStatus.OK
+
+
+def _read(file: str) -> bytes:
+    try:
+        if file == "-":
+            return sys.stdin.buffer.read()
+        with open(file, "rb") as opened:
+            return opened.read()
+    except OSError as error:
+        raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
+
+
+@dataclasses.dataclass
+class _Progress:
+    """The numbers of the last lines that have reached each step."""
+
+    checked: int = 0
+    sent: int = 0
+    imported: int = 0
+
+
+async def _put_lines(
+    arguments: argparse.Namespace, lines: list[_Line], kind_by_object: dict[str, str], done: _Progress
+) -> None:
+    group: tuple[str, str] | None = arguments.group
+    targets = _new_objects(kind_by_object) if group is None else {}
+    timeout, tls = arguments.timeout, tls_from_arguments(arguments)
+    choices = Choices(arguments.migrate, arguments.drop_fields)
+    try:
+        config = Config(tls=tls, propose_timeout=timeout, read_timeout=timeout)
+        async with _client.connect(
+            arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=timeout
+        ) as client:
+            if group is None:
+                batches = await _check_on_nodes(targets, lines, choices, done)
+            else:
+                groups = client.groups(group[0], lambda: _new_state(kind_by_object))
+                async with _group_for_checks(client, groups, group) as checked:
+                    targets = await _objects_in(checked, kind_by_object)
+                    batches = await _check_on_nodes(targets, lines, choices, done)
+                targets = await _objects_in(await groups.open(group[1]), kind_by_object)
+            for name, kind in kind_by_object.items():
+                await _check_empty(name, kind, targets[name], batches)
+            for batch in batches:
+                if "limits" in batch[0].decoded:  # the former limit must not refuse the items
+                    await targets[batch[0].object].set_limits(maxsize=0)
+            for batch in batches:
+                done.sent, (command, given) = batch[-1].number, _call_for(batch)
+                with contextlib.suppress(AppliedWithoutResultError):
+                    await getattr(targets[batch[0].object], command)(**given)
+                done.imported = done.sent
+    except (RaftError, TypeError, ValueError, OverflowError) as error:
+        state = f"the lines up to {done.imported} are imported" if done.imported else "nothing was imported"
+        if done.sent > done.imported and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
+            state = f"the lines up to {done.sent} may have been imported: check before you repeat it"
+        raise CommandError(f"{error}; {state}", exit_status_of(error)) from error
+
+
+def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:
+    """They leave their values encoded: `Any` cannot decode a dict whose keys are records."""
+    from aioraft._codec._values import encoder
+    from aioraft.objects._declarations import held_class
+
+    return {name: held_class(kind, encoder()("Any"))() for name, kind in kind_by_object.items()}
+
+
+def _new_state(kind_by_object: dict[str, str]) -> Any:
+    from aioraft.objects import Objects  # most commands do not need it
+
+    return Objects(_new_objects({STATE: next(iter(kind_by_object.values())), **kind_by_object}))
+
+
+async def _objects_in(group: Any, kind_by_object: dict[str, str]) -> dict[str, Any]:
+    """A group whose state is a single object takes a file with one object, whatever its name."""
+
+    async def exists(target: Any) -> bool:
+        try:
+            await (target.size() if hasattr(target, "size") else target.value())
+        except ConfigError:
+            return False
+        return True
+
+    (name, *others), objects = kind_by_object, group.objects
+    if not others and not await exists(objects[name]) and await exists(objects[STATE]):
+        return {name: objects[STATE]}
+    return dict(objects)
+
+
+@contextlib.asynccontextmanager
+async def _group_for_checks(client: _client.Client, groups: Any, group: tuple[str, str]) -> AsyncGenerator[Any]:
+    """Yield the user's group if it exists. Otherwise yield a new one, which is removed afterwards.
+
+    Only a group knows the types of its kind. The user's group is not created for a check: removing it again could
+    remove what another process has written meanwhile.
+    """
+    exists = False
+    with contextlib.suppress(CommandError):
+        exists = await has_group(client, group)
+    if exists:
+        yield await groups.open(group[1])
+        return
+    name = f"aioraft-import-{secrets.token_hex(8)}"
+    try:
+        yield await groups.open(name)
+    finally:
+        with contextlib.suppress(RaftError):
+            await groups.remove(name)
+
+
+async def _check_on_nodes(
+    targets: dict[str, Any], lines: list[_Line], choices: Choices, done: _Progress
+) -> list[list[_Line]]:
+    """Convert the lines to the nodes' types, and return their batches. Raises `LineError` for the first line that the
+    nodes would refuse.
+    """
+    for some in _alike(line for line in lines if "value" in line.decoded):
+        await convert_lines(targets[some[0].object], some[0].kind, some, choices)
+    batches = list(_batches(lines))
+
+    async def refusal(batch: list[_Line]) -> Exception | None:
+        target = targets[batch[0].object]
+        try:
+            await target._home.route.check_command(target, *_call_for(batch))
+        except (TypeError, ConfigError, ProposalTooLargeError) as error:
+            return error
+        return None
+
+    for start in range(0, len(batches), _BATCH_LINES_MAX):
+        part = batches[start : start + _BATCH_LINES_MAX]  # concurrent checks share their requests
+        for batch, error in zip(part, await asyncio.gather(*map(refusal, part), return_exceptions=True), strict=True):
+            if isinstance(error, (TypeError, ConfigError, ProposalTooLargeError)):
+                for line in batch:
+                    if (own := await refusal([line])) is not None:
+                        raise LineError(line.number, str(own).removesuffix("; nothing was sent"))
+                raise LineError(batch[0].number, error)
+            if error is not None:
+                raise error
+        done.checked = part[-1][-1].number
+    return batches
+
+
+def _alike(lines: Iterable[_Line]) -> Iterator[list[_Line]]:
+    """Divide the lines into short runs of one object and one type."""
+    by_type: dict[tuple[str, int], list[_Line]] = {}
+    for line in lines:
+        by_type.setdefault((line.object, id(line.types)), []).append(line)
+    for same in by_type.values():
+        some, characters = list[_Line](), 0
+        for line in same:
+            if some and (len(some) >= _BATCH_LINES_MAX or characters + line.characters > _BATCH_CHARACTERS_MAX):
+                yield some
+                some, characters = [], 0
+            some.append(line)
+            characters += line.characters
+        yield some
+
+
+async def _check_empty(name: str, kind: str, target: Any, batches: list[list[_Line]]) -> None:
+    """Refuse to append to a `List` or `Queue`: a second import of the same file would add all items once more."""
+    size = await target.size() if KINDS[kind].appends else 0
+    if any(batch[0].object == name and batch[0].decoded.get("failed") for batch in batches):
+        size += len(await target.failed())
+    if size:
+        raise ValueError(f"{name!r} has {size} items already, and these would be appended to them: empty it first")
+
+
+def _batches(lines: list[_Line]) -> Iterator[list[_Line]]:
+    """Divide the lines into batches, one for each command."""
+    batch: list[_Line] = []
+    keys: set[Any] = set()
+    characters = 0
+    for line in lines:
+        is_full = len(batch) >= _BATCH_LINES_MAX or characters + line.characters > _BATCH_CHARACTERS_MAX
+        needs_new_batch = line.needs_own_command or (
+            batch and (batch[-1].needs_own_command or line.object != batch[-1].object)
+        )
+        # A batch becomes a dict, in which 1, 1.0 and True would be one key. In a Map they are three.
+        if batch and (is_full or needs_new_batch or (line.kind == "Map" and line.key in keys)):
+            yield batch
+            batch, characters = [], 0
+            keys.clear()
+        batch.append(line)
+        if not line.needs_own_command:
+            keys.add(line.key)
+        characters += line.characters
+    if batch:
+        yield batch
+
+
+_IMPORT = Subcommand(
+    name="import",
+    summary="put exported lines into replicated objects",
+    description="""\
+Puts the items that `aioraft export` has written into the objects of the same names. Values of existing keys are
+replaced, and everything else stays. Every line is checked before anything is written. Values whose type has changed
+since the export are migrated, or refused.
+
+With --group it puts them into the objects of that group. If there is none, the lines are checked with a temporary group
+of the same kind, and then it is created.
+""",
+    add_arguments=_import_arguments,
+    run=_run_import,
+)
+
+COMMANDS = (_IMPORT,)

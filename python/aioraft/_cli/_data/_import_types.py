@@ -1,0 +1,96 @@
+"""The types in an exported file, and the conversion of its values to the types that the nodes have now."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from collections.abc import Sequence
+from typing import Any, cast
+
+from aioraft._errors import ConfigError
+
+from .._files import LineError
+from ._content import Record
+from ._kinds import KINDS
+
+__all__ = ["Choices", "TypedLine", "check_types", "convert_lines", "exported_types", "share_lineages"]
+
+
+def exported_types(kind: str, described: bytes | None) -> Record | None:
+    """Return the shapes of an object's keys and values. None if they are builtin types, which have no versions."""
+    from aioraft._codec._shapes import dump
+    from aioraft.objects._classes._stored_types import stored_types
+
+    command, parts = KINDS[kind].typed
+    arguments = stored_types(described).arguments.get(f"{command}/1")
+    if arguments is None or not any(part.name for part in arguments.walk()):
+        return None
+    return {key: dump(arguments.parts[str(position)], {}) for key, position in parts.items()}
+
+
+def check_types(kind: str, types: object) -> Record:
+    """Return what `exported_types` has returned. Raises ValueError for anything else."""
+    from aioraft._codec._shapes import load
+
+    try:
+        for key in KINDS[kind].typed[1]:
+            load(cast("Record", types)[key], [])
+    except (AttributeError, LookupError, TypeError, ValueError):
+        raise ValueError("its types are not as `aioraft export` has written them: export it again") from None
+    return cast("Record", types)
+
+
+@dataclasses.dataclass(frozen=True)
+class Choices:
+    """The options of `aioraft import` for changed types."""
+
+    migrates: bool | None
+    drops_fields: bool
+
+
+class TypedLine:
+    """A line of the file, as far as its types matter."""
+
+    number: int
+    types: Record | None
+    decoded: Record
+
+
+def share_lineages(lines: Sequence[TypedLine]) -> None:
+    """Give equal types one instance, with the "shapes" of their "lineage" if any line has those."""
+    shapes = {str(it.types.get("lineage")): it.types["shapes"] for it in lines if it.types and "shapes" in it.types}
+    shared: dict[str, Record] = {}
+    for line in lines:
+        if line.types is not None:
+            line.types.pop("shapes", None)
+            whole = {**line.types, "shapes": shapes.get(str(line.types.get("lineage")))}
+            line.types = shared.setdefault(json.dumps(line.types), whole)
+
+
+async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choices: Choices) -> None:
+    """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
+    from aioraft._codec._values import builtin, encoder
+    from aioraft._wire._questions import Exported
+
+    command, parts = KINDS[kind].typed
+    types = None if choices.migrates is False else lines[0].types
+    for key, position in parts.items():
+        try:
+            values = [encoder()(line.decoded[key]) for line in lines]
+        except (TypeError, ValueError, OverflowError):
+            return  # the check of their command names the line
+        descent = (types["shapes"], types.get("tag")) if types and key == "value" and types["shapes"] else None
+        shape = types and types[key]
+        exported = Exported(command, position, shape, choices.migrates, choices.drops_fields, values, descent)
+        try:
+            converted, refusal = await target._home.route.convert_exported(target, exported)
+        except ConfigError as error:
+            if types is None and not choices.migrates:
+                return  # likewise; or the node's release cannot convert, and takes the values as they are
+            problem = f"its types cannot be checked ({error}); --no-migrate imports the values as they are"
+            raise LineError(lines[0].number, problem) from error
+        if refusal is not None:
+            raise LineError(lines[len(converted)].number, refusal)
+        for line, before, after in zip(lines, values, converted, strict=True):
+            if after != before:
+                line.decoded[key] = builtin(after)

@@ -1,0 +1,294 @@
+"""The commands for keys: `aioraft get`, `put`, `delete` and `watch`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import functools
+import json
+import math
+import sys
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any
+
+from aioraft._codec._json import from_json, to_json
+from aioraft._errors import ApplyError, RaftError
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import (
+    add_client_arguments,
+    add_group_argument,
+    client_config,
+    connect_client,
+    exit_status_of,
+    open_group,
+)
+from .._files import LineError, decode_text
+from .._output import printable
+from .._parser import seconds
+
+if TYPE_CHECKING:
+    from aioraft.objects import Dict, Update
+
+__all__ = ["COMMANDS"]
+
+
+_PAGE_SIZE = 1000
+"""How many keys one query returns at most."""
+
+
+def _key_arguments(parser: argparse.ArgumentParser) -> None:
+    target = parser.add_mutually_exclusive_group()
+    add_group_argument(target)
+    target.add_argument(
+        "--object",
+        metavar="NAME",
+        default="keys",
+        help="the Dict to use, by its name in objects= of the nodes (default: keys, as `aioraft serve` has it)",
+    )
+    add_client_arguments(parser, timeout=10)
+
+
+def _with_keys(
+    action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
+) -> ExitStatus:
+    """Connect to the cluster, and call `action` with the dictionary. Raises CommandError."""
+    from aioraft.objects import Dict  # most commands do not need it
+
+    async def main() -> ExitStatus:
+        is_stale = getattr(arguments, "stale", False) and arguments.group is None  # opening a group needs a majority
+        async with connect_client(arguments, client_config(arguments), arguments.timeout, is_stale=is_stale) as client:
+            if arguments.group is None:
+                return await action(Dict[Any].on(client, arguments.object), arguments)
+            group = await open_group(client, arguments.group, Dict[Any], creates=action is _put)
+            return await action(group.state, arguments)
+
+    try:
+        return asyncio.run(main())
+    except ApplyError as error:
+        raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
+    except (RaftError, TypeError) as error:
+        raise CommandError(str(error), exit_status_of(error)) from error
+
+
+# get
+
+
+def _get_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", nargs="?", help="the key to read; without it, all keys are listed")
+    parser.add_argument(
+        "--prefix",
+        metavar="TEXT",
+        nargs="?",
+        const=True,
+        default="",
+        help="list only keys that begin with TEXT; after KEY, print the keys that begin with KEY, with their values",
+    )
+    parser.add_argument(
+        "--stale",
+        action="store_true",
+        help="read the local copy of one node; works without a majority, except with --group",
+    )
+    parser.add_argument("--json", action="store_true", help="print JSON")
+    _key_arguments(parser)
+
+
+async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.prefix is True or arguments.key is None:
+        await _list(keys, arguments)
+        return ExitStatus.OK
+    value = await keys.get(arguments.key, stale=arguments.stale)
+    if value is None:
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    sys.stdout.write(f"{_format_value(value, as_json=arguments.json)}\n")
+    return ExitStatus.OK
+
+
+async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
+    if arguments.prefix is True:
+        items = dict(sorted((await keys.items(arguments.key or "", stale=arguments.stale)).items()))
+        as_json = {key: to_json(value) for key, value in items.items()}
+        sys.stdout.write(json.dumps(as_json, indent=2) + "\n" if arguments.json else _items_as_lines(items))
+        return
+    all_keys: list[str] = []
+    while page := await keys.keys(
+        arguments.prefix, all_keys[-1] if all_keys else None, _PAGE_SIZE, stale=arguments.stale
+    ):
+        all_keys += page
+    text = (
+        json.dumps(all_keys, indent=2) + "\n" if arguments.json else "".join(f"{printable(key)}\n" for key in all_keys)
+    )
+    sys.stdout.write(text)
+
+
+# put
+
+
+def _put_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", help="where the value is put")
+    parser.add_argument("value", metavar="VALUE", help="a string; - reads it from standard input")
+    parser.add_argument("--json", action="store_true", help="VALUE is JSON, as `aioraft get` prints it")
+    any_seconds = functools.partial(seconds, most=math.inf)
+    parser.add_argument("--ttl", metavar="SECONDS", type=any_seconds, help="delete the key after this time")
+    condition = parser.add_mutually_exclusive_group()
+    condition.add_argument("--absent", action="store_true", help="only if there is no such key")
+    condition.add_argument("--expected", metavar="OLD", help="only if the key has this value; JSON with --json")
+    _key_arguments(parser)
+
+
+async def _put(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    key, as_json = arguments.key, arguments.json
+    text = _read_standard_input(as_json=as_json) if arguments.value == "-" else arguments.value
+    value = _parse_value("VALUE", text) if as_json else text
+    if arguments.expected is not None:
+        expected = _parse_value("--expected", arguments.expected) if as_json else arguments.expected
+        if not await keys.compare_and_set(key, expected, value, arguments.ttl):
+            raise CommandError(f"{key!r} does not have the expected value, and stays as it is", ExitStatus.REFUSED)
+    elif not arguments.absent:
+        await keys.put(key, value, arguments.ttl)
+    elif not await keys.compare_and_set(key, None, value, arguments.ttl):
+        raise CommandError(f"there is a key {key!r} already, and it stays as it is", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+def _read_standard_input(*, as_json: bool) -> str:
+    data = sys.stdin.buffer.read()
+    try:
+        return decode_text(data, may_have_zeros=not as_json)
+    except LineError as error:
+        with contextlib.suppress(UnicodeDecodeError):  # the locale may have another encoding
+            return data.decode(sys.stdin.encoding)
+        raise CommandError(f"standard input, {error}", ExitStatus.USAGE) from error
+
+
+def _parse_value(what: str, text: str) -> Any:
+    try:
+        value = from_json(json.loads(text), typed=True)
+    except json.JSONDecodeError as error:
+        raise CommandError(f"{what} is not JSON: {error}", ExitStatus.USAGE) from error
+    except (ValueError, RecursionError) as error:
+        raise CommandError(f"{what} cannot be read: {error}", ExitStatus.USAGE) from error
+    if value is None:
+        raise CommandError(
+            f"{what} is null, which `aioraft get` cannot tell from a key that is not there", ExitStatus.USAGE
+        )
+    return value
+
+
+# delete
+
+
+def _delete_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("key", metavar="KEY", help="the key to delete")
+    parser.add_argument("--prefix", action="store_true", help="delete all keys that begin with KEY; print how many")
+    _key_arguments(parser)
+
+
+async def _delete(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.prefix:
+        if not arguments.key:  # as from a shell variable that is not set
+            raise CommandError("KEY is empty, so every key would be deleted: give a prefix", ExitStatus.USAGE)
+        sys.stdout.write(f"{await keys.delete_prefix(arguments.key)}\n")
+    elif not await keys.delete(arguments.key):
+        raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
+    return ExitStatus.OK
+
+
+# watch
+
+
+def _watch_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("prefix", metavar="PREFIX", nargs="?", default="", help="only keys that begin with this")
+    parser.add_argument("--json", action="store_true", help="print one line of JSON for each change")
+    _key_arguments(parser)
+
+
+async def _watch(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
+    async for update in keys.watch(arguments.prefix):
+        sys.stdout.write(_update_as_json(update) if arguments.json else _update_as_lines(update))
+        sys.stdout.flush()
+    return ExitStatus.OK
+
+
+def _update_as_json(update: Update[Any]) -> str:
+    """Format an update as JSON, with the fields of `aioraft.objects.Update`."""
+    items = {key: to_json(value) for key, value in update.items.items()}
+    fields = {"index": update.index, "items": items, "gone": sorted(update.gone)}
+    return json.dumps({**fields, "is_whole": update.is_whole}) + "\n"
+
+
+def _update_as_lines(update: Update[Any]) -> str:
+    return _items_as_lines(update.items) + "".join(f"{printable(key)} is gone\n" for key in sorted(update.gone))
+
+
+def _items_as_lines(items: Mapping[str, Any]) -> str:
+    return "".join(f"{printable(key)} = {printable(_format_value(it, as_json=False))}\n" for key, it in items.items())
+
+
+def _format_value(value: Any, *, as_json: bool) -> str:
+    """Return a string as it is, unless `as_json` is set, and everything else as JSON."""
+    return value if isinstance(value, str) and not as_json else json.dumps(to_json(value))
+
+
+def _key_command(
+    name: str,
+    summary: str,
+    description: str,
+    add_arguments: Callable[[argparse.ArgumentParser], None],
+    action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
+) -> Subcommand:
+    return Subcommand(
+        name=name,
+        summary=summary,
+        description=description,
+        add_arguments=add_arguments,
+        run=lambda arguments: _with_keys(action, arguments),
+    )
+
+
+COMMANDS = (
+    _key_command(
+        "get",
+        "print the value of a key, or all keys",
+        """\
+Prints the value of a key of `aioraft serve`, or of any Dict of a cluster; without KEY, all keys. It sees everything
+that was written before.
+
+  aioraft get --prefix app/     the keys that begin with app/
+  aioraft get app/ --prefix     these keys with their values, as of one moment
+""",
+        _get_arguments,
+        _get,
+    ),
+    _key_command(
+        "put",
+        "write the value of a key",
+        """\
+Writes the value of a key of `aioraft serve`, or of any Dict of a cluster. It is on the disks of a majority when this
+ends with status 0.
+""",
+        _put_arguments,
+        _put,
+    ),
+    _key_command(
+        "delete",
+        "delete a key, or all with a prefix",
+        """\
+Deletes a key of `aioraft serve`, or of any Dict of a cluster. If there is no such key, it ends with status 5.
+With --prefix, all matching keys are deleted in one step, and there need not be any.
+""",
+        _delete_arguments,
+        _delete,
+    ),
+    _key_command(
+        "watch",
+        "print keys and values, then each change",
+        """\
+Prints keys and their values, and then each change as it is made, until Ctrl-C. If its node fails, it continues
+with another one that --node names.
+""",
+        _watch_arguments,
+        _watch,
+    ),
+)

@@ -1,0 +1,296 @@
+"""`aioraft backup` saves a cluster's state to a file or a pipe. `restore` makes the first data directory of a new
+cluster from it, or only checks it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import json
+import os
+import shutil
+import stat
+import sys
+from collections.abc import Generator
+from typing import Final, TypedDict, cast
+
+from aioraft import _core
+from aioraft._config import check_cluster
+from aioraft._errors import ConfigError, RaftError, format_bytes
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_node_arguments, call_cluster
+from .._files import progress, temporary_path
+from .._output import printable, write_notice
+from .._parser import check_argument, node_id
+from ._data_dir import _format_groups
+
+__all__ = ["COMMANDS", "Backup", "Checked", "Restored", "describe_download"]
+
+_PIPE: Final = "-"
+
+
+class Backup(TypedDict):
+    """The file that `aioraft backup` has written."""
+
+    file: str
+    index: int
+    """The index of the last entry of the cluster's own log that the backup includes."""
+    bytes: int
+    checksum: str
+    """CRC-32: 8 hexadecimal digits."""
+    groups: int
+    """How many groups are in it."""
+    groups_without_copy: list[tuple[str, str]]
+    """Kind and name of the groups that `--stale` has left out, because no node could save them."""
+
+
+class Restored(TypedDict):
+    """The first node of a new cluster."""
+
+    id: int
+    cluster: str
+    index: int
+    """The index of the last entry in the backup."""
+    begin: int
+    """The new log begins after this index."""
+    former: list[int]
+    """The members' ids at the time of the backup."""
+    groups: int
+    """How many groups were restored with their state."""
+    groups_without_copy: list[tuple[str, str]]
+    """Kind and name of the groups that the backup lacks. The new cluster does not have them."""
+
+
+class Checked(TypedDict):
+    """A backup that `aioraft restore --check` has found to be whole."""
+
+    file: str
+    cluster: str | None
+    """The name of the cluster that it was taken from; None if an earlier release has written it."""
+    index: int
+    """The index of the last entry in the backup."""
+    former: list[int]
+    """The members' ids at the time of the backup."""
+    groups: int
+    """How many groups are in it."""
+    groups_without_copy: list[tuple[str, str]]
+    """Kind and name of the groups that it lacks."""
+
+
+def _group_count_suffix(groups: int) -> str:
+    return f" and {groups} group{'s' if groups > 1 else ''}" if groups else ""
+
+
+def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="where to write it; replaces an earlier one; - for a pipe")
+    add_node_arguments(parser, timeout=60)
+    parser.add_argument(
+        "--stale",
+        action="store_true",
+        help="for a cluster without a majority: back up what the nodes have, without asking the leaders for newer "
+        "entries, and leave out groups that no node can save",
+    )
+
+
+def _back_up(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.file != _PIPE:
+        sys.stdout.write(_report_backup(_download(arguments, arguments.file), arguments))
+        return ExitStatus.OK
+    if sys.stdout.isatty():
+        raise CommandError("a backup is not written to a terminal: add a pipe, or name a file", ExitStatus.USAGE)
+    with contextlib.ExitStack() as stack:
+        # The beginning of a backup is written last, so it cannot be streamed. The file is removed before it is copied,
+        # because a reader that closes the pipe kills this process.
+        with temporary_path("backup") as path:
+            backup = _download(arguments, path)
+            file = stack.enter_context(open(path, "rb"))
+        with progress(lambda: f"{format_bytes(file.raw.tell())} of {format_bytes(backup['bytes'])} written"):
+            shutil.copyfileobj(file, sys.stdout.buffer)
+            sys.stdout.buffer.flush()
+    sys.stderr.write(_report_backup(backup, arguments))
+    return ExitStatus.OK
+
+
+def _download(arguments: argparse.Namespace, path: str) -> Backup:
+    stale = arguments.stale
+    try:
+        with progress(lambda: describe_download(path)):
+            index, size, checksum, groups, lacking = call_cluster(
+                arguments, lambda client, timeout: client.backup(path, stale, True, timeout), changes=False
+            )
+    except OSError as error:
+        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
+    except CommandError as error:
+        if error.status == ExitStatus.TIMED_OUT:
+            advice = "a large state needs a longer --timeout"
+            advice += "" if stale else ", and without a majority --stale takes what the node has"
+            raise CommandError(f"{error}; {advice}", error.status) from error
+        raise
+    return Backup(
+        file=arguments.file,
+        index=index,
+        bytes=size,
+        checksum=f"{checksum:08x}",
+        groups=groups,
+        groups_without_copy=lacking,
+    )
+
+
+def describe_download(path: str) -> str:
+    """Return how far the download of a backup to `path` is."""
+    size = _size_of(f"{os.path.realpath(path)}.part")
+    return f"{format_bytes(size)} received" if size else "waiting for the node's snapshot"
+
+
+def _size_of(path: str) -> int:
+    try:
+        return os.stat(path).st_size
+    except OSError:
+        return 0
+
+
+def _report_backup(backup: Backup, arguments: argparse.Namespace) -> str:
+    if arguments.json:
+        return f"{json.dumps(backup)}\n"
+    where = "standard output" if backup["file"] == _PIPE else printable(backup["file"])
+    state = f"the state after entry {backup['index']}{_group_count_suffix(backup['groups'])}"
+    return f"{where} holds {state}: {format_bytes(backup['bytes'])}, CRC-32 {backup['checksum']}\n{_lacking(backup)}"
+
+
+def _lacking(backup: Backup | Checked) -> str:
+    lacking = _format_groups(backup["groups_without_copy"])
+    return f"it lacks these groups, which no node could save: {lacking}\n" if lacking else ""
+
+
+def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("file", metavar="FILE", help="what `aioraft backup` has written; - for standard input")
+    data_dir = parser.add_argument("data_dir", metavar="DATA_DIR", help="of the first node: empty, or not there yet")
+    data_dir.required = False  # with nargs="?", argparse would not find it after an option
+    parser.add_argument("--check", action="store_true", help="only check every byte of the backup; needs no DATA_DIR")
+    parser.add_argument(
+        "--id", metavar="ID", type=node_id, default=1, help="the node's id in the new cluster (default: 1)"
+    )
+    parser.add_argument(
+        "--cluster",
+        metavar="NAME",
+        type=lambda text: check_argument(lambda: check_cluster(text)),
+        default=os.environ.get("AIORAFT_CLUSTER") or "default",
+        help="the new cluster's name (default: AIORAFT_CLUSTER, or 'default')",
+    )
+    parser.add_argument("--json", action="store_true", help="print one JSON object")
+
+
+def _restore(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.check == (arguments.data_dir is not None):
+        raise CommandError("give either a DATA_DIR to restore into, or --check", ExitStatus.USAGE)
+    name = "standard input" if arguments.file == _PIPE else arguments.file
+    with _as_regular_file(arguments.file, name) as path:
+        try:
+            text = _check(arguments, path, name) if arguments.check else _write_data_dir(arguments, path)
+        except RaftError as error:
+            status = ExitStatus.REFUSED if isinstance(error, ConfigError) else ExitStatus.UNREADABLE
+            raise CommandError(str(error).replace(path, name), status) from error
+    sys.stdout.write(text)
+    return ExitStatus.OK
+
+
+@contextlib.contextmanager
+def _as_regular_file(file: str, name: str) -> Generator[str, None, None]:
+    """Yield `file`, or a temporary copy if it is a pipe: a backup is read from its end first."""
+    if file != _PIPE and not _is_pipe(file):
+        yield file
+        return
+    if file == _PIPE and sys.stdin.isatty():
+        raise CommandError("a backup is not read from a terminal: add a pipe, or name a file", ExitStatus.USAGE)
+    with temporary_path("restore") as path:
+        try:
+            with (
+                contextlib.nullcontext(sys.stdin.buffer) if file == _PIPE else open(file, "rb") as source,
+                open(path, "wb") as copy,
+                progress(lambda: f"{format_bytes(_size_of(path))} read"),
+            ):
+                shutil.copyfileobj(source, copy)
+        except OSError as error:
+            raise CommandError(
+                f"{name} cannot be copied to {path}: {error.strerror}; TMPDIR names another place",
+                ExitStatus.UNREADABLE,
+            ) from error
+        yield path
+
+
+def _is_pipe(path: str) -> bool:
+    try:
+        return stat.S_ISFIFO(os.stat(path).st_mode)
+    except OSError:  # reading the file reports it
+        return False
+
+
+def _check(arguments: argparse.Namespace, path: str, name: str) -> str:
+    with progress(lambda: f"checking {format_bytes(_size_of(path))}"):
+        found = _core.check_backup(path)
+    checked = cast("Checked", {"file": arguments.file, "cluster": _core.cluster_of_backup(path), **found})
+    if arguments.json:
+        return f"{json.dumps(checked)}\n"
+    of = "" if checked["cluster"] is None else f" of cluster {checked['cluster']!r}"
+    state = f"the state after entry {checked['index']}{_group_count_suffix(checked['groups'])}"
+    return f"{printable(name)} is a whole backup{of}, with {state}\n{_lacking(checked)}"
+
+
+def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
+    def describe() -> str:
+        files = (os.path.join(folder, name) for folder, _, names in os.walk(str(arguments.data_dir)) for name in names)
+        written, size = sum(map(_size_of, files)), format_bytes(_size_of(path))
+        return f"{format_bytes(written)} written, from a backup of {size}" if written else f"checking {size}"
+
+    former = _core.cluster_of_backup(path)
+    if former not in (None, arguments.cluster):
+        write_notice(
+            "aioraft restore",
+            f"the backup is of cluster {former!r}, and the new one is named {arguments.cluster!r}: to keep the name, "
+            f"restore it into an empty directory with --cluster {former}",
+        )
+    with progress(describe):
+        done = cast("Restored", _core.restore(path, arguments.data_dir, id=arguments.id, cluster=arguments.cluster))
+    return f"{json.dumps(done)}\n" if arguments.json else _report_restored(done)
+
+
+def _report_restored(done: Restored) -> str:
+    lacking = _format_groups(done["groups_without_copy"])
+    lost = f"\nthese groups are lost, because the backup has no copy of them: {lacking}" if lacking else ""
+    state = f"the state after entry {done['index']}{_group_count_suffix(done['groups'])}"
+    return f"""\
+node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
+the log continues after entry {done["begin"]}
+start the node, and then new members: `aioraft add`, `aioraft promote`
+"""
+
+
+COMMANDS = (
+    Subcommand(
+        name="backup",
+        summary="write the whole state of a cluster to a file",
+        description="""\
+Writes one copy of the whole state to a file, with all groups: everything that was committed when it was asked for. The
+file appears whole and durable, or not at all. Ask a follower: the leader has more to do.
+
+With - as FILE it goes to standard output, through a temporary file in TMPDIR, and the report to standard error.
+
+`aioraft restore` begins a new cluster from it, and `aioraft restore --check` checks it.
+""",
+        add_arguments=_add_backup_arguments,
+        run=_back_up,
+    ),
+    Subcommand(
+        name="restore",
+        summary="begin a new cluster with the state of a backup, or check one",
+        description="""\
+Creates the data directory of the first node of a new cluster, with the state and the groups of a backup. Nodes of the
+former cluster cannot take part in the new one, and its clients get new sessions.
+
+What was committed after the backup is lost. If the disk of any node has survived, `aioraft recover` may lose less.
+""",
+        add_arguments=_add_restore_arguments,
+        run=_restore,
+    ),
+)

@@ -1,0 +1,638 @@
+"""Commands for data directories: `aioraft inspect` shows one, and `recover` continues a lost cluster from one.
+
+With `inspect --json`, later versions may print more keys; existing ones keep their names and meaning.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+import time
+from collections.abc import Iterator
+from typing import Final, Literal, TypedDict, cast
+
+from aioraft import _core
+from aioraft._errors import RaftError, format_bytes
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_group_argument
+from .._output import columns, sections
+from .._parser import did_you_mean
+
+__all__ = [
+    "COMMANDS",
+    "Recovery",
+    "Replay",
+    "Report",
+    "SessionRow",
+    "Snapshot",
+    "StoredGroup",
+    "describe_log",
+    "read_report",
+]
+
+
+def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("data_dir", metavar="DATA_DIR", help="the path that the node was started with as data_dir")
+    parser.add_argument(
+        "--json", action="store_true", help="print one JSON object, whose keys are in docs/reference/json.md"
+    )
+    add_group_argument(parser)
+
+
+def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
+    """Raises CommandError if the directory cannot be read, or has no such group."""
+    try:
+        report = cast("Report", _core.inspect(data_dir, group))
+    except RaftError as error:
+        raise CommandError(str(error), ExitStatus.UNREADABLE) from error
+    if group is not None and report["group"] is None:
+        raise CommandError(_unknown_group_message("/".join(group), report), ExitStatus.REFUSED)
+    return report
+
+
+def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
+    report = read_report(arguments.data_dir, arguments.group)
+    text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_report_sections(report))
+    sys.stdout.write(text)
+    return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
+
+
+_INSPECT = Subcommand(
+    name="inspect",
+    summary="show what a data directory holds; changes nothing",
+    description="""\
+Shows what a data directory holds: whose it is, hard state, log, members, sessions, snapshots, tail guard, and what is
+damaged. Every byte of the log and of whole snapshots is read and checked, as by a node that starts there. A torn,
+unacknowledged end of the log, as after a crash, does not count as damage.
+
+More may be committed than the directory records. It also does not show whether the other nodes still accept this node.
+
+Changes nothing there and holds no lock, so that a node may run, or be started, meanwhile. For a running node,
+it shows some moment of the recent past, or gives up when files change too fast to be read.
+
+The hard state, log, members, sessions and snapshots are the cluster's own, or with --group those of a group. If there
+are many groups, they are only counted, by kind: --json lists all.
+""",
+    add_arguments=_inspect_arguments,
+    run=_run_inspect,
+)
+
+
+def _unknown_group_message(wanted: str, report: Report) -> str:
+    groups, data_dir = report["groups"], report["data_dir"]
+    if not groups:
+        return f"{data_dir} has no group {wanted!r}, nor any other group"
+    hint = (
+        did_you_mean(wanted, [_group_name(it) for it in groups]) or f": `aioraft inspect --json {data_dir}` lists all"
+    )
+    unnamed = sum(it["name"] is None for it in groups)
+    damaged = f" (damage hides the names of {unnamed})" if unnamed else ""
+    return f"{data_dir} has no group {wanted!r}{damaged}{hint}"
+
+
+def _group_name(group: StoredGroup) -> str:
+    return f"number {group['id']}" if group["name"] is None else f"{group['kind']}/{group['name']}"
+
+
+def describe_log(report: Report, group: int | None) -> str:
+    """Name the log of the group with this number, or the cluster's own."""
+    names = (f"group {_group_name(it)}" for it in report["groups"] if it["id"] == group)
+    return next(names, "the cluster's own log")
+
+
+def _replay_lines(report: Report) -> Iterator[str]:
+    for it in report["replays"][:_LISTED_MAX]:
+        log, stop = describe_log(report, it["group"]), it["stop"]
+        if stop is not None:
+            yield f"stopped at entry {stop['index']} of {log}: {stop['reason']}"
+        if it["skips"]:
+            yield f"passes over entry {', '.join(map(str, it['skips']))} of {log}"
+        if it["source"] is not None:
+            yield f"takes the state of node {it['source']} for {log}"
+    if more := len(report["replays"][_LISTED_MAX:]):
+        yield f"and {more} more groups: --json lists all"
+    if any(it["stop"] for it in report["replays"]):
+        yield "if the node stops there again, see `aioraft replay --help`"
+
+
+def _group_note(group: StoredGroup) -> str:
+    if group["last_index"] is None:
+        return "no copy here"
+    return "a former copy: the group has moved to other nodes" if group["former"] else ""
+
+
+def _entry_count(group: StoredGroup) -> int:
+    return 0 if group["last_index"] is None else group["last_index"] - (group["first_index"] or 0) + 1
+
+
+_LISTED_MAX: Final = 20
+"""If there are more groups than this, the report counts them by kind, and does not list them."""
+
+
+def _group_rows(groups: list[StoredGroup]) -> Iterator[tuple[object, ...]]:
+    if len(groups) <= _LISTED_MAX:
+        yield ("group", "entries", "committed", "snapshot", "")
+        for it in groups:
+            figures = (it["commit"], it["snapshot_index"])
+            yield (
+                _group_name(it),
+                _entry_count(it),
+                *("-" if figure is None else figure for figure in figures),
+                _group_note(it),
+            )
+        return
+    yield ("kind", "groups", "copies here", "entries")
+    kinds: dict[str, list[StoredGroup]] = {}
+    for it in groups:
+        kinds.setdefault("not known" if it["kind"] is None else it["kind"], []).append(it)
+    for kind, of_kind in sorted(kinds.items()):
+        yield (kind, len(of_kind), sum(not _group_note(it) for it in of_kind), sum(map(_entry_count, of_kind)))
+
+
+def _report_sections(report: Report) -> Iterator[tuple[str, list[str]]]:
+    format_ = "nothing was written there yet" if report["format"] is None else f"format {report['format']}"
+    if report["format"] is None and report["damage"]:
+        format_ = "its format cannot be read"
+    in_use = "; a running node has it open" if report["locked"] else ""
+    yield "directory", [f"{report['data_dir']}: {format_}{in_use}"]
+    yield "damage", report["damage"] or ["none was found"]
+    yield "replay", list(_replay_lines(report))
+    if (node := report["node"]) is not None:
+        yield "node", [f"{node['id']} of cluster {node['cluster']!r}, {node['stage']}, start {node['boot']}"]
+        yield "identity", [node["identity"]]
+        if node["founders"]:
+            yield "founders", columns([("node", "identity"), *((it["id"], it["identity"]) for it in node["founders"])])
+        if node["peers"]:
+            yield (
+                "remembers",
+                columns(
+                    [
+                        ("node", "start", "term", "voted in", "committed", "identity"),
+                        *(
+                            (it["id"], it["boot"], it["term"], it["voted_term"], it["index"], it["identity"])
+                            for it in node["peers"]
+                        ),
+                    ]
+                ),
+            )
+    if report["groups"] and report["group"] is None:
+        yield "groups", columns(_group_rows(report["groups"]))
+    if (group := report["group"]) is not None:
+        note = _group_note(group)
+        yield "group", [f"{_group_name(group)}, created by entry {group['id']}{note and f'; {note}'}"]
+    if (hard_state := report["hard_state"]) is not None:
+        vote = "no vote" if hard_state["vote"] is None else f"voted for {hard_state['vote']}"
+        yield "hard state", [f"term {hard_state['term']}, {vote}, committed {hard_state['commit']}"]
+    yield "log", list(_log_lines(report))
+    yield "members", list(_member_lines(report))
+    if report["timestamp_ns"] is not None:
+        yield "time", [f"{report['timestamp_ns'] / 1e9:.3f} s of replicated time"]
+    if report["sessions"]:
+        rows = ((it["origin"], it["boot"], it["floor"], it["applied_ahead"]) for it in report["sessions"])
+        yield "sessions", columns([("node", "start", "floor", "applied ahead"), *rows])
+    yield "snapshots", list(_snapshot_lines(report))
+    if (guard := report["guard"]) is not None:
+        readable = "none can be read" if guard["found_batch"] is None else f"{guard['found_batch']} can be read"
+        yield (
+            "guard",
+            [f"batch {guard['durable_batch']} was durable, and {readable}; written every {guard['period_ms']} ms"],
+        )
+
+
+def _log_lines(report: Report) -> Iterator[str]:
+    log = report["log"]
+    if log is None:
+        return
+    if log["last_index"] < log["first_index"]:
+        yield f"no entries, begins at {log['first_index']}"
+    else:
+        kinds = ", ".join(f"{count} {kind.replace('_', '-')}" for kind, count in log["entries"].items() if count)
+        yield f"entries {log['first_index']} to {log['last_index']} (term {log['last_term']}): {kinds or 'unreadable'}"
+    yield f"{format_bytes(log['bytes'])} in {log['files']} file{'s' if log['files'] != 1 else ''}"
+
+
+def _member_lines(report: Report) -> Iterator[str]:
+    membership = report["membership"]
+    if membership["committed"] is not None:
+        yield f"{_format_members(membership['committed'])}, at entry {membership['committed']['index']}"
+    if membership["snapshot"] is not None:
+        yield f"{_format_members(membership['snapshot'])}, in the snapshot at entry {membership['snapshot']['index']}"
+
+    if membership["members"]:
+        # A group does not need the identities of its first members, so a missing one is not shown as "not known yet".
+        no_identity = "not known yet" if report["group"] is None else ""
+        rows = (
+            (
+                it["id"],
+                it["address"] or "",
+                it["identity"] or no_identity,
+                " ".join(f"{k}={v}" for k, v in it["metadata"].items()),
+            )
+            for it in membership["members"]
+        )
+        yield from columns([("node", "address", "identity", ""), *rows])
+    if membership["retired"]:
+        ids = ", ".join(f"{first}" if first == last else f"{first} to {last}" for first, last in membership["retired"])
+        yield f"removed {ids}"
+
+
+def _format_members(members: StoredMembers) -> str:
+    parts = (
+        ("voters", members["voters"]),
+        ("learners", members["learners"]),
+        ("leaving voters", members["voters_outgoing"]),
+        ("next learners", members["learners_next"]),
+    )
+    return "; ".join(f"{name} {', '.join(map(str, ids))}" for name, ids in parts if ids)
+
+
+def _snapshot_lines(report: Report) -> Iterator[str]:
+    if not report["snapshots"]:
+        return
+    rows: list[tuple[object, ...]] = [("index", "term", "size", "state", "file")]
+    of_groups = [it["bytes"] for it in report["snapshots"] if it["group"] is not None and report["group"] is None]
+    for it in report["snapshots"]:
+        if it["group"] is not None and report["group"] is None:
+            continue
+        state = it["problem"] or ("in use" if it["named"] else "left over" if it["state"] == "whole" else it["state"])
+        rows.append((it["index"], it["term"], format_bytes(it["bytes"]), state, it["file"]))
+    yield from columns(rows) if rows[1:] else ()
+    if report["bookmark"] is not None:
+        yield f"the state is not in this directory: the state machine must have it up to entry {report['bookmark']}"
+    if of_groups:
+        yield f"{format_bytes(sum(of_groups))} in {len(of_groups)} file{'s' if len(of_groups) != 1 else ''} of groups"
+
+
+class Founder(TypedDict):
+    """A founding member of the cluster."""
+
+    id: int
+    identity: str
+    """The identity of its data directory: 32 hexadecimal digits."""
+
+
+class StoredPeer(TypedDict):
+    """What the node remembers of a peer, to detect that the peer's data directory was rolled back or copied."""
+
+    id: int
+    identity: str
+    boot: int
+    """How many times the peer had been started, as of its last connection that this node has accepted."""
+    term: int
+    """The highest term in the peer's messages."""
+    voted_term: int
+    """The last term in which the peer voted for this node."""
+    index: int
+    """The peer's disk contains everything that was committed up to this index."""
+
+
+class StoredNode(TypedDict):
+    """The node that the directory belongs to."""
+
+    id: int
+    cluster: str
+    identity: str
+    """The identity of the directory, chosen at random when it was created: 32 hexadecimal digits."""
+    boot: int
+    """How many times the node has been started."""
+    stage: Literal["unformed", "prepared", "formed"]
+    """How far the cluster is formed. "prepared": this node has stored the identities of all founders. "formed": it
+    knows that every founder has stored them."""
+    founders: list[Founder]
+    peers: list[StoredPeer]
+
+
+class StoredGroup(TypedDict):
+    """A group, which has a log of its own."""
+
+    id: int
+    """Its number: the index of the entry of the cluster's own log that created it."""
+    kind: str | None
+    """None if the directory is so damaged that the name cannot be known."""
+    name: str | None
+    former: bool
+    """Whether this node's replica (its "copy") of the group is outdated, because the group has moved to other nodes."""
+    first_index: int | None
+    """The index of its first entry, or of the next one if its log is empty; None if the node has no copy of it."""
+    last_index: int | None
+    """The index of its last entry; one less than `first_index` if its log is empty."""
+    commit: int | None
+    """The highest index that this node had recorded as committed."""
+    snapshot_index: int | None
+    """The index of the last entry in its snapshot; None if there is none."""
+
+
+class HardState(TypedDict):
+    """Raft's hard state."""
+
+    term: int
+    vote: int | None
+    """The node that got this node's vote in `term`."""
+    commit: int
+    """The highest index that this node had recorded as committed. Later entries may be committed, too."""
+
+
+class Entries(TypedDict):
+    """How many entries of each kind the log holds."""
+
+    application: int
+    no_op: int
+    """The first entries of new leaders, which are empty."""
+    membership: int
+    coordination: int
+    """Commands about locks, timers and clients' sessions, and those that advance replicated time (the log's clock)."""
+    unknown: int
+    """Entries of a kind that this version does not know."""
+
+
+class StoredLog(TypedDict):
+    """The log of the node."""
+
+    first_index: int
+    """The index of the first entry, or of the next one if the log is empty."""
+    last_index: int
+    """The index of the last entry; one less than `first_index` if the log is empty."""
+    truncated_term: int
+    """The term of the entry before the first one."""
+    last_term: int
+    files: int
+    bytes: int
+    entries: Entries
+
+
+class StoredMembers(TypedDict):
+    """The voters and learners as of an index."""
+
+    index: int
+    voters: list[int]
+    learners: list[int]
+    voters_outgoing: list[int]
+    """In a joint configuration: the old voters, of which a majority is needed, too. Otherwise empty."""
+    learners_next: list[int]
+    """Voters that become learners when the change is complete."""
+    auto_leave: bool
+    """Whether the leader completes the change by itself."""
+
+
+class StoredMember(TypedDict):
+    """The identity, address and metadata of a member."""
+
+    id: int
+    identity: str | None
+    """The identity of its data directory; None until it has connected."""
+    address: str | None
+    """Where other nodes connect to it; None if the log does not have it, as for the founders of a new cluster."""
+    metadata: dict[str, str]
+
+
+class Membership(TypedDict):
+    """The members of the cluster."""
+
+    snapshot: StoredMembers | None
+    """The voters and learners as of the snapshot that is in use: the one that the log refers to."""
+    committed: StoredMembers | None
+    """The voters and learners as of the last entry that is known here to be committed; None if a node could not start
+    from this log."""
+    members: list[StoredMember] | None
+    """All members as of the same entry."""
+    retired: list[tuple[int, int]] | None
+    """Ranges of ids that were removed, and are never used again: the first and the last id of each."""
+    incarnation: int | None
+    """Counts recoveries (`aioraft recover`, `restore`) in its upper 32 bits, and removals of members in the rest."""
+
+
+class SessionRow(TypedDict):
+    """Which commands of the node `origin` were applied, so that a command that it sends again is skipped."""
+
+    origin: int
+    boot: int
+    """The boot number of the node's run that sent these commands. It grows each time that the node is started."""
+    floor: int
+    """Commands with a lower sequence number are skipped."""
+    applied_ahead: int
+    """How many commands were applied from `floor` on."""
+
+
+class Snapshot(TypedDict):
+    """The file of a snapshot."""
+
+    file: str
+    """Its name in the directory `snapshots`."""
+    group: int | None
+    """The number of the group that it belongs to; None for the cluster's own log."""
+    state: Literal["whole", "receiving", "writing"]
+    index: int
+    term: int
+    bytes: int
+    """The present size of the file."""
+    named: bool
+    """Whether the log refers to it: then this snapshot is in use. A starting node removes most other files."""
+    problem: str | None
+    """What is wrong with it; None if it is complete and every checksum is right."""
+
+
+class Guard(TypedDict):
+    """The tail guard: a file that records how much of the log was synced, to distinguish a torn end from lost data."""
+
+    period_ms: int
+    """The interval between updates of the guard while the log grows, if the disk is fast."""
+    durable_batch: int
+    """The last batch of writes that is known to be durable. Damage after it is treated as an unfinished write."""
+    found_batch: int | None
+    """The last batch that can be read; None if none can."""
+
+
+class Stop(TypedDict):
+    """Where the application's code has stopped a node, or its copy of a group."""
+
+    index: int
+    """The entry that could not be applied, or after which the state was not the expected one."""
+    is_check: bool
+    """Whether a replay has given another state than the node had. Otherwise a command has raised."""
+    reason: str
+
+
+class Replay(TypedDict):
+    """What is special about the next replay of a log: the entries that a starting node applies again."""
+
+    group: int | None
+    """The number of the group; None for the cluster's own log."""
+    stop: Stop | None
+    """None unless the last run has stopped."""
+    skips: list[int]
+    """The entries that `aioraft replay --skip` has ordered the node to pass over."""
+    source: int | None
+    """The node whose state `aioraft replay --from` has ordered it to take."""
+
+
+class Report(TypedDict):
+    """The whole report. None means that a value does not exist, or cannot be read."""
+
+    data_dir: str
+    format: int | None
+    locked: bool
+    """Whether a running node has the directory open. Then the report shows some moment of the recent past."""
+    damage: list[str]
+    """The errors that would keep a node from starting with this directory. The node would report the first one."""
+    node: StoredNode | None
+    group: StoredGroup | None
+    """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;
+    otherwise they are those of the cluster's own log, and `snapshots` has the files of all groups."""
+    groups: list[StoredGroup]
+    """All groups of the cluster that the directory knows."""
+    hard_state: HardState | None
+    log: StoredLog | None
+    membership: Membership
+    sessions: list[SessionRow] | None
+    """The sessions as of `membership.committed`."""
+    timestamp_ns: int | None
+    """Replicated time, the clock that the leaders' timestamps in the log define, as of `membership.committed`."""
+    snapshots: list[Snapshot]
+    bookmark: int | None
+    """If the snapshot in use lacks the state (`StateMachine.make_durable`): the index up to which the state machine
+    must have it."""
+    replays: list[Replay]
+    """The logs, of all groups, that have stopped or have an order of `aioraft replay`."""
+    guard: Guard | None
+
+
+class Recovery(TypedDict):
+    """The node that has become the only member of its cluster."""
+
+    id: int
+    cluster: str
+    lost: list[int]
+    """The other members' ids."""
+    commit: int
+    """The highest index that the node had recorded as committed."""
+    last_index: int
+    """The index of the last entry in its log."""
+    last_term: int
+    last_wall_ns: int | None
+    """When the last command was appended, by the clock of its leader, in nanoseconds since 1970; None without a
+    command."""
+    groups_without_copy: list[tuple[str, str]]
+    """Kind and name of the groups that continue with an older state or none, because this node has no current copy."""
+    copy: str | None
+    """The path of a copy of the directory as it was before."""
+
+
+def _recover_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("data_dir", metavar="DATA_DIR", help="of the node that continues; it must not be in use")
+    parser.add_argument("--copy", metavar="DIR", help="where to keep the copy (default: beside DATA_DIR)")
+    parser.add_argument("--yes", action="store_true", help="do it without asking")
+    parser.add_argument("--json", action="store_true", help="print one JSON object; needs --yes")
+
+
+def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.json and not arguments.yes:
+        raise CommandError("--json asks no questions: add --yes to confirm", ExitStatus.USAGE)
+    preview = _recover(arguments.data_dir, foresee=True)
+    if not arguments.yes:
+        sys.stdout.write(_recovery_warning(preview))
+        sys.stdout.flush()
+        if not _is_confirmed(preview["cluster"]):
+            raise CommandError("it was not confirmed, and nothing was changed", ExitStatus.REFUSED)
+    recovery = _recover(arguments.data_dir, foresee=False, copies=arguments.copy)
+    sys.stdout.write(json.dumps(recovery, indent=2) + "\n" if arguments.json else _report_recovered(recovery))
+    return ExitStatus.OK
+
+
+def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Recovery:
+    try:
+        return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
+    except RaftError as error:
+        raise CommandError(
+            _failure_reason(data_dir, error), ExitStatus.UNREADABLE if foresee else ExitStatus.REFUSED
+        ) from error
+
+
+def _failure_reason(data_dir: str, error: RaftError) -> str:
+    """Return why the directory was not recovered. If `inspect` cannot read it either, return that error instead."""
+    try:
+        report = cast("Report", _core.inspect(data_dir))
+    except RaftError as inspect_error:
+        return str(inspect_error)
+    if report["locked"]:
+        return f"a node runs in {data_dir}: stop it, make sure that nothing restarts it, then recover"
+    return str(error)
+
+
+def _recovery_warning(preview: Recovery) -> str:
+    lost = ", ".join(map(str, preview["lost"]))
+    when = _append_time_suffix(preview)
+    new = "nothing: all of it was known to be committed"
+    if preview["commit"] < preview["last_index"]:
+        new = f"entries after {preview['commit']}, which may never have been acknowledged, count as committed now"
+    return f"""\
+Node {preview["id"]} becomes the only member of cluster {preview["cluster"]!r}; the nodes {lost} are removed for good.
+
+  kept        every entry of this log: through {preview["last_index"]}, term {preview["last_term"]}{when}
+  may be lost any entries that the others acknowledged and this node lacks: this cannot be known from here
+  may be new  {new}{_lost_groups_warning(preview)}
+  the others  must not run: if a majority of them does, it continues separately, and there are two clusters from
+              now on. One that connects to this node stops; delete its data directory, then add it again as a
+              new member
+
+If several data directories are left, use the one with the highest term, and among those the highest index
+(`aioraft inspect`). A copy of the directory as it is now is kept beside it, or where --copy says.
+"""
+
+
+def _lost_groups_warning(recovery: Recovery) -> str:
+    lost = _format_groups(recovery["groups_without_copy"])
+    return f"\n  is lost     the state of groups that this node has no current copy of: {lost}" if lost else ""
+
+
+def _lost_groups_report(recovery: Recovery) -> str:
+    lost = _format_groups(recovery["groups_without_copy"])
+    explanation = "these groups continue with an older state or none, because the directory has no current copy of them"
+    return f"\n{explanation}: {lost}" if lost else ""
+
+
+def _format_groups(groups: list[tuple[str, str]]) -> str:
+    return ", ".join(f"{kind} {name!r}" for kind, name in groups)
+
+
+def _append_time_suffix(recovery: Recovery) -> str:
+    if recovery["last_wall_ns"] is None:
+        return ""
+    moment = time.gmtime(recovery["last_wall_ns"] / 1e9)
+    return time.strftime(", appended at %Y-%m-%d %H:%M:%S UTC", moment)
+
+
+def _is_confirmed(cluster: str) -> bool:
+    try:
+        return input(f"Type the cluster's name, {cluster}, to go on: ") == cluster
+    except EOFError:
+        sys.stdout.write("\n")
+        return False
+
+
+def _report_recovered(recovery: Recovery) -> str:
+    lost = ", ".join(map(str, recovery["lost"]))
+    groups = _lost_groups_report(recovery)
+    return f"""\
+node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are removed{groups}
+the directory as it was is at {recovery["copy"]}
+start the node, and then new members: `aioraft add`, `aioraft promote`
+"""
+
+
+COMMANDS = (
+    _INSPECT,
+    Subcommand(
+        name="recover",
+        summary="continue with one node when the quorum is lost for good",
+        description="""\
+For a cluster that has lost the majority of its voters for good: makes the node of this data directory its only member,
+in a new incarnation. Says what may be lost, asks, and keeps a copy of the directory.
+
+While a majority can be started again, start it instead: nothing is lost then.
+""",
+        add_arguments=_recover_arguments,
+        run=_run_recover,
+    ),
+)

@@ -1,0 +1,258 @@
+"""Commands for a state that the application's code has damaged or stopped: `aioraft repair` makes the copies of running
+nodes equal, and `aioraft replay` gets a node past the point at which it stops (docs/changing-code.md).
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict, cast
+
+from aioraft import _core
+from aioraft._errors import RaftError
+
+from .._command import CommandError, ExitStatus, Subcommand
+from .._connect import add_group_argument, add_node_arguments, call_cluster
+from .._output import printable
+from .._parser import count, member, node_id
+from ._data_dir import describe_log, read_report
+
+if TYPE_CHECKING:
+    from .._cluster._members import Members
+    from ._data_dir import Replay, Report
+from .._cluster._members import resolve_member_ids
+
+__all__ = ["COMMANDS", "Repaired"]
+
+_REPAIRS_AT_ONCE: Final = 16
+
+
+class Repaired(TypedDict):
+    """What `aioraft repair` has done."""
+
+    source: int
+    """The node whose state the others have now."""
+    nodes: list[int]
+    """The nodes that have taken it."""
+    groups: int
+    """How many groups were repaired, besides the cluster's own log."""
+
+
+class _Copy(NamedTuple):
+    """The state of a group on one node. The group is None for the cluster's own log."""
+
+    node: int
+    group: tuple[str, str] | None
+
+    def __str__(self) -> str:
+        return f"node {self.node}" if self.group is None else f"group {'/'.join(self.group)} on node {self.node}"
+
+
+def _repair_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--from",
+        dest="source",
+        metavar="NODE",
+        type=member,
+        required=True,
+        help="the id or name of the member whose state is right",
+    )
+    add_group_argument(parser)
+    add_node_arguments(parser, timeout=120)
+
+
+def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
+    (source,) = resolve_member_ids(arguments, [arguments.source])
+    membership = cast("Members", call_cluster(arguments, lambda it, timeout: it.members(timeout), changes=False))
+    members = [it["id"] for it in membership["members"]]
+    if source not in members:
+        raise CommandError(f"node {source} is not a member: `aioraft members` lists them", ExitStatus.REFUSED)
+    copies, elsewhere = _copies_to_repair(arguments, source, members)
+    failures: list[tuple[_Copy, CommandError]] = []
+    for node in sorted({copy.node for copy in copies}):  # one at a time: a node applies nothing while it waits
+        failures += _repair_copies(arguments, [copy for copy in copies if copy.node == node], source)
+    if failures:
+        copy, error = failures[0]
+        more = f" and {len(failures) - 1} more" if failures[1:] else ""
+        raise CommandError(
+            f"{len(copies) - len(failures)} of {len(copies)} copies were repaired. Not {copy}{more}: {error}; "
+            "mend that, and repeat the command",
+            error.status,
+        )
+    groups = len({copy.group for copy in copies} - {None})
+    repaired: Repaired = {"source": source, "nodes": sorted({copy.node for copy in copies}), "groups": groups}
+    sys.stdout.write(f"{json.dumps(repaired) if arguments.json else _describe_repair(repaired, elsewhere)}\n")
+    return ExitStatus.OK
+
+
+def _copies_to_repair(arguments: argparse.Namespace, source: int, members: list[int]) -> tuple[list[_Copy], int]:
+    """Return the copies that take the state of `source`, and the number of groups of which it has no copy."""
+    kind, name = arguments.group or ("", "")
+    rows = call_cluster(arguments, lambda client, timeout: client.groups(kind, name, timeout), changes=False)
+    hosts: dict[tuple[str, str] | None, list[int]] = {(row[1], row[2]): row[3] for row in rows}
+    if arguments.group is None:
+        hosts = {None: members} | hosts
+    elif arguments.group not in hosts:
+        raise CommandError(f"there is no group {kind}/{name}: `aioraft groups` lists all", ExitStatus.REFUSED)
+    elif source not in (nodes := hosts[arguments.group]):
+        others = ", ".join(map(str, nodes))
+        raise CommandError(f"node {source} has no copy of {kind}/{name}: name one of {others}", ExitStatus.REFUSED)
+    else:
+        hosts = {arguments.group: nodes}
+    copies = [_Copy(it, group) for group, nodes in hosts.items() if source in nodes for it in nodes if it != source]
+    return copies, sum(source not in nodes for nodes in hosts.values())
+
+
+def _repair_copies(arguments: argparse.Namespace, copies: list[_Copy], source: int) -> list[tuple[_Copy, CommandError]]:
+    """Return the copies that were not repaired, with the reasons."""
+
+    def repair(copy: _Copy) -> tuple[_Copy, CommandError] | None:
+        try:
+            call_cluster(arguments, lambda it, timeout: it.repair(copy.node, source, timeout, copy.group), changes=True)
+        except CommandError as error:
+            return copy, error
+        return None
+
+    with ThreadPoolExecutor(_REPAIRS_AT_ONCE) as threads:
+        return [failure for failure in threads.map(repair, copies) if failure is not None]
+
+
+def _describe_repair(repaired: Repaired, elsewhere: int) -> str:
+    source, nodes, groups = repaired["source"], repaired["nodes"], repaired["groups"]
+    if not nodes:
+        text = f"node {source} has the only copy: there is nothing to repair"
+    else:
+        who = f"node {nodes[0]} has" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))} have"
+        text = f"{who} the state of node {source} now" + (f", in {groups} group{'s' * (groups > 1)}" if groups else "")
+    if elsewhere:
+        text += f"\nnode {source} has no copy of {elsewhere} more: repair those that differ with --group KIND/NAME"
+    return text
+
+
+def _replay_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("data_dirs", metavar="DATA_DIR", nargs="+", help="of a node that does not run")
+    order = parser.add_mutually_exclusive_group(required=True)
+    order.add_argument("--from", dest="source", metavar="ID", type=node_id, help="take the state of this node instead")
+    order.add_argument("--accept", action="store_true", help="keep the state that today's code gives")
+    order.add_argument("--skip", metavar="INDEX", type=count, help="pass over this entry")
+    parser.add_argument("--force", action="store_true", help="with --skip: even if the node has not stopped there")
+    add_group_argument(parser)
+
+
+def _run_replay(arguments: argparse.Namespace) -> ExitStatus:
+    choose: Callable[[argparse.Namespace, Report], list[int | None]] = (
+        _logs_to_skip if arguments.skip else _stopped_logs
+    )
+    # All directories are checked before the first one is changed.
+    reports = [_read_stopped(data_dir, arguments.group) for data_dir in arguments.data_dirs]
+    for data_dir, report, logs in [(it["data_dir"], it, choose(arguments, it)) for it in reports]:
+        try:
+            _core.order_replay(data_dir, logs, skip=arguments.skip, source=arguments.source)
+        except RaftError as error:
+            raise CommandError(f"{data_dir}: {error}", ExitStatus.REFUSED) from error
+        where = describe_log(report, logs[0]) if len(logs) == 1 else f"{len(logs)} logs"
+        sys.stdout.write(printable(f"{data_dir}: at its next start the node {_describe_order(arguments)}, in {where}"))
+        sys.stdout.write("\n")
+    if arguments.skip:
+        sys.stdout.write("do the same for the directories of all other nodes, then start them\n")
+    elif arguments.accept:
+        sys.stdout.write("let the other nodes take this node's state (--from): their own replays may give other ones\n")
+    return ExitStatus.OK
+
+
+def _read_stopped(data_dir: str, group: tuple[str, str] | None) -> Report:
+    report = read_report(data_dir, group)
+    if report["locked"]:
+        raise CommandError(f"a node runs in {data_dir}: stop it first, or use `aioraft repair`", ExitStatus.REFUSED)
+    if report["damage"]:
+        raise CommandError(report["damage"][0], ExitStatus.UNREADABLE)
+    return report
+
+
+def _selected(report: Report) -> list[Replay]:
+    group = report["group"]
+    return [it for it in report["replays"] if group is None or it["group"] == group["id"]]
+
+
+def _stopped_logs(arguments: argparse.Namespace, report: Report) -> list[int | None]:
+    """Return the logs for `--accept` or `--from`: those in which the node has stopped."""
+    data_dir, node, source = report["data_dir"], report["node"], arguments.source
+    members = [it["id"] for it in report["membership"]["members"] or ()]
+    if source is not None and (source not in members or (node is not None and source == node["id"])):
+        raise CommandError(f"node {source} is not a peer of the node in {data_dir}: name another", ExitStatus.REFUSED)
+    logs = [
+        it["group"]
+        for it in _selected(report)
+        if it["source"] is not None or (it["stop"] is not None and (source is not None or it["stop"]["is_check"]))
+    ]
+    if not logs and source is not None and report["bookmark"] is not None:
+        return [None]  # the directory does not show whether the state machine still has its state
+    if not logs:
+        raise CommandError(
+            f"the node in {data_dir} has not refused a replay: start it, and see what it says", ExitStatus.REFUSED
+        )
+    return logs
+
+
+def _logs_to_skip(arguments: argparse.Namespace, report: Report) -> list[int | None]:
+    """Return the one log in which the entry is to be passed over."""
+    index, data_dir = arguments.skip, report["data_dir"]
+    stops = [(it["group"], it["stop"]) for it in _selected(report) if it["stop"] and not it["stop"]["is_check"]]
+    logs = {group for group, stop in stops if stop["index"] == index}
+    logs |= {it["group"] for it in _selected(report) if index in it["skips"]}
+    if len(logs) > 1:
+        raise CommandError(f"several logs in {data_dir} have stopped there: add --group", ExitStatus.REFUSED)
+    if logs or arguments.force:
+        return list(logs) or [None if report["group"] is None else report["group"]["id"]]
+    others = ", ".join(f"entry {stop['index']} of {describe_log(report, group)}" for group, stop in stops[:5])
+    raise CommandError(
+        f"the node in {data_dir} has not stopped at entry {index}{others and f', but at {others}'}. If it was down or "
+        "killed when the others stopped there, add --force, and --group for an entry of a group",
+        ExitStatus.REFUSED,
+    )
+
+
+def _describe_order(arguments: argparse.Namespace) -> str:
+    if arguments.skip:
+        return f"passes over entry {arguments.skip}"
+    return "accepts the result of its replay" if arguments.accept else f"takes the state of node {arguments.source}"
+
+
+COMMANDS = (
+    Subcommand(
+        name="repair",
+        summary="make the nodes' copies of the state equal to one node's",
+        description="""\
+For a cluster whose copies of the state differ, as after a deployment in which old and new code gave different results:
+all other nodes replace their state by that of one node, for good. This includes the groups of which that node has a
+copy. Run it once all nodes have the same code. To keep another node's state, take `aioraft backup --stale` from it.
+
+The cluster goes on meanwhile. One node after the other applies no entries until it has received the state. The command
+can be repeated. If not all nodes have all groups, run it on the machine of the node whose state is right.
+""",
+        add_arguments=_repair_arguments,
+        run=_run_repair,
+    ),
+    Subcommand(
+        name="replay",
+        summary="get a node past the point at which its code stops it",
+        description="""\
+For a node that stops at each start, while it applies its log again. The order is stored in its data directory, and
+carried out at its next start. `aioraft inspect` shows where the node has stopped.
+
+Use --from or --accept if the replay gives another state than the node had, because the code was changed. They apply to
+all groups that have stopped, or to that of --group.
+
+Also use --from if a state machine with make_durable() has lost its data.
+
+Use --skip if a command stops every node: the entry then has no effect. Do that in the directory of every node.
+
+If the former code can be started once, or the command can be mended, do that instead: nothing is lost then.
+""",
+        add_arguments=_replay_arguments,
+        run=_run_replay,
+    ),
+)

@@ -1,0 +1,9 @@
+"""`aioraft serve`.
+
+| module | what |
+|---|---|
+| `_serve`, `_settings` | the command; its settings |
+| `_node`, `_imported` | its process, imported only to run a node; imports an application's objects for it |
+| `_app`, `_requests` | its web application; how that reads parameters and bodies |
+| `_keys`, `_objects`, `_transaction`, `_openapi` | its routes; their description |
+"""

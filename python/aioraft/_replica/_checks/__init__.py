@@ -1,0 +1,9 @@
+"""Finds copies that differ: between nodes, and after a replay.
+
+| module | what |
+|---|---|
+| `_digests` | of the objects' state |
+| `_comparison`, `_doubt`, `_quiet` | compare the copies; ask for that after a migration, and after the last command |
+| `_replay` | checks that a replay gives the same state |
+| `_defects` | logs what our commands must not raise |
+"""

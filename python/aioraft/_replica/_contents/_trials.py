@@ -1,0 +1,87 @@
+"""`Trial`: reads all stored values of an object with this build's new type, before that enters the log (rule E8).
+
+A million values take most of a minute. So it runs in steps, beside the node's other work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable, Iterator
+
+from ..._codec._lineage import Lineage, Tag, split
+from ..._codec._shapes import shape_of
+from ..._codec._translation import Misfit, NeedsReader
+from ..._codec._values import decoder
+from ..._runtime._pacing import JobQueue
+from ...objects._declarations import value_hint
+from ._held import Held
+
+__all__ = ["Trial", "Trials"]
+
+
+class Trial:
+    def __init__(self, held: Held, lineage: Lineage, earlier: Trial | None) -> None:
+        """The last shape of `lineage` is that of this build. `earlier` was made on an outdated copy."""
+        self.lineage = lineage
+        self.problem = held.why_keys_misread()
+        """Why this build cannot read a value that the nodes can."""
+        self.is_outdated = False
+        self._held, hint = held, value_hint(held.target._schema())
+        self._own, self._read = shape_of(hint), decoder(hint)
+        self._passed: set[int] = earlier._passed if earlier and earlier.lineage.links == lineage.links else set()
+        self._number = len(lineage.links) - 1
+        self.is_running = self.problem is None and any(
+            lineage.migrating((it,), self._number, self._own).has_doubts for it in range(len(held.lineage.links))
+        )
+        self._values = held.values() if self.is_running else iter(())
+
+    def steps(self) -> Iterator[Callable[[], None]]:
+        values, self._values = self._values, iter(())  # they keep the rows alive that are overwritten meanwhile
+        for stored in values:
+            if self.problem is not None or self.is_outdated:
+                return
+            yield functools.partial(self._try, stored)
+
+    def _try(self, stored: bytes) -> None:
+        if hash(stored) in self._passed:
+            return
+        tag, data = split(stored)
+        try:
+            if (translation := self.lineage.migrating(tag, self._number, self._own)).has_doubts:
+                self._read(translation.of(data))
+                self._passed.add(hash(stored))
+        except Exception as problem:
+            if self._was_readable(tag, data):  # the text of another error may quote the value
+                self.problem = str(problem) if isinstance(problem, ValueError) else type(problem).__name__
+
+    def _was_readable(self, tag: Tag, data: bytes) -> bool:
+        try:
+            self._held.lineage.translation(tag, self._held.current).of(data)
+        except Misfit as problem:
+            return isinstance(problem, NeedsReader)
+        return True
+
+
+class Trials:
+    """Those of all logs of a node. They take turns, since it may have thousands of groups."""
+
+    @functools.cached_property
+    def _jobs(self) -> JobQueue:
+        return JobQueue(asyncio.get_running_loop())
+
+    def run(self, trial: Trial, on_late_end: Callable[[], None]) -> None:
+        """That of a few values has ended when this returns."""
+        is_late = False
+
+        def steps() -> Iterator[Callable[[], None]]:
+            try:
+                yield from trial.steps()
+            finally:
+                trial.is_running = False
+            if is_late and not trial.is_outdated:
+                asyncio.get_running_loop().call_soon(on_late_end)
+
+        if trial.is_running:
+            self._jobs.add(steps())
+            is_late = True

@@ -1,0 +1,165 @@
+"""`Reader`: answers the reads of transactions, on a node's copy of the objects."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ..._codec._values import encoder
+from ..._core import Entry
+from ..._errors import ConfigError
+from ..._transactions._scopes import Earlier, narrowed, read_of, ready_made_methods
+from ..._wire._catalog import STAMP_MIN
+from ..._wire._entries import epoch_of
+from ..._wire._transactions import (
+    AS_PARCEL,
+    KEY,
+    NEW_DRAFT_BYTES,
+    PREFIX,
+    RECEIPTS,
+    WHOLE,
+    Answer,
+    Ask,
+    Read,
+    Reading,
+    draft_after,
+    has_draft,
+    reads_objects,
+)
+from ...objects._classes._growth import check_decodable
+from .._contents._lookup import Lookup
+from .._drafts._draft import Draft, NoSuchStateError
+
+if TYPE_CHECKING:
+    from ...objects._classes._signature import Signature
+    from .._drafts._past import Moment, Past
+    from ._ledger import Ledger, Step
+
+__all__ = ["Reader"]
+
+
+class Reader:
+    def __init__(self, ledger: Ledger, lookup: Lookup, past: Past, check_step: Callable[[bytes], Step]) -> None:
+        self._ledger, self._lookup, self._past = ledger, lookup, past
+        self._host = ledger.host
+        self._check_step = check_step
+
+    def read(self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask]) -> Reading:
+        """Answer `asks` from the same state that the earlier `reads` have shown, which is that after the entry `index`.
+
+        The present state will do if either what is asked or what was read has not changed since. It is preferred,
+        because only then can a writer commit. The caller may leave out `reads` at first, if they are many.
+        """
+        now, is_unchanged = self._host.entry.index, self._ledger.is_unchanged
+        if self._host.upkeep.hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
+            return None  # the caller asks again, until an entry has removed them (rule E10)
+        index = now if index is None else index
+        self._past.keep(index)
+        try:
+            if not any(map(has_draft, asks)):
+                answers = [self._answer(ask, None) for ask in asks]
+                if index == now or (asks and is_unchanged([it[0] for it in answers if it[0] is not None], index)):
+                    return index, answers
+                if reads is not None and index < now and is_unchanged(reads, index):
+                    return now, answers
+                if reads is None or not asks:
+                    return None
+            return index, [self._answer_at(index, ask) for ask in asks]
+        except NoSuchStateError:
+            return None
+
+    def was_applied(self, number: int, after: int) -> bool | None:
+        """Return the verdict on a commit that this node has in its state, and that came after the entry `after`. None
+        if that is forgotten.
+        """
+        rejected = self._ledger.rejected
+        if rejected.index_of(number):
+            return False
+        return True if rejected.horizon <= after and epoch_of(after) == epoch_of(self._host.entry.index) else None
+
+    def _answer_at(self, index: int, ask: Ask) -> Answer:
+        target = self._host.targets.get(ask.name)
+        is_ready_made = ask.query is None or ask.query in ready_made_methods(target.__class__)
+        if target is not None and is_ready_made and (moment := self._past.at(index, target)) is not None:
+            return self._answer(ask, moment)
+        if has_draft(ask):
+            raise _no_draft_error()
+        read, _, _ = answer = self._answer(ask, None)
+        if read is not None and not self._ledger.is_unchanged([read], index):
+            raise NoSuchStateError
+        return answer
+
+    def _answer(self, ask: Ask, moment: Moment | None) -> Answer:
+        name, generation, query, data, steps = ask
+        if name == RECEIPTS:
+            receipt = self._ledger.receipts.find(
+                query, self._host.entry.timestamp, data, as_parcel=generation == AS_PARCEL
+            )
+            return (RECEIPTS, KEY, query), encoder()(receipt), None
+        target = self._lookup.target(name)
+        self._ledger.history(target)
+        if query is None:
+            self._lookup.check_generation(name, generation)
+            method, arguments = self._check_step(data)
+            called, signature = method.command, method.signature
+        else:
+            called, (_, signature) = query, self._lookup.query(name, query, generation)
+            signature = signature.unfiltered or signature  # a state must not change with this node's clock
+            check_decodable(data, signature.what, signature.surplus)
+            arguments = signature.read_arguments(data)
+        knows_ranges = generation >= STAMP_MIN and self._host.catalog.is_in_use
+
+        def run(state: Any, earlier: Earlier | None, new_steps: Sequence[bytes]) -> Answer:
+            if earlier is not None and (error := self._run_steps(state, earlier, new_steps)) is not None:
+                return (target._name, WHOLE, None), b"", error
+            read = read_of(target, called, arguments, earlier)
+            if read is not None and read[1] == PREFIX and knows_ranges:
+                read = narrowed(read, state, called, arguments, earlier)
+            return _run(signature, state, arguments, read)
+
+        if moment is None and query is not None and not steps:
+            return run(target, None, ())
+        if moment is None or not has_draft(ask):
+            with self._ledger.draft(target).at(self._following(), moment) as state:
+                return run(state, Earlier(), steps)
+        state, earlier = self._take_draft(moment, steps[0])
+        if (answer := run(state, earlier, steps[1:]))[2] is None:
+            if query is None:
+                earlier.add(called, arguments)
+            moment.drafts[draft_after(steps[0], steps[1:] if query else (*steps[1:], data))] = state, earlier
+        return answer
+
+    def _run_steps(self, state: Any, earlier: Earlier, steps: Sequence[bytes]) -> Exception | None:
+        for method, arguments in map(self._check_step, steps):
+            earlier.add(method.command, arguments)
+            try:
+                method.signature.function(state, *arguments)
+            except Exception as error:
+                return error
+        return None
+
+    def _take_draft(self, moment: Moment, name: bytes) -> tuple[Any, Earlier]:
+        if len(name) == NEW_DRAFT_BYTES:
+            self._past.make_room_for_draft()
+            return Draft(moment.target).at(self._following(), moment).begin(), Earlier()
+        if name not in moment.drafts:
+            raise _no_draft_error()
+        found: tuple[Any, Earlier] = moment.drafts.pop(name)
+        return found
+
+    def _following(self) -> Entry:
+        entry = self._host.entry
+        return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns)
+
+
+def _no_draft_error() -> ConfigError:
+    """Former releases answer any draft with this class too."""
+    return ConfigError("this node does not have the transaction's draft: send all its steps")
+
+
+def _run(signature: Signature, target: object, arguments: Sequence[Any], read: Read | None) -> Answer:
+    """An exception is a result too: it tells the transaction something about the state."""
+    try:
+        return read, signature.write(signature.function(target, *arguments)), None
+    except Exception as error:
+        return read, b"", error

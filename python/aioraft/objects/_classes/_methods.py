@@ -1,0 +1,128 @@
+"""`Method`: a command of one object, in one version. `Methods` has all those of a node."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from ..._codec._offsets import ZONED, encode_in_utc
+from ..._codec._shapes import shape_of
+from ..._codec._values import builtin
+from ..._wire._catalog import version_on_wire
+from ..._wire._headers import command_header
+from ..._wire._levels import is_mended
+from ..._wire._notes import Versions
+from ._growth import SHORT_BYTES, growth_of
+from ._stored_types import types_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from ._replicated import Replicated
+    from ._signature import Signature
+
+__all__ = ["Method", "Methods"]
+
+
+class Method:
+    """A command of one object, in one version."""
+
+    __slots__ = (
+        "command",
+        "declared_version",
+        "drops_offsets",
+        "generation",
+        "growth",
+        "has_defect",
+        "head",
+        "is_former",
+        "is_kept",
+        "is_mended",
+        "may_use_offsets",
+        "short_bytes",
+        "short_growth_bytes",
+        "signature",
+        "target",
+        "version",
+    )
+
+    def __init__(
+        self,
+        target: Replicated,
+        command: str,
+        version: int,
+        signature: Signature,
+        generation: int,
+        *,
+        is_former: bool = False,
+        is_kept: bool = False,
+    ) -> None:
+        self.target = target
+        self.command = command
+        self.declared_version, self.generation = version, generation
+        self.version = version_on_wire(version, generation)
+        """The version that entries and notes name."""
+        self.is_former = is_former
+        """Whether the arguments in its entries need migrations."""
+        self.is_kept = is_kept
+        """Whether a replica runs it on encoded values."""
+        self.has_defect = False
+        """Whether it has raised an exception that was logged as a defect of aioraft."""
+        self.signature = signature
+        self.is_mended = is_mended(signature.function) or (signature.is_mended_if_decoded and not is_kept)
+        is_own = not is_kept and not type(target).__module__.startswith("aioraft.")
+        self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
+        """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""
+        self.drops_offsets = False
+        """Set while a member runs a former release. That stores times in UTC, so the copies would differ."""
+        self.head = command_header(target._name, command, self.version)
+        self.growth = growth = growth_of(signature.function, signature.surplus)
+        self.short_bytes = SHORT_BYTES if growth.has_fixed_rows else 0
+        self.short_growth_bytes = growth.most_bytes(SHORT_BYTES)
+        """What an entry of at most `short_bytes` counts for. Most entries are that short."""
+
+    @property
+    def key(self) -> str:
+        """Its name in `ObjectTypes.arguments`."""
+        return f"{self.command}/{self.declared_version}"
+
+    def as_sent(self, data: bytes) -> bytes:
+        """Return an encoded call, with its times in UTC if the method `drops_offsets`."""
+        if not (self.drops_offsets and ZONED.search(data)):
+            return data
+        return self.head + encode_in_utc(builtin(data[len(self.head) :]))
+
+    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""
+        if self.is_former and self.signature.has_migrations:
+            raise TypeError(f"{self.signature.what} takes a type that cannot be written in its former version")
+        return self.head + self.signature.encode(args, kwargs)
+
+
+class Methods:
+    """All commands of a node's objects, each in all its versions."""
+
+    def __init__(self, targets: Mapping[str, Replicated]) -> None:
+        self.by_head: dict[bytes, Method] = {}
+        self._newest_first: dict[tuple[str, str], list[Method]] = {}
+        for name, target in targets.items():
+            own = types_of(target._schema()).generation
+            for command, versions in target._schema().listed.items():
+                methods = [
+                    Method(target, command, version, signature, generation, is_former=generation < own)
+                    for generation in range(own, -1, -1)
+                    for version, signature in versions.items()
+                ]
+                self._newest_first[name, command] = methods
+                self.by_head |= {method.head: method for method in methods}
+
+    def newest_first(self, target: Replicated, command: str) -> list[Method]:
+        """Return all versions of a command, the newest first."""
+        return self._newest_first[target._name, command]
+
+    def versions(self) -> Versions:
+        """Return the commands of this node, as a note lists them."""
+        found: Versions = {}
+        for (name, command), methods in self._newest_first.items():
+            found.setdefault(name, {})[command] = {method.version: method.signature.count for method in methods}
+        return found

@@ -1,0 +1,860 @@
+"""Declaring replicated objects: the base class `Replicated`, the decorators `command` and `query`, and the state of a
+class (`Schema`).
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import typing
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from typing import (
+    TYPE_CHECKING,
+    Annotated,
+    Any,
+    ClassVar,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeAlias,
+    TypeVar,
+    cast,
+    overload,
+)
+
+from ..._codec._hints import fill_in, hints_of, parameters, signature_of
+from ..._codec._values import (
+    check_encodable,
+    decoder,
+    plain_types,
+    raw,
+    writer,
+)
+from ..._config import DEFAULT_TIMEOUT, Timeout
+from ..._core import Entry
+from ..._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
+from ..._log._fences import Holding
+from ..._log._log import Log
+from ..._log._route import Call, Route
+from ..._runtime._inside import DIRECT_CALLS
+from ..._runtime._pacing import raise_paced
+from ..._runtime._reaching import SyncCalls
+from ..._runtime._tracing import traced_call, tracing
+from ..._wire._headers import ObjectCommand, command_header
+from ...coordination._calls import CoordinationCalls
+from .._tables._table import Table, frozen_state_error
+from ._appearance import HOLDING, STALE, TIMEOUT, as_coroutine_method
+from ._first_puts import FirstPuts
+from ._guarded import Guards, call_guarded, call_in_steps
+from ._raised import Raises, check_raises
+from ._signature import Signature
+from ._traced import send_traced
+
+if TYPE_CHECKING:
+    import asyncio
+    from collections.abc import Callable
+
+    from ..._log._remote_wait import RemoteWait
+    from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
+
+__all__ = [
+    "GUARDS",
+    "UNATTACHED",
+    "Command",
+    "CommandCall",
+    "Home",
+    "Local",
+    "Query",
+    "QueryCall",
+    "Replicated",
+    "Schema",
+    "check_object_name",
+    "check_objects",
+    "check_target",
+    "command",
+    "find_on",
+    "is_declared",
+    "members_of",
+    "query",
+    "schema_of",
+]
+
+
+class Home(Protocol):
+    """The owner of an object: a node, a client, or `Unattached` until the object is given to one of them."""
+
+    entry: Entry
+    """The entry that is being applied, or was applied last."""
+
+    @property
+    def log(self) -> Log | None:
+        """The log of the object's commands."""
+        ...
+
+    @property
+    def open_log(self) -> Log | None:
+        """The same; but None before the node or client has started, and while a command runs."""
+        ...
+
+    @property
+    def route(self) -> Route | None:
+        """The copy or session that has the object. Its log may have gone on to another one."""
+        ...
+
+    @property
+    def unfinished(self) -> set[asyncio.Task[None]]:
+        """Calls that go on after their caller was cancelled. The node or client waits for them when it closes."""
+        ...
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the state must not change now: no command runs, and nothing is restored."""
+        ...
+
+    @property
+    def has_mends(self) -> bool:
+        """False while commands must do what they did in format 6 (rule R2)."""
+        ...
+
+    def draw_salt(self) -> str:
+        """In a command, with the mends: return the same text on all replicas, and never again in any log."""
+        ...
+
+    def move_alarm(self) -> None:
+        """Reschedule the next call of `wake`. Called by `wake_at`."""
+        ...
+
+    def remote_wait(self, target: Replicated) -> RemoteWait | None:
+        """Return the means for one reader to wait for news of `target`, if its state is on other nodes."""
+        ...
+
+    def refusal(self, what: str) -> RaftError:
+        """Return the error for a call of `what` while `open_log` is None."""
+        ...
+
+
+class Unattached:
+    """The home of an object that belongs to no node yet."""
+
+    entry = Entry(0, 0, b"")
+    log = None
+    route = None
+    open_log = None
+    is_frozen = False
+    has_mends = True
+
+    def __init__(self) -> None:
+        self.unfinished: set[asyncio.Task[None]] = set()
+
+    def draw_salt(self) -> str:
+        return ""
+
+    def move_alarm(self) -> None:
+        """Do nothing: `wake` is timed by the timestamps in a node's log, and this object has no node yet."""
+
+    def remote_wait(self, target: Replicated) -> None:
+        """There are no other nodes."""
+
+    def refusal(self, what: str) -> RaftError:
+        error = NodeClosedError(
+            f"{what}: the object belongs to no node yet: Node(..., objects={{'its name': it}}), or connect() likewise"
+        )
+        error._lacks_object = True
+        return error
+
+
+UNATTACHED: Final = Unattached()
+
+
+class Replicated:
+    """The base class of replicated objects. Every node has a copy, which only commands change, in the same order
+    everywhere.
+
+    ```python
+    class Counter(aioraft.Replicated):
+        total: int = 0
+
+        @aioraft.command
+        def add(self, n: int) -> int:
+            self.total += n
+            return self.total
+
+
+    counter = Counter()
+    async with aioraft.Node(..., objects={"hits": counter}):
+        print(await counter.add(5))
+    ```
+
+    The state is what the class body annotates. Allowed types are builtin ones (no sets), dataclasses, pydantic models,
+    unions of those, named tuples and `msgspec.Struct`. A `list` or `dict` without a default starts empty. `Table` is
+    for large dictionaries, `Local` for attributes that are not replicated. `wake_at` sets a timer, `wait_until` and
+    `watch_query` follow a query's result, and `save` and `load` convert state that the codec cannot write. An instance
+    belongs to one node. Arguments of `__init__` take effect only on the first node that has the object: that node
+    writes the initial values into the log, and all other nodes use them.
+    """
+
+    __slots__ = (
+        "__dict__",
+        "__orig_class__",
+        "__weakref__",
+        "_alarm",
+        "_checked",
+        "_home",
+        "_is_remade",
+        "_known_schema",
+        "_made_with",
+        "_name",
+        "_quiet_until",
+    )
+
+    _is_replicated_class = True  # for `_state_machine`, which this module imports
+
+    _unlisted: ClassVar[tuple[str, ...]] = ()
+    """The commands and tables that only objects of the catalog use. Former releases must not see them in notes."""
+    _list_tables: ClassVar[tuple[str, ...]] = ()
+    """The tables whose keys are consecutive positions."""
+
+    if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
+        _alarm: float | None
+        _home: Home
+        _is_remade: bool
+        """Whether a `Blueprint` has made it. Only entries of former releases depend on that."""
+        _known_schema: Schema | None
+        _made_with: tuple[Any, tuple[Any, ...], dict[str, Any]]
+        """The class, and the arguments of `__init__`, for a `Blueprint`."""
+        _name: str
+        _quiet_until: float
+        """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
+        __orig_class__: Any
+    else:  # hidden from type checkers, which would allow any attribute otherwise
+
+        def __setattr__(self, name: str, value: object) -> None:
+            object.__setattr__(self, name, self._checked(self, name, value))
+
+        def __delattr__(self, name: str) -> None:
+            if not self._schema().is_method(name):
+                raise ConfigError(
+                    f"{type(self).__name__}.{name} belongs to the state: assign to it instead of deleting it"
+                )
+            object.__delattr__(self, name)
+
+        def __class_getitem__(cls, arguments: Any) -> Any:
+            subscript = getattr(super(), "__class_getitem__", None)
+            if subscript is None:
+                raise TypeError(f"{cls.__name__} has no type parameters")
+            return _with_bound_methods(subscript(arguments))
+
+        def __init_subclass__(cls, **kwargs: Any) -> None:
+            super().__init_subclass__(**kwargs)
+            cls._declared_methods = {name: it for name, it in members_of(cls).items() if is_declared(it)}
+            owner = next(base for base in cls.__mro__ if "__class_getitem__" in vars(base))
+            if owner is Generic:  # it comes first among the bases, and would hide the method above
+                cls.__class_getitem__ = classmethod(
+                    lambda kind, arguments: _with_bound_methods(super(cls, kind).__class_getitem__(arguments))
+                )
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+        """Create the tables and the default values that the class declares."""
+        self = super().__new__(cls)
+        self._begin_unused((cls, args, kwargs), is_remade=False)
+        return self
+
+    def _begin_unused(self, made_with: tuple[Any, tuple[Any, ...], dict[str, Any]], *, is_remade: bool) -> None:
+        """Every object is constructed by this and `__init__`. A subclass must add nothing in `__new__`: the object that
+        a program holds is constructed again in place, when its node restarts.
+        """
+        object.__setattr__(self, "_made_with", made_with)
+        object.__setattr__(self, "_is_remade", is_remade)
+        object.__setattr__(self, "_known_schema", None)
+        object.__setattr__(self, "_checked", self._schema().checked)
+        self._alarm = None
+        self._quiet_until = 0.0
+        self._home = UNATTACHED
+        self._name = ""
+        self._schema().begin(self)
+
+    @overload
+    @classmethod
+    def on(cls, node: CoordinationCalls, name: str) -> Self: ...
+    @overload
+    @classmethod
+    def on(cls, node: SyncCalls, name: str) -> Any: ...
+    @classmethod
+    def on(cls, node: CoordinationCalls | SyncCalls, name: str) -> Any:
+        """Return the object called `name` of a node or client. Raises `ConfigError` if the node has none of this class.
+
+        A client returns an object for any name, whose first call fails if the nodes have no such object. It returns
+        values as the class says: `Dict[Price].on(client, "prices")` as `Price`, and `Dict[Any]` as builtin types.
+        For a node of `aioraft.sync` this is `node.object(cls, name)`, whose result type checkers know better.
+        """
+        return find_on(cls, node, name)
+
+    # For commands and queries
+
+    @property
+    def entry(self) -> Entry:
+        """The entry that is being applied; its `index` is a number that no other command has."""
+        return self._home.entry
+
+    @property
+    def now(self) -> float:
+        """Replicated time in seconds: the timestamp that the leader gave `entry`. So inside a command it is the same on
+        every node. Only differences mean anything.
+        """
+        return self.entry.timestamp
+
+    def wake_at(self, at: float | None) -> None:
+        """Have `wake` called when replicated time (see `now`) has reached `at`. This replaces the time that was set
+        before; None cancels it.
+
+        Call this in commands, `wake` and `load` only. Replicated time advances even when there are no commands. Choose
+        the time in a command, and let `load` only set that same time again. If a rolling upgrade adds an object, each
+        node calls its `load` at a different entry, so a time that `load` computed from `now` would differ between them.
+        """
+        if self._home.is_frozen:
+            raise frozen_state_error(f"the time of {type(self).__name__}.wake")
+        if at != self._alarm:
+            self._alarm = at
+            self._home.move_alarm()
+
+    def wake(self) -> None:
+        """Override this to change the object at the time that `wake_at` has set. The rules of commands apply."""
+
+    # State that the codec cannot encode
+
+    def save(self) -> Any:
+        """Override this, with `load`, if `Local` attributes have state that the codec cannot encode: return it as
+        builtin types.
+
+        Called on the event loop between two commands. The result is encoded before the next command is applied.
+        """
+        return None
+
+    def load(self, saved: Any) -> None:
+        """Override this to rebuild `Local` attributes. Called for a new object and after a restore, once the replicated
+        attributes are set.
+
+        `saved` is what `save` returned, as builtin types: lists in the place of tuples.
+        """
+
+    # Private
+
+    def _schema(self) -> Schema:
+        return self._known_schema or schema_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
+
+    @classmethod
+    def _signature_of(
+        cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
+    ) -> Signature:
+        return Signature(function, known, what, raises)
+
+    def _note_use(self, use: str) -> None:
+        """An entry has needed the catalog. See `Uses`."""
+        if use not in (uses := vars(self).get("_catalog_uses", ())):
+            vars(self)["_catalog_uses"] = *uses, use
+
+    def _adopt_by(self, home: Home, name: str) -> None:
+        self._home, self._name = home, name
+        self._known_schema = self._schema()  # `__new__` lacked the type parameters
+
+    def _prepare_load(self, tables: Mapping[str, Table[Any, Any]], *, has_new_types: bool) -> Iterator[None]:
+        """Do the long work of a restore in short steps, before the state is replaced and `load` is called.
+
+        `tables` are those of the snapshot. `has_new_types` says that it was written with other types.
+        """
+        return iter(())
+
+
+def find_on(kind: Any, node: CoordinationCalls | SyncCalls, name: str) -> Any:
+    """Do what `Replicated.on` does. `kind` may have type parameters."""
+    if isinstance(node, SyncCalls):
+        return cast("Any", node).object(kind, name)
+    cls: Any = typing.get_origin(kind) or kind
+    found = node._log.nearest.find(kind, name)
+    if not isinstance(found, cls):
+        raise ConfigError(
+            f"{cls.__name__}.on({node!r}, {safe_repr(name)}): "
+            + ("it has no such object" if found is None else f"that is a {type(found).__name__}")
+        )
+    return found
+
+
+def _with_bound_methods(kind: Any) -> Any:
+    """Let `on` and `encode` of a class such as `Dict[Item]` know its type parameters. Python would pass them `Dict`."""
+    own: dict[str, Any] = getattr(kind, "__dict__", {})
+    if isinstance(kind, type) or "on" in own or "__origin__" not in own:
+        return kind
+    if getattr(kind.on, "__func__", None) is vars(Replicated)["on"].__func__:
+        own["on"] = functools.partial(find_on, kind)
+    for name, member in members_of(kind.__origin__).items():
+        if isinstance(declared := getattr(member, "made_by", None), Command):
+            own[name] = functools.wraps(member)(functools.partial(member))
+            own[name].encode = functools.partial(declared._encode_for, kind)
+    return kind
+
+
+def members_of(cls: type) -> dict[str, Any]:
+    """Return the attributes of a class, but no mock in the place of a command or query: our caches outlive a test."""
+    return {
+        name: it if is_declared(it) else vars(base).get("_declared_methods", {}).get(name, it)
+        for base in reversed(cls.__mro__)
+        for name, it in vars(base).items()
+    }
+
+
+def is_declared(member: object) -> bool:
+    """Whether an attribute of a class is a command or a query."""
+    return inspect.isfunction(member) and type(vars(member).get("made_by")) in (Command, Query)
+
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
+
+
+GUARDS: Final = "the guards"
+"""The keyword under which `using` passes `Guards`. No argument can have this name."""
+
+
+class CommandCall(Protocol[P, R_co]):
+    """A command of an object, as a callable.
+
+    `timeout` is in seconds, by default `Config.propose_timeout`; None waits for ever. If the method itself has an
+    argument `timeout`, the value goes to that argument instead. Likewise `holding`: see `Node.propose`.
+    """
+
+    @overload
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def __call__(self, *args: Any, holding: Holding | None, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+
+
+class Command(Generic[P, R]):
+    """A method that changes the objects of a class, in all its versions. Made by `command`."""
+
+    def __init__(self, function: Callable[Concatenate[Any, P], R], version: int, raises: Raises = ()) -> None:
+        _check_plain(function, "command")
+        self.raises = check_raises(raises)
+        self._signatures: dict[Any, Signature] = {}
+        self.name = function.__name__
+        self.version = version
+        self.functions: dict[int, Callable[..., Any]] = {version: function}
+
+    if TYPE_CHECKING:  # at run time the class has a plain function, which Python binds faster than a descriptor
+
+        @overload
+        def __get__(self, target: None, kind: type) -> Command[P, R]: ...
+        @overload
+        def __get__(self, target: Blocking, kind: type) -> BlockingCommandCall[P, R]: ...
+        @overload
+        def __get__(self, target: Replicated, kind: type) -> CommandCall[P, R]: ...
+        def __get__(self, target: Any, kind: type) -> Any: ...
+
+    def method(self) -> Any:
+        """Return the method that proposes the command. It also has the attributes `before` and `encode`."""
+        name, what = self.name, self.functions[self.version].__qualname__
+        has_own_timeout = _has_own_timeout(self.functions[self.version])
+        has_own_holding = "holding" in signature_of(self.functions[self.version]).parameters
+        version, may_have_steps = self.version, hasattr(self.functions[self.version], "_choose_steps")
+
+        def call(
+            target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
+        ) -> Coroutine[Any, Any, Any]:
+            log = target._home.open_log
+            if log is None:
+                return raise_paced(target._home.refusal(what))
+            if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
+                kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            if (schema := target._known_schema) is not None and name in schema.first_puts.arguments:
+                schema.first_puts.check(name, args, kwargs)
+            if (direct := DIRECT_CALLS.get()) is not None:
+                direct.before_command((target, name, args, kwargs))
+            guards = None
+            if kwargs:
+                key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
+                if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
+                    holding = given
+                if key is not None or holding is not None:
+                    guards = Guards(key, holding, fingerprint, mark)
+            if tracing.is_on and name[0] != "_":
+                return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
+            if may_have_steps or guards is not None:
+                return send(log, (target, name, args, kwargs), timeout, guards)
+            return log.send((target, name, args, kwargs), timeout)
+
+        def send(log: Log, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
+            if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
+                return call_in_steps(log, call, timeout, guards, signature)
+            return log.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
+
+        method = as_coroutine_method(call, self.functions[self.version], TIMEOUT, HOLDING)
+        method.made_by, method.before, method.encode = self, self.before, self.encode
+        return method
+
+    def before(self, version: int) -> Callable[[Callable[Concatenate[Any, Q], R]], Callable[Concatenate[Any, Q], R]]:
+        """Declare an earlier version of the command, as a method with a name of its own.
+
+        ```python
+        @aioraft.command(version=2)
+        def add(self, n: int, most: int = 100) -> int: ...
+
+
+        @add.before(1)
+        def _add_1(self, n: int) -> int: ...
+        ```
+
+        Keep it while a log may contain entries of that version, or while some node does not know the new version.
+        """
+        if not 0 < version < self.version or version in self.functions:
+            raise ConfigError(
+                f"{self.name}.before({version}): it must be a version below {self.version}, and each once"
+            )
+
+        def register(function: Callable[Concatenate[Any, Q], R]) -> Callable[Concatenate[Any, Q], R]:
+            _check_plain(function, "command")
+            self.functions[version] = function
+            return function
+
+        return register
+
+    def encode(self, name: str, /, *args: P.args, **kwargs: P.kwargs) -> bytes:
+        """Encode a call on the object `name` as the data of a log entry. A `Simulation` can propose the result."""
+        return self._encode_for(None, name, *args, **kwargs)
+
+    def _encode_for(self, kind: Any, name: str, /, *args: Any, **kwargs: Any) -> bytes:
+        """`kind` is the class with its type parameters, or None."""
+        if kind not in self._signatures:
+            function = self.functions[self.version]
+            self._signatures[kind] = Signature(function, parameters(kind) if kind else {}, function.__qualname__)
+        return ObjectCommand(
+            command_header(name, self.name, self.version) + self._signatures[kind].encode(args, kwargs)
+        )
+
+
+class QueryCall(Protocol[P, R_co]):
+    """A query of an object, as a callable. With `stale=True` it reads the copy of this node at once.
+
+    `timeout` is in seconds, by default `Config.read_timeout`; None waits for ever.
+    """
+
+    @overload
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def __call__(self, *args: Any, stale: bool, timeout: Timeout = ..., **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+    @overload
+    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+
+
+class Query(Generic[P, R]):
+    """A method that reads the objects of a class. Made by `query`."""
+
+    def __init__(self, function: Callable[Concatenate[Any, P], R], raises: Raises = ()) -> None:
+        _check_plain(function, "query")
+        self.raises = check_raises(raises)
+        if "stale" in signature_of(function).parameters:
+            raise ConfigError(f"{function.__qualname__}: every query takes stale= already: rename the argument")
+        self.name = function.__name__
+        self.function: Callable[..., Any] = function
+
+    if TYPE_CHECKING:
+
+        @overload
+        def __get__(self, target: None, kind: type) -> Query[P, R]: ...
+        @overload
+        def __get__(self, target: Blocking, kind: type) -> BlockingQueryCall[P, R]: ...
+        @overload
+        def __get__(self, target: Replicated, kind: type) -> QueryCall[P, R]: ...
+        def __get__(self, target: Any, kind: type) -> Any: ...
+
+    def method(self) -> Any:
+        name, what = self.name, self.function.__qualname__
+        has_own_timeout = _has_own_timeout(self.function)
+
+        def call(
+            target: Replicated,
+            /,
+            *args: Any,
+            stale: bool = False,
+            timeout: Timeout = DEFAULT_TIMEOUT,
+            **kwargs: Any,
+        ) -> Coroutine[Any, Any, Any]:
+            log = target._home.open_log
+            if log is None:
+                return raise_paced(target._home.refusal(what))
+            if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
+                kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+            direct = None if stale else DIRECT_CALLS.get()
+            read = log.query if direct is None else direct.before_query(log, target, name)
+            if tracing.is_on and name[0] != "_":
+                ask = functools.partial(read, (target, name, args, kwargs), timeout, stale)
+                return traced_call(what, target._name, ask)
+            return read((target, name, args, kwargs), timeout, stale)
+
+        method = as_coroutine_method(call, self.function, STALE, TIMEOUT)
+        method.made_by = self
+        return method
+
+
+@overload
+def command(function: Callable[Concatenate[Any, P], R], /) -> Command[P, R]: ...
+@overload
+def command(
+    *, version: int = 1, raises: Raises = ()
+) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
+def command(function: Callable[..., Any] | None = None, /, *, version: int = 1, raises: Raises = ()) -> Any:
+    """Make a method of a `Replicated` class a command, which changes its object on every node: `await counter.add(5)`.
+
+    A call is proposed as by `Node.propose`, and raises the same errors. Each node applies it exactly once, and the call
+    returns the method's result on this node. Arguments that do not fit the annotations raise TypeError, and nothing is
+    sent. Each call takes `timeout=` and `holding=` as `propose` does, unless the method has an argument of that name.
+    `aioraft.using` gives it an idempotency key.
+
+    As for `StateMachine.apply`, the method is not async, and depends only on its arguments and the object. `self.now`
+    is the time; draw random numbers before the call, and pass them. If the method raises an exception, the caller gets
+    an `ApplyError`, and earlier changes remain, on every node. An OSError (such as a TimeoutError), a MemoryError or a
+    RecursionError instead stops each node on which it is raised.
+
+    `raises` declares your own classes of exceptions. These and their subclasses are the cause of the `ApplyError` on a
+    client too, with their attributes; others arrive as `RemoteError`. An attribute has its type there if the class or
+    its `__init__` annotates it.
+
+    If you change what the method does, or its arguments, give it the next `version`, and keep the former definition
+    with `before`. A new method needs neither: its calls wait until every voter knows it.
+    """
+    if function is not None:
+        return Command(function, version, raises).method()
+    if type(version) is not int or version < 1:
+        raise ConfigError(f"command(version={safe_repr(version)}): versions count from 1")
+
+    def make(method: Callable[..., Any]) -> Any:
+        return Command[Any, Any](method, version, raises).method()
+
+    return make
+
+
+@overload
+def query(function: Callable[Concatenate[Any, P], R], /) -> Query[P, R]: ...
+@overload
+def query(*, raises: Raises) -> Callable[[Callable[Concatenate[Any, P], R]], Query[P, R]]: ...
+def query(function: Callable[..., Any] | None = None, /, *, raises: Raises = ()) -> Any:
+    """Make a method of a `Replicated` class a query, which reads its object on any node: `await counter.value()`.
+
+    A query sees everything that was committed before the call, and raises the errors of `Node.read_barrier`. With
+    `stale=True` it reads what this node has applied, without asking the others. `timeout=` and `raises` are as for
+    commands. The method must not change anything.
+    """
+
+    def make(method: Callable[..., Any]) -> Any:
+        return Query[Any, Any](method, raises).method()
+
+    return make if function is None else make(function)
+
+
+def _has_own_timeout(function: Callable[..., Any]) -> bool:
+    """Whether the method has an argument called `timeout`. Then `timeout=` in a call goes to that argument."""
+    return "timeout" in signature_of(function).parameters
+
+
+def _check_plain(function: Callable[..., Any], what: str) -> None:
+    if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
+        raise ConfigError(
+            f"{function.__qualname__} is async, or a generator: a {what} is a plain method, since every node runs it "
+            "at the same place in the log"
+        )
+
+
+T = TypeVar("T")
+
+_LOCAL: Final = "each node's own"
+
+Local: TypeAlias = Annotated[T, _LOCAL]
+"""Marks an attribute that is neither replicated nor saved in snapshots: one that `load` can compute from the others, or
+that only this node needs, such as `Waiters`."""
+
+
+_RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake", "wake_at"})
+"""Names that `Replicated` itself uses."""
+
+
+_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_known_schema", "_name", "_quiet_until"})
+"""Attributes that are not part of the state."""
+
+
+class Schema:
+    """What a class declares: its state, by the annotations in its body, and its commands and queries."""
+
+    def __init__(self, kind: Any) -> None:
+        """`kind` is the class, perhaps with type parameters. Raises `ConfigError` if it cannot be replicated."""
+        cls: type[Replicated] = typing.get_origin(kind) or kind
+        known = parameters(kind)
+        self.kind, self.cls = kind, cls
+        variables = [variable for base in cls.__mro__ for variable in getattr(base, "__parameters__", ())]
+        self.is_bare = bool(variables) and all(known.get(variable, Any) in (Any, raw()) for variable in variables)
+        """Whether the class has type parameters, and all of them are left open, or left encoded."""
+        self.fields: dict[str, Callable[[bytes], Any]] = {}
+        self.writers: dict[str, Callable[[object], bytes]] = {}
+        self.hints: dict[str, Any] = {}
+        """The types of the fields, and of the values in tables."""
+        self.tables: dict[str, Any] = {}
+        self.keys: dict[str, Any] = {}
+        """The types of the keys of tables."""
+        self._empty: dict[str, Callable[[], object]] = {}
+        """The attributes that start as an empty list or dict, unless they have a default."""
+        self.names: set[str] = set()
+        self.state: set[str] = set()
+        """The names of all attributes that are replicated."""
+        self._floats: set[str] = set()
+        self._kind = cls.__name__
+        for name, declared in hints_of(cls, cls.__name__).items():
+            hint = fill_in(declared, known)
+            if typing.get_origin(hint) is ClassVar or hint is ClassVar:
+                continue
+            self.names.add(name)
+            bare = hint.__origin__ if typing.get_origin(hint) is Annotated else hint
+            if (container := typing.get_origin(bare) or bare) in (list, dict):
+                self._empty[name] = container
+            if _LOCAL in getattr(hint, "__metadata__", ()):
+                continue
+            self.state.add(name)
+            if (typing.get_origin(hint) or hint) is Table:
+                self.keys[name], self.tables[name] = typing.get_args(hint) or (Any, Any)
+                self.hints[name] = self.tables[name]
+                check_encodable(self.tables[name], f"{cls.__name__}.{name}")
+            else:
+                check_encodable(hint, f"{cls.__name__}.{name}")
+                self.fields[name], self.writers[name], self.hints[name] = decoder(hint), writer(hint), hint
+                if float in plain_types(hint) and int not in plain_types(hint):
+                    self._floats.add(name)
+        self.commands: dict[str, dict[int, Signature]] = {}
+        self.queries: dict[str, Signature] = {}
+        self.members = members_of(cls)
+        for name, member in self.members.items():
+            what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
+            if isinstance(value, Command | Query) and name in _RESERVED_NAMES:
+                raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
+            if isinstance(value, Command):
+                newest_first = sorted(value.functions.items(), reverse=True)
+                self.commands[name] = {
+                    version: cls._signature_of(function, known, what, value.raises, is_command=True)
+                    for version, function in newest_first
+                }
+            elif isinstance(value, Query):
+                self.queries[name] = cls._signature_of(value.function, known, what, value.raises, is_command=False)
+        own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
+        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
+        """The commands that a note lists."""
+        self.first_puts = FirstPuts(kind, self.commands)
+
+    def is_method(self, name: str) -> bool:
+        """Whether this is a public method, which a test may replace on one object."""
+        is_for_callers = not (name.startswith("_") or name in self.names or name in _RESERVED_NAMES)
+        return is_for_callers and callable(self.members.get(name))
+
+    def is_own(self, name: str) -> bool:
+        """Whether a class of the application declares this attribute, and no ready-made one."""
+        ready_made = [base for base in self.cls.__mro__ if base.__module__.startswith("aioraft.")]
+        return not any(name in inspect.get_annotations(base) for base in ready_made)
+
+    def begin(self, target: Replicated) -> None:
+        """Give a new object its tables, and the default values that its class declares."""
+        for name in self.tables:
+            setattr(target, name, Table[Any, Any]())
+        for name in self.cls._list_tables:
+            getattr(target, name)._become_list()
+        for name, make in self._empty.items():
+            if not _has_default(type(target), name):
+                setattr(target, name, make())
+        for name, read in self.fields.items():
+            if _has_default(type(target), name):
+                default = getattr(type(target), name)
+                setattr(target, name, read(self.writers[name](default)))  # a copy, as after a restore
+
+    def checked(self, target: Replicated, name: str, value: object) -> object:
+        """Return the value to store when `value` is assigned to an attribute. Raises `ConfigError` if the attribute is
+        not declared, or if it belongs to the state and no command runs.
+        """
+        if name in self.state and target._home.is_frozen:
+            raise frozen_state_error(f"{self._kind}.{name}")
+        if name in self.tables:
+            return self._as_table(target, name, value)
+        if name in self._floats:
+            return float(value) if type(value) is int else value  # as it would be after a restore
+        if name not in self.names and name not in _INTERNAL and not (callable(value) and self.is_method(name)):
+            raise ConfigError(
+                f"{self._kind}.{name} is not declared, so no snapshot would hold it: write `{name}: <its type>` into "
+                "the body of the class, with Local[...] if it is not replicated"
+            )
+        return value
+
+    def _as_table(self, target: Replicated, name: str, value: object) -> Table[Any, Any]:
+        """Return the table for an assigned table or mapping. Snapshots and the declared type need a `Table`."""
+        rows: Any = value
+        if not isinstance(value, Mapping):
+            raise TypeError(
+                f"{self._kind}.{name} is a Table, and cannot be {describe_type(value)}: assign a dict or a Table"
+            )
+        if rows is getattr(target, name, None):
+            return cast("Table[Any, Any]", rows)
+        # A new table is used as it is. The table of another field is copied. If two fields shared one, a node that has
+        # restored a snapshot would behave differently, because there each field has its own.
+        table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()
+        if target._home is not UNATTACHED:
+            table._attach(target._home, self.tables[name], is_own=self.is_own(name))
+        table.update(dict(rows))  # encodes the values by the declared type
+        return table
+
+    def check(self, target: Replicated) -> None:
+        """Raise `ConfigError` unless a new object has a value of the right type for each attribute."""
+        kind = type(target).__name__
+        for name in sorted(name for name in self.names if not hasattr(target, name)):
+            raise ConfigError(f"{kind}.{name} is declared and has no value: set it in __init__")
+        for name, read in self.fields.items():
+            try:
+                read(self.writers[name](getattr(target, name)))
+            except (TypeError, ValueError, OverflowError) as error:
+                raise ConfigError(f"{kind}.{name} is {describe_type(getattr(target, name))}: {error}") from None
+        for name in self.tables:
+            if getattr(target, name):
+                raise ConfigError(f"{kind}.{name} has rows already: a Table begins empty; fill it by a command")
+
+
+def _has_default(cls: type, name: str) -> bool:
+    """A later release may add a method with the name of a subclass's field, such as `count`."""
+    return hasattr(cls, name) and not inspect.isfunction(getattr(cls, name))
+
+
+@functools.cache
+def schema_of(kind: Any) -> Schema:
+    return Schema(kind)
+
+
+def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]:
+    """Return `objects`; raises `ConfigError` unless it is a mapping from names to objects."""
+    if not isinstance(objects, Mapping):
+        raise ConfigError(
+            f"objects = {safe_repr(objects)}: it must be a dict of objects by their names, which are the same on all "
+            'nodes, such as {"prices": Dict[float]()}'
+        )
+    return objects
+
+
+def check_object_name(name: object) -> None:
+    """Raise `ConfigError` if no object can have this name."""
+    if not isinstance(name, str) or not name:
+        raise ConfigError(f"objects: {safe_repr(name)} is not a name: use a string")
+
+
+def check_target(name: object, target: object) -> None:
+    """Raise `ConfigError` if `target` cannot be an object of a node."""
+    check_object_name(name)
+    if isinstance(target, type) or not isinstance(target, Replicated):
+        raise ConfigError(f"objects[{name!r}] = {safe_repr(target)}: it must be an instance of a Replicated class")
+    if target._home is not UNATTACHED:
+        raise ConfigError(f"objects[{name!r}] belongs to another node already: make a new one for each node")
+    target._schema().check(target)

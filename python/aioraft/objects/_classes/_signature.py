@@ -1,0 +1,277 @@
+"""`Signature`: the types of a method's arguments and result."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import re
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final, Protocol, TypeAlias
+
+from ..._codec._hints import fill_in, hints_of, signature_of
+from ..._codec._offsets import ZONED
+from ..._codec._results import Stamped, is_marked, result_decoder, stamped_shape
+from ..._codec._shapes import shape_of
+from ..._codec._validation import roles_of
+from ..._codec._values import (
+    ARGUMENT_LEVELS_MAX,
+    argument_writer,
+    check_encodable,
+    checked_decoder,
+    decoder,
+    encoder,
+    plain_types,
+    raw,
+    writer,
+)
+from ..._codec._weights import surplus_of
+from ..._config import as_seconds
+from ..._errors import ConfigError, MemoryLimitError, describe_type
+from ..._wire._expiry import ttl_on_wire
+from ..._wire._outcomes import Encoded
+from ..._wire._transactions import decoder_of
+from ._growth import SMALL_BYTES, check_decodable
+
+__all__ = ["Caller", "Exactly", "Signature", "Steps"]
+
+
+@dataclasses.dataclass(frozen=True)
+class Exactly:
+    """An expected value that its caller has compared itself. The replica gets the token of the one that was equal."""
+
+    expected: Any
+    token: bytes
+
+
+class Caller(Protocol):
+    """One call of a command, by itself or in a transaction."""
+
+    def is_kept(self) -> bool:
+        """Whether the object is in the catalog, as far as is known here."""
+        ...
+
+    def query(self, name: str, *args: Any) -> Awaitable[Any]: ...
+    def command(self, name: str, *args: Any) -> Awaitable[Any]: ...
+    def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
+        """Call the command itself."""
+        ...
+
+
+Steps: TypeAlias = Callable[[Caller, Any, tuple[Any, ...]], Coroutine[Any, Any, Any]]
+"""Makes a call in several steps. It gets the signature, and all arguments by position."""
+
+_ARGUMENT_POSITION: Final = re.compile(r" - at `\$\[(\d+)\]")
+
+
+class Signature:
+    """Encodes and decodes the arguments of one method by its annotations, and converts its results to the declared
+    type.
+    """
+
+    steps: Steps | None = None
+    returns_values = False
+    """Whether its result has stored values of a ready-made object."""
+    is_mended_if_decoded = False
+    """Whether it counts as `mended` outside of the catalog."""
+    unfiltered: Signature | None = None
+    """Set on the copy of a query that hides overdue keys."""
+    ttl_at: int | None = None
+    seconds_at: Sequence[int] = ()
+    """The positions of a ready-made method's other durations. Entries have them in seconds."""
+    result_at: int | None = None
+    """The position of the argument that a ready-made command returns."""
+    expected_at: int | None = None
+    """The position of the argument that a ready-made command compares with stored values."""
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        known: Mapping[Any, Any],
+        what: str,
+        raises: tuple[type[Exception], ...] = (),
+    ) -> None:
+        """`known` has the type parameters of the class. Raises `ConfigError`, which mentions `what`, for types that
+        cannot be encoded.
+        """
+        hints = {name: fill_in(hint, dict(known)) for name, hint in hints_of(function, what).items()}
+        signature = signature_of(function)
+        _, *params = signature.parameters.values()
+        keyword_only = [parameter.name for parameter in params if parameter.kind is parameter.KEYWORD_ONLY]
+        for parameter in params:
+            if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
+                raise ConfigError(f"{what}: its argument {parameter.name} must be an ordinary one, without * or /")
+            check_encodable(hints.get(parameter.name, Any), f"{what}: its argument {parameter.name}")
+        self.what = what
+        self.raises = raises
+        self.function = (
+            _with_positional_args(function, len(params) - len(keyword_only), keyword_only) if keyword_only else function
+        )
+        """Takes the object, then all arguments by position."""
+        self.count = len(params)
+        self._names = [parameter.name for parameter in params]
+        self.defaults = {param.name: param.default for param in params if param.default is not param.empty}
+        # The defaults to append to a call's arguments, by the number of given ones. Calls with keyword arguments take
+        # the slower `bind`.
+        self._missing_defaults = {}
+        if not keyword_only:
+            defaults = tuple(self.defaults.values())
+            self._missing_defaults = {
+                len(params) - count: defaults[len(defaults) - count :] for count in range(len(defaults) + 1)
+            }
+        self._positional_count = len(params) - len(keyword_only)
+        self._signature = signature.replace(parameters=params)
+        self.hints = {name: hints.get(name, Any) for name in self._names}
+        """The types of the arguments, by their names."""
+        self.required = [name for name in self._names if name not in self.defaults]
+        self.hint = hints.get("return", Any)
+        """The type of the result."""
+        check_encodable(self.hint, f"{what}: what it returns", sets=True)
+        arguments = types.GenericAlias(tuple, tuple(hints.get(name, Any) for name in self._names))
+        self.arguments = arguments
+        """The type of all arguments together."""
+        self.has_migrations = any(part.migrations for part in shape_of(arguments).walk())
+        self.decode: Callable[[bytes], Sequence[Any]] = decoder(arguments)
+        self.check = _checking(self.decode, arguments)
+        """As `decode`, for arguments that are not in the log yet."""
+        self._check_written: Callable[[bytes], object] = self.check
+        self.write_arguments = writer(arguments, ARGUMENT_LEVELS_MAX, keeps_unset=True)
+        self._validate_and_write: Callable[[Any], bytes] = argument_writer(
+            arguments, [*map(roles_of(function).get, self._names)]
+        )
+        self.surplus = surplus_of(arguments)
+        self.write = writer(self.hint)
+        """Encodes a result."""
+        self.read: Callable[[bytes], Any] = decoder(self.hint)
+        """Decodes a result; raises ValueError if it has another type."""
+        self.plain = plain_types(self.hint)
+        """Results of these types need no `copy`."""
+        result = shape_of(self.hint)
+        self._needs_its_type = result.has_secrets or any(
+            it.is_tagged or it.labels or it.has_hidden_fields for it in result.walk()
+        )
+        self.reply: Callable[[Any], Any] = (
+            self._encode_result if self._needs_its_type or result.has_datetimes else self.copy
+        )
+        """As `copy`, for a result that a client may get. It may return an `Encoded`."""
+
+    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        """Encode the arguments of a call; raises TypeError if the method does not take them."""
+        rest = None if kwargs else self._missing_defaults.get(len(args))
+        args = self.bind(args, kwargs) if rest is None else args + rest
+        if self.expected_at is not None and type(args[self.expected_at]) is Exactly:
+            return self._encode_with_token(args, self.expected_at)
+        try:
+            if (at := self.ttl_at) is not None and args[at] is not None:
+                args = *args[:at], ttl_on_wire(args[at]), *args[at + 1 :]
+            for at in self.seconds_at:
+                if type(args[at]) is not float:
+                    args = *args[:at], as_seconds(args[at]), *args[at + 1 :]
+            data = self._validate_and_write(args)
+            if len(data) > SMALL_BYTES:
+                check_decodable(data, self.what, self.surplus)
+            self._check_written(data)  # check now that its readers will be able to decode it
+        except MemoryLimitError:
+            raise
+        except Exception as error:
+            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
+        return data
+
+    def _encode_with_token(self, args: tuple[Any, ...], at: int) -> bytes:
+        data = self.encode((*args[:at], args[at].expected, *args[at + 1 :]), {})
+        parts = decoder_of(types.GenericAlias(list, (raw(),)))(data)
+        parts[at] = raw()(args[at].token)
+        return encoder()(parts)
+
+    def read_arguments(self, data: bytes) -> Sequence[Any]:
+        """Decode arguments from a client; raises TypeError if they do not fit the annotations on this node."""
+        try:
+            return self.check(data)
+        except ValueError as error:
+            raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
+
+    def read_answer(self, data: bytes) -> Any:
+        """Decode the result of a query; raises TypeError if it has another type."""
+        try:
+            return self.read(data)
+        except ValueError as error:
+            raise TypeError(f"{self.what} returned a type that this client's class does not declare: {error}") from None
+
+    def copy(self, result: Any) -> Any:
+        """Encode and decode a result: the copy has the declared type."""
+        try:
+            return self.read(self.write(result))
+        except (TypeError, ValueError, OverflowError) as error:
+            raise TypeError(
+                f"{self.what} returned {describe_type(result)}, where {self.hint} is declared: {error}"
+            ) from None
+
+    def for_receipt(self, result: Any, written: bytes) -> bytes:
+        """Return what an idempotency key keeps of a result, for callers of any build. `written` is from `write`."""
+        return written
+
+    def from_receipt(self, kept: bytes) -> bytes | None:
+        """Return such a result as `write` would; None if its type is not known any more."""
+        try:
+            return self.write(result_decoder(self.hint)(kept)) if is_marked(kept) else kept
+        except (TypeError, ValueError):
+            return None
+
+    @functools.cached_property
+    def result_shape(self) -> Stamped:
+        return stamped_shape(self.hint)
+
+    def is_true(self, result: Any) -> bool:
+        """Whether `wait_until` may end with this result."""
+        return bool(self.copy(result))
+
+    def _encode_result(self, result: Any) -> Any:
+        value = self.copy(result)
+        data = self.write(value)
+        # An `Encoded` counts for nothing in the digest of results, which must be that of former releases.
+        return Encoded(value, data) if self._needs_its_type or ZONED.search(data) else value
+
+    def bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, ...]:
+        """Return all arguments by position, including those given by name and the defaults."""
+        unused = dict(kwargs)
+        try:
+            rest = [unused.pop(name) if name in unused else self.defaults[name] for name in self._names[len(args) :]]
+            if not unused and len(args) <= self._positional_count:
+                return (*args, *rest)
+        except KeyError:  # an argument without a default is missing
+            pass
+        try:
+            bound = self._signature.bind(*args, **kwargs)  # slow, but its error says what is wrong
+        except TypeError as error:
+            raise TypeError(f"{self.what}: {error}; nothing was sent") from None
+        return tuple(bound.arguments.values())
+
+    def _with_argument_name(self, error: str) -> str:
+        """Replace the position of an argument by its name, in an error message of msgspec."""
+        position = _ARGUMENT_POSITION.search(error)
+        return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{self._names[int(position[1])]}", error)
+
+
+def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:
+    """Return a decoder that also refuses a value without a field whose default would differ between the nodes."""
+    if not (shape_of(hint).is_native and shape_of(hint).has_fresh_defaults) or shape_of(hint).has_hooks:
+        return decode
+    encode, decode_slowly = writer(hint), checked_decoder(hint)
+
+    def check(data: bytes) -> Sequence[Any]:
+        values = decode(data)
+        if encode(values) != data:  # the decoder may have added a default
+            decode_slowly(data)
+        return values
+
+    return check
+
+
+def _with_positional_args(function: Callable[..., Any], count: int, keyword_only: list[str]) -> Callable[..., Any]:
+    """Return a function that takes its keyword-only arguments by position, after the `count` others."""
+
+    @functools.wraps(function)
+    def call(target: object, *args: Any) -> Any:
+        return function(target, *args[:count], **dict(zip(keyword_only, args[count:], strict=True)))
+
+    return call

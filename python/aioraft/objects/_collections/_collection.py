@@ -1,0 +1,136 @@
+"""`Collection`: what the ready-made objects with values of the application's types have in common."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, ClassVar, Final, Generic
+
+from ..._codec._validation import looks_up
+from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
+from ..._runtime._pacing import Deadline
+from ..._wire._catalog import STAMP_MIN, UNCHECKED
+from ..._wire._questions import OTHER_GENERATION
+from .._classes._growth import grows
+from .._classes._options import command, query
+from .._classes._replicated import Replicated
+from .._classes._signature import Signature
+from .._tables._kept import token_of, value_in, with_value
+from .._tables._table import Table
+from ._value_signature import V, ValueSignature
+
+__all__ = ["Collection"]
+
+_STEP_ROWS: Final = 100
+_STEP_BYTES: Final = 128 << 10
+_SEARCHED_ROWS: Final = 2000
+"""What one step of `rewrite` converts, and looks at. Either takes a few milliseconds."""
+
+_PASSES_MAX: Final = 10
+
+
+class Collection(Replicated, Generic[V]):
+    """An object whose values the replicas keep as their writers have encoded them."""
+
+    _value_tables: ClassVar[tuple[str, ...]] = ("_items",)
+    """A row of these is a value, or a pair that ends with one."""
+    _unlisted: ClassVar[tuple[str, ...]] = ("_rewrite",)
+
+    @classmethod
+    def _signature_of(
+        cls, function: Callable[..., Any], known: Mapping[Any, Any], what: str, raises: Any, *, is_command: bool
+    ) -> Signature:
+        if function.__module__.startswith("aioraft.objects."):
+            return ValueSignature(function, known, what, is_command=is_command)
+        return Signature(function, known, what, raises)
+
+    async def rewrite(self) -> int:
+        """Store all values in this build's type, and return how many had another one.
+
+        This erases the fields that the type lacks, and runs its migrations for good. So call it once a release is
+        there to stay: it waits, as a command does, until every member runs this type.
+
+        It works in small steps beside other calls, and loses none of their writes. Expiries, leases and order stay,
+        and watches see no change. It may be cancelled, and repeated. Raises the errors of commands and queries;
+        `UnreadableValueError`; and `ConfigError` without a type, for a class with commands of its own, or before
+        `aioraft switch`.
+        """
+        count = 0
+        for _ in range(_PASSES_MAX):  # values move within a list or queue, so only a pass that finds none proves it
+            found = sum([await self._rewrite_table(table) for table in self._value_tables])
+            if not found:
+                return count
+            count += found
+        raise NotCommittedError(
+            f"{self._name!r} keeps getting values of another type: upgrade its clients, and call rewrite() again"
+        )
+
+    async def _rewrite_table(self, table: str) -> int:
+        count = 0
+        cursor: int | None = 0
+        await self._outdated(table, 0, 0, 0)  # a client learns from its first call how the nodes hold the object
+        while cursor is not None and (log := self._home.log) is not None:
+            stamp = log.current().generation(self)
+            if stamp >= STAMP_MIN and stamp & UNCHECKED:
+                raise ConfigError(f"rewrite() needs the type of the values of {self._name!r}, as in Dict[Order]")
+            rows, cursor = await self._outdated(table, stamp, cursor, min(_STEP_BYTES, log.config.max_entry_bytes // 4))
+            if rows and stamp < STAMP_MIN:  # this client has not noticed yet that the object has entered the catalog
+                refusal = ConfigError(f"rewrite() needs the nodes' type of {self._name!r}", OTHER_GENERATION, stamp)
+                await log.current().follow_generation(self, stamp, refusal, Deadline(log.config.read_timeout))
+                cursor = 0
+                continue
+            if rows:
+                with contextlib.suppress(AppliedWithoutResultError, OutcomeUnknownError):  # the next pass checks them
+                    await self._rewrite(rows, table)
+            count += len(rows)
+        return count
+
+    @query
+    def _outdated(
+        self, table: str, stamp: int, cursor: int, most_bytes: int
+    ) -> tuple[dict[str | int, tuple[bytes, V]], int | None]:
+        """Return the next values that do not have the shape `stamp`, with their tokens; and the next cursor."""
+        rows, found = self._value_table(table), dict[str | int, tuple[bytes, V]]()
+        if rows._kept is None:
+            if rows:
+                raise ConfigError(
+                    f"the nodes decode the values of {self._name!r}, so there is nothing to rewrite: its class has "
+                    "commands or keys of your own, or it needs `aioraft switch`"
+                )
+            return found, None
+        for _ in range(_SEARCHED_ROWS):
+            if len(found) == _STEP_ROWS or most_bytes <= 0:
+                break
+            keys, following = rows._rows.page(cursor, 1)
+            if not keys:
+                return found, None
+            if not rows._kept.is_written_as(stamp, value := value_in(rows[keys[0]])):
+                if (most_bytes := most_bytes - len(value) - len(str(keys[0]))) < 0 and found:
+                    break
+                found[keys[0]] = token_of(value), value
+            cursor = following
+        return found, cursor
+
+    @command
+    @grows(is_bulk=True, unless=lambda *_: True)
+    @looks_up(stored="values")
+    def _rewrite(self, values: dict[str | int, tuple[bytes, V]], table: str) -> None:
+        rows = self._value_table(table)
+        for key, (token, value) in values.items():
+            if rows._kept is not None and (row := rows.get(key)) is not None:
+                rows[key] = with_value(row, rows._kept.rewritten(value_in(row), token, value))
+
+    @query
+    def _recall(self, command: str, kept: bytes) -> bytes | None:
+        """Return the result in a receipt for this caller. In the catalog, the caller's view answers instead."""
+        return kept
+
+    def _value_table(self, name: str) -> Table[Any, Any]:
+        if name not in self._value_tables:
+            raise KeyError(name)
+        table: Table[Any, Any] = getattr(self, name)
+        return table
+
+    def _with_tokens(self, values: Iterable[V]) -> list[tuple[bytes, V]]:
+        """For `_stored`: what a caller needs to compare or convert values itself."""
+        return [(b"" if self._value_table("_items")._kept is None else token_of(it), it) for it in values]

@@ -1,0 +1,424 @@
+"""The ready-made object `Dict`."""
+
+from __future__ import annotations
+
+import datetime
+import math
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpack
+
+from ..._codec._validation import looks_up
+from ..._config import Duration
+from ..._errors import ConfigError, safe_repr
+from ..._runtime import runtime
+from ..._wire._catalog import NEEDS_CATALOG, NO_LIMITS, Limits
+from ..._wire._expiry import KEEP, date_in
+from ..._wire._levels import since_level
+from .._classes._growth import grows, is_no_longer
+from .._classes._options import Reads, Writes, command, query
+from .._classes._replicated import Local
+from .._tables._scan import Scan, page_of
+from .._tables._table import Table
+from .._watching._waiting import DELETED, Changes, Cursor, Update, Watch
+from ._caller_steps import compares, computes, removes
+from ._collection import Collection
+from ._deadlines import Deadlines
+from ._numbers import Numbers
+from ._value_signature import V, first_had
+
+__all__ = ["Caretaker", "Dict"]
+
+if TYPE_CHECKING:
+    Ttl: TypeAlias = Duration | datetime.datetime | Literal["keep"] | None
+else:  # what a command gets: see `ttl_on_wire`
+    Ttl = float | None
+
+
+class Caretaker:
+    """What a `Dict` needs of its replica. This one does nothing, as a draft needs."""
+
+    def request(self, target: Dict[Any]) -> None:
+        """Have due and excess keys removed after this entry. Within it, the steps of a transaction must find theirs."""
+
+    def idle_s(self) -> float:
+        """Return the seconds since the last entry."""
+        return 0.0
+
+
+_NO_CARETAKER: Final = Caretaker()
+
+
+def _adds_no_expiry(target: Dict[Any], key: str, ttl: float | None) -> bool:
+    return ttl in (None, KEEP) or key in target._ends or key in target._end_dates
+
+
+def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
+    return is_no_longer(target._items, key, value) and _adds_no_expiry(target, key, ttl)
+
+
+def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:
+    return _replaces(target, key, value, ttl)
+
+
+def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
+    return key in target._items
+
+
+class Dict(Collection[V]):
+    """A dictionary whose keys are strings: `prices = Dict[float]()`. Keys can expire, and changes can be watched.
+
+    ```python
+    await prices.put("eu/bolt", 0.25)
+    await prices.compare_and_set("eu/bolt", 0.25, 0.3)
+    async for update in prices.watch("eu/"):
+        update.into(mirror)
+    ```
+
+    A `ttl` is a number of seconds, which do not pass while the cluster is down; a `datetime` with a time zone; or
+    `"keep"`, for the expiry that the key has.
+
+    With `maxsize` keys, or `max_bytes` of keys and encoded values, it is a cache: it drops the items that were written
+    longest ago. 0 means no limit. If the members declare different limits, the widest holds.
+    """
+
+    _unlisted: ClassVar[tuple[str, ...]] = (*Collection._unlisted, "expire", "_end_dates")
+
+    _items: Table[str, V]
+    _ends: Table[str, float]
+    """When each key with a `ttl` expires, in replicated time (as in `Entry.timestamp`)."""
+    _end_dates: Table[str, float]
+    """The same for keys with a date, as in `Entry.wall_time`."""
+    _declared_limits: Local[Limits] = NO_LIMITS
+    _cache_limits: Local[Limits] = NO_LIMITS
+    """Those that hold, from the catalog."""
+    _caretaker: Local[Caretaker] = _NO_CARETAKER
+    _deadlines: Local[Deadlines[str]]
+    _changes: Local[Changes[V]]
+
+    def __init__(self, *, maxsize: int = 0, max_bytes: int = 0) -> None:
+        for name, limit in (("maxsize", maxsize), ("max_bytes", max_bytes)):
+            if type(limit) is not int or not 0 <= limit < 2**63:
+                raise ConfigError(f"Dict({name}={safe_repr(limit)}): give a whole number, or 0 for no limit")
+        self._declared_limits = Limits(maxsize, max_bytes)
+        self._end_dates._rows.index_times()
+        self._deadlines = Deadlines(self, self._ends)
+        self._changes = Changes(self, self._items)
+
+    @command
+    @grows(3, unless=_replaces)
+    def put(self, key: str, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> None:
+        """Store a value, for `ttl` seconds if given."""
+        self._put(key, self._items._over(key, value), ttl)
+
+    @command
+    @grows(3, unless=_swaps)
+    @looks_up(expected="expected")
+    @compares
+    def compare_and_set(self, key: str, expected: V | None, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> bool:
+        """Store `value` if the present value is `expected` (None: there is no value); return whether it was stored."""
+        if not self._items._equals(key, self._items.get(key), expected):
+            return False
+        self._put(key, self._items._over(key, value), ttl)
+        return True
+
+    @command
+    def delete(self, key: str, **_: Unpack[Writes]) -> bool:
+        """Remove a key; return whether it was there."""
+        if key not in self._items:
+            return False
+        self._remove(key)
+        return True
+
+    @command
+    @looks_up(expected="expected")
+    @compares
+    def compare_and_delete(self, key: str, expected: V, **_: Unpack[Writes]) -> bool:
+        """Remove a key if it has the value `expected`; return whether it was removed."""
+        if key not in self._items or not self._items._equals(key, self._items[key], expected):
+            return False
+        self._remove(key)
+        return True
+
+    @command
+    @removes("get")
+    def pop(self, key: str, **_: Unpack[Writes]) -> V | None:
+        """Remove a key; return its value, or None."""
+        value = self._items.get(key)
+        if key in self._items:
+            self._remove(key)
+        return value
+
+    @command
+    @grows(3, unless=_replaces)
+    def setdefault(self, key: str, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> V:
+        """Store a value if the key has none; return the value that it has now."""
+        if key not in self._items:
+            self._put(key, value, ttl)
+        return self._items[key]
+
+    @command
+    @grows(is_bulk=True, has_ttl=True)
+    def update(self, items: dict[str, V], ttl: Ttl = None, **_: Unpack[Writes]) -> None:
+        """Store several values, for `ttl` seconds if given."""
+        self._put_all(items, ttl)
+
+    @command
+    @since_level(3)
+    @grows(3, unless=_has_key)
+    @computes
+    def increment(
+        self,
+        key: str,
+        n: int = 1,
+        ttl: Ttl = None,
+        *,
+        renew: bool = False,
+        create: bool = True,
+        **_: Unpack[Writes],
+    ) -> int:
+        """Add `n` to a whole number, and return the sum. The value is an `int`, or its digits as `str` or `bytes`.
+        Where only `float` is declared, it may be a whole one.
+
+        A key keeps its expiry, so `await hits.increment(user, ttl=60)` counts per minute: `ttl` is for a new key, which
+        begins at 0. With `renew`, an existing key gets this `ttl` too.
+
+        Raises `ApplyError`, and changes nothing. Its cause is a KeyError if there is no such key and `create` is False,
+        a ValueError if the value is not a whole number, or an OverflowError if the sum needs over 64 bits.
+        """
+        return self._increment(Numbers(self._schema().tables["_items"], self._items._read), key, n, ttl, renew, create)
+
+    def _increment(self, numbers: Numbers, key: str, n: int, ttl: Ttl, renew: bool, create: bool) -> int:
+        is_new = key not in self._items
+        if is_new and not create:
+            raise KeyError(key)
+        total, value = numbers.add(key, numbers.zero() if is_new else numbers.load(key, self._items[key]), n)
+        if is_new or renew:
+            self._put(key, value, ttl)
+        else:
+            self._store(key, value)
+        return total
+
+    @command
+    @since_level(3)
+    def delete_prefix(self, prefix: str, **_: Unpack[Writes]) -> int:
+        """Remove all keys that begin with `prefix`; return how many."""
+        keys = self._items._sorted_keys(prefix)
+        for key in keys:
+            self._remove(key)
+        return len(keys)
+
+    @command
+    @since_level(5)
+    @grows(is_bulk=True, has_ttl=True)
+    def replace(self, prefix: str, items: dict[str, V], ttl: Ttl = None, **_: Unpack[Writes]) -> None:
+        """Store several values, and remove all other keys that begin with `prefix`, in one step.
+
+        Raises `ApplyError`, caused by a ValueError, and changes nothing, if a key does not begin with `prefix`.
+        """
+        if (stray := next((key for key in items if not key.startswith(prefix)), None)) is not None:
+            raise ValueError(f"the key {stray!r} does not begin with {prefix!r}: give the keys with their prefix")
+        gone = [key for key in self._items._sorted_keys(prefix) if key not in items]
+        self._put_all(items, ttl)
+        for key in gone:
+            self._remove(key)
+
+    @command
+    @grows(2, unless=_adds_no_expiry)
+    def expire(self, key: str, ttl: Ttl, **_: Unpack[Writes]) -> bool:
+        """Give a key another `ttl`, or with None let it stay; return whether there is such a key."""
+        if key not in self._items:
+            return False
+        self._set_key_expiry(key, ttl)
+        self._items[key] = self._items[key]  # for transactions that have read its `ttl`
+        return True
+
+    @command
+    def clear(self, **_: Unpack[Writes]) -> None:
+        """Remove everything. Readers of `watch` get an update with `is_whole`."""
+        self._items.clear()
+        self._ends.clear()
+        self._end_dates.clear()
+        self._deadlines.restart()
+        self._changes.reset()
+
+    @query
+    def get(self, key: str, **_: Unpack[Reads]) -> V | None:
+        """Return the value, or None."""
+        return self._items.get(key)
+
+    @query
+    def get_many(self, keys: list[str], **_: Unpack[Reads]) -> dict[str, V]:
+        """Return the items with these keys, in their order. Keys without a value are left out."""
+        return {key: self._items[key] for key in keys if key in self._items}
+
+    @query
+    @first_had(1)
+    def items(
+        self,
+        prefix: str = "",
+        after: str | None = None,
+        limit: int | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        **_: Unpack[Reads],
+    ) -> dict[str, V]:
+        """Return the items whose keys begin with `prefix`, in the order in which they were added.
+
+        With any other argument, return those of the keys that `keys` returns, in that order.
+        """
+        if after is None and limit is None and end is None and not reverse:
+            return self._under(prefix)
+        return {key: self._items[key] for key in self._items._sorted_keys(prefix, after, limit, end, reverse=reverse)}
+
+    @query
+    @first_had(3)
+    def keys(
+        self,
+        prefix: str = "",
+        after: str | None = None,
+        limit: int | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        **_: Unpack[Reads],
+    ) -> list[str]:
+        """Return the keys that begin with `prefix`, sorted; with `reverse`, the highest first.
+
+        For one page, pass its size as `limit`, and the last key of the page before as `after`. The list stops before
+        the key `end`. Both follow its direction.
+        """
+        return self._items._sorted_keys(prefix, after, limit, end, reverse=reverse)
+
+    def scan(
+        self,
+        prefix: str = "",
+        *,
+        after: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        **options: Unpack[Reads],
+    ) -> AsyncIterator[tuple[str, V]]:
+        """Iterate over any number of keys with their values, in the order of `keys`.
+
+        It reads 500 items or 256 KiB at a time, and `timeout` is for each such page. A key that is there all the time
+        comes exactly once. For one fixed state, scan in a transaction. After an error, the iteration can go on.
+        """
+        return Scan(lambda at: self._scan_page(prefix, at, end, reverse, **options), lambda page: page.items(), after)
+
+    @query
+    def _scan_page(
+        self, prefix: str, after: str | None, end: str | None, reverse: bool, **_: Unpack[Reads]
+    ) -> tuple[dict[str, V], str | None]:
+        keys, cursor = page_of(self._items, prefix, after, end, reverse=reverse)
+        return {key: self._items[key] for key in keys}, cursor
+
+    @query
+    def count(self, prefix: str = "", **_: Unpack[Reads]) -> int:
+        """Return how many keys begin with `prefix`, without visiting them."""
+        return self._items._rows.count(prefix)
+
+    @query
+    def ttl(self, key: str, **_: Unpack[Reads]) -> float | None:
+        """Return about how many seconds a key has left: `math.inf` if it does not expire, None if it is not there."""
+        if key not in self._items:
+            return None
+        if key in self._end_dates:
+            return max(0.0, self._end_dates[key] - runtime.wall_ns() / 1e9)
+        return max(0.0, self._ends.get(key, math.inf) - self.now - self._caretaker.idle_s())
+
+    @query
+    def size(self, **_: Unpack[Reads]) -> int:
+        """Return how many keys there are."""
+        return len(self._items)
+
+    def watch(self, prefix: str = "", *, after: int | None = None) -> Watch[V]:
+        """Iterate over updates: first the whole content on this node, then each change, without a gap.
+
+        `after` is the `index` of an update, from any node: the iteration continues after it. It starts again with the
+        whole content if more than 10,000 changes or 16 MiB of them have followed that update, or if the node has the
+        missed ones only in a snapshot. The same happens to a reader that falls this far behind, after `aioraft recover`
+        or `aioraft restore`, and if the update is from a removed group.
+        """
+        return Watch(self, prefix, after)
+
+    @query
+    def _watch_step(
+        self, prefix: str, position: int | None, last_key: str | None, page_scale: int
+    ) -> tuple[list[Update[V]], str | None]:
+        """What a client's `watch` waits for."""
+        return self._changes.step(Cursor(prefix, position, last_key, page_scale))
+
+    @query
+    def _changed(self, prefix: str, after: int | None) -> list[Update[V]]:
+        """What clients of former releases poll."""
+        self._changes.watch()
+        return self._changes.after(after, prefix)
+
+    @query
+    def _stored(self, key: str) -> list[tuple[bytes, V]]:
+        return self._with_tokens([self._items[key]] if key in self._items else [])
+
+    def _put_all(self, items: dict[str, V], ttl: Ttl) -> None:
+        values = [*map(self._items._over, items, items.values())]  # first, because one may be refused
+        for key, value in zip(items, values, strict=True):
+            self._put(key, value, ttl)
+
+    def _under(self, prefix: str) -> dict[str, V]:
+        return dict(self._items._under(prefix))
+
+    def _put(self, key: str, value: V, ttl: Ttl) -> None:
+        if ttl is not None or self._ends._rows or self._end_dates._rows:
+            self._set_key_expiry(key, ttl)
+        self._store(key, value)
+
+    def _set_key_expiry(self, key: str, ttl: Any) -> None:
+        date = None if ttl is None or ttl > 0 else date_in(ttl)
+        if date is not None or ttl == KEEP:
+            if self._items._kept is None:  # a member may run a former release
+                raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
+            self._note_use('ttl="keep"' if date is None else "a date as ttl")
+        if ttl == KEEP:
+            return
+        if ttl is None or date is not None:
+            self._deadlines.drop(key)
+        else:
+            self._deadlines.set(key, ttl)
+        if date is not None:
+            self._end_dates[key] = date
+            self._caretaker.request(self)
+        elif self._end_dates._rows.has(key):
+            del self._end_dates[key]
+
+    def _store(self, key: str, value: V) -> None:
+        self._items[key] = value
+        if self._cache_limits is not NO_LIMITS:
+            self._items._move_to_end(key)
+            self._caretaker.request(self)
+        if self._changes.is_watched:
+            self._changes.add(key, value)
+
+    def _remove(self, key: str) -> None:
+        self._set_key_expiry(key, None)
+        del self._items[key]
+        if self._changes.is_watched:
+            self._changes.add(key, DELETED)
+
+    def _remove_due(self, wall_time: float) -> None:
+        while (key := self._end_dates._rows.first_due(wall_time)) is not None:
+            self._remove(key)
+
+    def _remove_excess(self) -> None:
+        rows, (maxsize, max_bytes, _) = self._items._rows, self._cache_limits
+        for key in rows.newest(1) if max_bytes else ():
+            if len(key.encode()) + len(rows.get(key) or b"") > max_bytes:  # it would push out all others, and then go
+                self._remove(key)
+        while 0 < maxsize < len(rows) or 0 < max_bytes < rows.size()[1]:
+            self._remove(next(iter(self._items)))
+
+    def wake(self) -> None:
+        """Remove expired keys."""
+        for key in self._deadlines.due():
+            self._remove(key)
+
+    def load(self, saved: None) -> None:
+        self._deadlines.restart()
+        self._changes.reset()

@@ -1,0 +1,224 @@
+"""`ValueSignature`: a caller's side of the methods that take or return the values of a ready-made object.
+
+A replica shows a result in its caller's shape. If that needs a function, or is not possible, it sends an *envelope*
+instead, in which those values have their tags, together with the lineage.
+"""
+
+from __future__ import annotations
+
+import functools
+import types
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
+
+from ..._codec._hints import fill_in, hints_of, msgspec
+from ..._codec._keys import has_members
+from ..._codec._lineage import is_tagged, split, unpack_lineage
+from ..._codec._lowering import as_key
+from ..._codec._mirrors import mirrored_check
+from ..._codec._shapes import shape_of
+from ..._codec._translation import WHOLE, Misfit
+from ..._codec._validation import Role, roles_of
+from ..._codec._values import PLAIN, argument_writer, builtin, decoder, encoder, raw
+from ..._errors import Outcome, UnreadableValueError
+from ..._wire._transactions import decoder_of
+from .._classes._growth import check_decodable
+from .._classes._raised import check_raises
+from .._classes._signature import Signature
+from .._tables._kept import unreadable_error
+from .._watching._waiting import Update
+from ._unknown_keys import raise_for_unknown_keys
+
+__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "fills", "first_had", "has_values"]
+
+K = TypeVar("K")
+V = TypeVar("V")
+F = TypeVar("F", bound=Callable[..., object])
+
+ENVELOPE: Final = b"\xc1"
+"""No MessagePack begins with this byte."""
+
+_LEFT_OUT: Final = object()
+
+
+class Envelope(NamedTuple):
+    lineage: bytes
+    reader: int
+    key: Any
+    """That of the call, if it has one."""
+    result: bytes
+
+
+def each_value(found: Any, change: Callable[[Any, Any], Any], key: Any = None) -> Any:
+    """Return an argument or result with `change(value, key)` in the place of each encoded value."""
+    kind = found.__class__
+    if kind is raw():
+        return change(found, key)
+    if kind is dict:
+        return {at: it for at, old in found.items() if (it := each_value(old, change, at)) is not _LEFT_OUT}
+    if kind is list:
+        items = (each_value(old, change, at if key is None else key) for at, old in enumerate(found))
+        return [it for it in items if it is not _LEFT_OUT]
+    if kind is Update:
+        return Update(found.index, each_value(found.items, change), found.gone, found.is_whole)
+    if not issubclass(kind, tuple):
+        return found
+    key = getattr(found, "lease", None) or getattr(found, "id", key)
+    parts = [each_value(it, change, key) for it in found]
+    return _LEFT_OUT if any(it is _LEFT_OUT for it in parts) else getattr(found, "_make", tuple)(parts)
+
+
+def has_values(hint: Any) -> bool:
+    """Whether an annotation of a ready-made class contains the type of its values."""
+    return hint is V or V in getattr(hint, "__parameters__", ())
+
+
+def first_had(count: int) -> Callable[[F], F]:
+    """Mark a query of which former releases know only this many arguments. Calls leave out the others if they can."""
+
+    def mark(function: F) -> F:
+        vars(function)["_former_count"] = count
+        return function
+
+    return mark
+
+
+def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> Callable[[F], F]:
+    """Mark a command whose caller replaces the default of an argument by `make()`, which replicas could not call.
+
+    With `is_result`, the command returns that argument. So a transaction need not ask for its result.
+    """
+
+    def mark(function: F) -> F:
+        vars(function).setdefault("_fills", []).append((name, make, is_result))
+        return function
+
+    return mark
+
+
+class ValueSignature(Signature):
+    def __init__(self, function: Callable[..., Any], known: Mapping[Any, Any], what: str, *, is_command: bool) -> None:
+        # Where replicas decode values, this ValueError refuses one. Clients must not get it as a `RemoteError`.
+        super().__init__(function, known, what, check_raises(msgspec().ValidationError))
+        hints = hints_of(function, what)
+        self.value = fill_in(V, dict(known))
+        self.takes_values = [at for at, name in enumerate(self.hints) if has_values(hints[name])]
+        self.returns_values = has_values(hints["return"])
+        self._encoded_hints = {name: _encoded(hint, known) for name, hint in hints.items()}
+        self._is_command = is_command
+        self.ttl_at = [*self.hints].index("ttl") if "ttl" in self.hints else None
+        self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
+        if (count := getattr(function, "_former_count", None)) is not None:
+            self._allow_only(count)
+        shape = shape_of(self.value)
+        roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
+        self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)
+        if (choose := getattr(function, "_choose_steps", None)) is not None:
+            self.steps = choose(shape)
+        if self.returns_values:
+            self._read_plain, self.read = self.read, self._read
+        key = fill_in(K, dict(known))
+        if K in getattr(hints["return"], "__parameters__", ()) and has_members(shape_of(key)):
+            split_keys = decoder(_encoded(hints["return"], {**known, K: Any}))
+            self.read = functools.partial(self._read_with_members, key, split_keys)
+        if self.takes_values:
+            self._validate_and_write = argument_writer(self.arguments, roles, keeps_unset=False)
+            if any(it.style for it in shape.walk()):
+                self._check_written = mirrored_check(shape_of(self.arguments), self.check)
+            elif self.value is float or not any(self.value is it for it in (Any, raw(), *PLAIN)):
+                write = self._validate_and_write  # no replica turns 1 into 1.0, or a text into a time
+                self._validate_and_write = lambda args: self._written_again(write(args))
+        for filled in getattr(function, "_fills", ()):
+            self._fill(*filled)
+
+    def _fill(self, name: str, make: Callable[[], object], is_result: bool) -> None:
+        write, at, default = self._validate_and_write, [*self.hints].index(name), self.defaults[name]
+        self._validate_and_write = lambda args: write(
+            (*args[:at], make(), *args[at + 1 :]) if args[at] == default else args
+        )
+        if is_result:
+            self.result_at = at
+
+    @functools.cached_property
+    def decode_for_replica(self) -> Callable[[bytes], Sequence[Any]]:
+        """As `decode`, and leaves the values encoded."""
+        return decoder(types.GenericAlias(tuple, tuple(self._encoded_hints[name] for name in self.hints)))
+
+    @functools.cached_property
+    def split_result(self) -> Callable[[bytes], Any]:
+        """As `read`, and leaves the values encoded."""
+        return decoder(self._encoded_hints["return"])
+
+    def _allow_only(self, count: int) -> None:
+        write, decode = self._validate_and_write, self.decode
+        short, long = bytes([0x90 + count]), bytes([0x90 + self.count])  # the headers of the arrays
+        defaults = tuple([self.defaults[name] for name in [*self.hints][count:]])
+        rest = encoder()(defaults)[1:]
+
+        def shorten(args: Any) -> bytes:
+            data = write(args)
+            return short + data[1 : -len(rest)] if args[count:] == defaults and data.endswith(rest) else data
+
+        def complete(data: bytes) -> Sequence[Any]:
+            return decode(long + data[1:] + rest if data[:1] == short else data)
+
+        self._validate_and_write = shorten
+        self.decode = self.check = self._check_written = complete
+
+    def _written_again(self, data: bytes) -> bytes:
+        check_decodable(data, self.what)
+        return self.write_arguments(self.decode(data))
+
+    def _read(self, data: bytes) -> Any:
+        return self._open(data) if data[:1] == ENVELOPE else self._read_plain(data)
+
+    def _read_with_members(self, key: Any, split_keys: Callable[[bytes], Any], data: bytes) -> Any:
+        try:
+            return self._read(data)
+        except ValueError:
+            envelope = decoder_of(Envelope)(data[1:]) if data[:1] == ENVELOPE else None
+            raise_for_unknown_keys(
+                split_keys(data if envelope is None else envelope.result),
+                key,
+                lambda it: self._read(it if envelope is None else ENVELOPE + encoder()(envelope._replace(result=it))),
+            )
+            raise
+
+    def _open(self, data: bytes) -> Any:
+        """Raises `UnreadableValueError`."""
+        envelope: Envelope = decoder_of(Envelope)(data[1:])
+        lineage, read = unpack_lineage(envelope.lineage), decoder(self.value)
+        errors, unread = list[UnreadableValueError](), dict[Any, Any]()
+
+        def convert(value: Any, key: Any) -> Any:
+            tag, stored = split(bytes(value))
+            try:
+                if not is_tagged(bytes(value)):
+                    return read(stored)
+                if self.value is Any:
+                    return read(lineage.translation(tag, envelope.reader).of(stored))
+                return read(lineage.migrating(tag, envelope.reader, shape_of(self.value)).of(stored))
+            except ValueError as problem:
+                unread[key] = builtin(stored)
+                if not errors:
+                    errors.append(unreadable_error(key, problem if isinstance(problem, Misfit) else _misfit(problem)))
+                    errors[0].args, errors[0].__cause__ = (str(errors[0]), key, errors[0].field), problem.__cause__
+                return _LEFT_OUT
+
+        result = each_value(self.split_result(envelope.result), convert, as_key(envelope.key))
+        for error in errors:
+            error.values, error.rest = unread, None if result is _LEFT_OUT else result
+            error.outcome = Outcome.APPLIED if self._is_command else None
+            raise error
+        return result
+
+
+def _misfit(problem: ValueError) -> Misfit:
+    place = str(problem).partition(" - at `$")[2].strip(".`")
+    return Misfit(f"it does not fit after its conversion ({problem}): correct that", place or WHOLE)
+
+
+def _encoded(hint: Any, known: Mapping[Any, Any]) -> Any:
+    """Return an annotation with `msgspec.Raw` for the values. That also takes None, and is not allowed in a union."""
+    filled = fill_in(hint, {**known, V: raw()})
+    return raw() if filled == raw() | None else filled

@@ -1,0 +1,210 @@
+"""`Consumer`: the loop of `Queue.consume`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from ..._background._loops import LoopTask, is_passing, retry_delay_s
+from ..._background._skipped_time import followers
+from ..._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
+from ..._config import Duration
+from ..._errors import ConfigError, RaftError, safe_repr
+from ..._log._claims import check_seconds
+from ..._runtime import runtime
+from ..._runtime._pacing import Body
+from ..._runtime._tracing import Delivery, tracing
+from .._watching._query_watch import watch_query
+from ._intake import Intake
+from ._rests import Rests
+from ._running_job import HELD_JOB, Finishing, HeldJob
+
+__all__ = ["Consumer"]
+
+_CONCURRENCY_MAX: Final = 10_000
+_RETRY_MAX_S: Final = 600.0
+_POSTPONE_MAX_S: Final = 30.0
+_LEASES_UNTIL_HANG: Final = 10
+
+_REST_FOR_ROOM_S: Final = 0.05
+"""Without it, a consumer would postpone its whole backlog at once, and the next queue would then run empty."""
+
+_JITTER: Final = 0.25
+"""A pause is shorter by up to this share, so that jobs which have failed together do not keep coming back together."""
+
+_SHORT_S: Final = 0.25
+"""A job that ends within this time costs no task for its lease, and no wait for its cancellation."""
+
+_LEASE_SHARE: Final = 0.9
+"""The part of a lease that this process counts on. The rest is for the drift of clocks, and for the cancellation."""
+
+_CLOSE_AT_SIGTERM: Final = "loop.add_signal_handler(signal.SIGTERM, lambda: tasks.create_task(node.aclose()))"
+
+_log: Final = logging.getLogger("aioraft.tasks")
+
+
+class Consumer:
+    def __init__(
+        self,
+        queue: Any,  # a `Queue`, whose module imports this one
+        handler: Callable[[Any], Awaitable[object]],
+        concurrency: int,
+        lease: Duration,
+        retry_after: Duration,
+        time_limit: Duration | None,
+    ) -> None:
+        if type(concurrency) is not int or not 1 <= concurrency <= _CONCURRENCY_MAX:
+            raise ConfigError(
+                f"concurrency = {safe_repr(concurrency)}: it must be a whole number from 1 to {_CONCURRENCY_MAX}"
+            )
+        lease_s = check_seconds("lease", lease, least=0.1, most=1e6)
+        self._renewal_s = lease_s / 3
+        self._retry_s = check_seconds("retry_after", retry_after, least=0.001, most=1e6)
+        if queue._home.open_log is None:
+            raise queue._home.refusal("Queue.consume")
+        self.log = queue._home.log.id
+        self.loop = asyncio.get_running_loop()
+        self.queue = queue
+        self.concurrency = concurrency
+        self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * lease_s)
+        self._what = f"the queue {queue._name!r}"
+        self.intake = Intake(queue, lease_s)
+        self._finishing = Finishing(queue)
+        self.taken = 0
+        self._rests = Rests(queue)
+        self._following: asyncio.Task[None] | None = None
+        self._cancelled: set[int] = set()
+
+    async def run(self) -> None:
+        if not self._handler.is_on_thread and self.log.home.test_time is None:  # `run_loop` warns for the others
+            warn_if_sigterm_kills(_CLOSE_AT_SIGTERM)
+        followers[self] = None
+        try:
+            await self.log.home.run(self._what, self.log.group, self._step, self.concurrency)
+        finally:
+            del followers[self]
+            self.intake.close()
+            if self._following is not None and self._following.cancel():
+                await asyncio.wait([self._following])
+
+    async def _step(self, worker: LoopTask) -> None:
+        try:
+            if (job := await self.intake.next()) is None:
+                return
+            self.taken += 1
+            try:
+                with worker.working(job):
+                    rest_s = await self._conclude(worker, job, await self._handle(worker, job))
+            finally:
+                self.intake.release(job)
+            if rest_s and not worker.is_stopping:
+                await asyncio.sleep(rest_s)
+        except (asyncio.CancelledError, HandlerError):
+            if returning := self.queue._home.unfinished:  # the client may be closed at once after this loop
+                await asyncio.wait(returning, timeout=self.log.home.close_timeout / 10)
+            raise
+
+    async def _conclude(self, worker: LoopTask, job: HeldJob, call: HandlerCall | None) -> float:
+        """Return for how many seconds this task should rest."""
+        if call is None:
+            return 0.0
+        if call.error is not None and not job.is_finished:
+            return await self._fail(job, call.error)
+        self._rests.note_success()
+        if job.is_finished:
+            return 0.0
+        if not worker.is_cancelled:
+            await job.finish(call.result, self._finishing)
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self.log.home.close_timeout):
+                    await job.finish(call.result, self._finishing)
+        return 0.0
+
+    async def _fail(self, job: HeldJob, error: BaseException) -> float:
+        if await job.lacked_room(error) or not await job.fail(error, self._delay_s):
+            await job.postpone(error, functools.partial(self._delay_s, max_s=_POSTPONE_MAX_S))
+            return _REST_FOR_ROOM_S
+        if job.is_lost or job.is_cancelled:
+            return 0.0
+        return await self._rests.after_failure(job.lease if job.terms is None else job.terms.id)
+
+    def _delay_s(self, failures: int, max_s: float = _RETRY_MAX_S) -> float:
+        """Never below `retry_after`, which may be a service's rate limit; nor above what a test has advanced."""
+        doubled_s = retry_delay_s(failures, self._retry_s, max_s)
+        return max(self._retry_s, doubled_s * runtime.random.uniform(1 - _JITTER, 1))
+
+    async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
+        """Run the handler while the lease lasts. Return None if that has ended before."""
+        body, call = Body("a job"), worker.prepare(self._handler, lambda: job.is_lost)
+        keeping: asyncio.Task[None] | asyncio.TimerHandle | None = None
+
+        def keep() -> None:
+            nonlocal keeping
+            keeping = self.loop.create_task(self._renew(job))
+
+        try:
+            while runtime.steady() > job.asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
+                job.asked_at = runtime.steady()
+                if not await self.queue.renew(job.lease, self.intake.lease_s, timeout=None):
+                    return None
+            keeping = self.loop.call_later(min(_SHORT_S, job.asked_at + self._renewal_s - runtime.steady()), keep)
+            job.interrupt, job.is_handled = body.cancel, True
+            HELD_JOB.set(job)
+            if tracing.is_on and job.terms is not None:
+                call.delivery = Delivery(self.queue._name, job.terms.id, job.terms.attempt, job.terms.context)
+            await call.run(job.item)
+        except (asyncio.CancelledError, HandlerError) as error:
+            if body.leave(type(error)):
+                return call
+            job.give_back_later()
+            raise
+        finally:
+            job.is_handled = False
+            if keeping is not None:
+                keeping.cancel()
+        body.leave(None)
+        return call
+
+    async def _renew(self, job: HeldJob) -> None:
+        """Cancel the handler before another process can get its job, by this process's own clock (rule L1). Renewals
+        go on after that: the lease may have outlasted an outage, and a thread cannot be cancelled.
+        """
+
+        def lose() -> None:
+            if not (job.is_lost or job.is_finished):
+                job.is_lost, fields = True, {"aioraft": {"task": self._what}}
+                _log.warning("the lease of a job of %s has ended: its handler is cancelled", self._what, extra=fields)
+                job.interrupt("the lease of this job has ended")
+
+        is_valid, asked_at, renewed_at = True, job.asked_at, job.asked_at
+        while is_valid:
+            if job.is_kept and (self._following is None or self._following.done()):
+                self._following = self.loop.create_task(self._follow_cancellations())
+            self._stop_cancelled()
+            ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.intake.lease_s - runtime.steady(), lose)
+            try:
+                await asyncio.sleep(asked_at + self._renewal_s - runtime.steady())
+                asked_at = runtime.steady()
+                is_valid, renewed_at = await self.queue.renew(job.lease, self.intake.lease_s, timeout=None), asked_at
+            except RaftError as error:
+                is_valid = is_passing(error)
+            finally:
+                ending.cancel()
+        lose()
+
+    async def _follow_cancellations(self) -> None:
+        with contextlib.suppress(RaftError):  # the next renewal begins again
+            async for leases in watch_query(self.queue._cancelled_leases):
+                self._cancelled = set(leases)
+                self._stop_cancelled()
+
+    def _stop_cancelled(self) -> None:
+        for lease in sorted(self._cancelled):
+            if (job := self.intake.jobs.get(lease)) is not None:
+                job.is_cancelled = True
+                job.interrupt("the job was cancelled")

@@ -1,0 +1,209 @@
+"""`Intake`: leases the jobs that a consumer should run (rule J3).
+
+One of its idle tasks waits for a turn, and takes jobs for all of them in one entry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from typing import Any, Final
+
+from ..._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
+from ..._runtime import runtime
+from ..._wire._catalog import STAMP_MIN
+from ._job_results import ResultWriter
+from ._jobs import Job
+from ._running_job import HeldJob
+from ._state import SUSPECT, new_lease
+
+__all__ = ["Intake"]
+
+_PROBATION_S: Final = 5.0
+"""A new consumer takes no suspect for this long, or for one lease: its own process may be the one that keeps dying."""
+
+_REREAD_S: Final = 60.0
+"""After this time it tries one of the items again that its type could not read: a migration may have been corrected."""
+
+_BATCH_MAX: Final = 128
+_REFUSED_MAX: Final = 64
+"""This many leases fit into an entry, whatever `Config.max_entry_bytes` is."""
+
+_log: Final = logging.getLogger("aioraft.tasks")
+
+
+class Intake:
+    """Its calls have no deadline. A `take` that was given up in an outage could be applied later, and use up an attempt
+    at an item that no handler has seen.
+    """
+
+    def __init__(self, queue: Any, lease_s: float) -> None:
+        self._queue = queue  # a `Queue`, whose module imports this one
+        self._results = ResultWriter(queue)
+        self.lease_s = lease_s
+        self.jobs: dict[int, HeldJob] = {}
+        """By their leases, from `next` until `release`."""
+        self._suspect: HeldJob | None = None
+        self._pauses: dict[str, asyncio.TimerHandle] = {}
+        """The marks that are avoided for some time."""
+        self._is_taking = False
+        self._idle: dict[asyncio.Future[HeldJob | None], None] = {}
+        """The other idle tasks, while one `_is_taking`."""
+        self._waiting: asyncio.Timeout | None = None
+        self._unreadable: set[str] = set()
+        self._backlog = 0
+        """How many ready jobs the last take has left."""
+        self._is_kept = False
+        """Whether the queue is known to be in the catalog, although this process has no stamp for it."""
+        self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
+
+    def close(self) -> None:
+        for timer in self._pauses.values():
+            timer.cancel()
+
+    @property
+    def avoided(self) -> tuple[str, ...]:
+        return tuple(sorted(self._pauses if self._suspect is None else {*self._pauses, SUSPECT}))
+
+    async def next(self) -> HeldJob | None:
+        """Return None if this try has brought no job. If the call is cancelled, it takes none."""
+        if self._is_taking:
+            return await self._be_served()
+        self._is_taking = True
+        try:
+            if not await self._wait():
+                return None
+            jobs: list[HeldJob] = await self._queue._unless_cancelled(self._take())
+            for job in jobs:
+                self.jobs[job.lease] = job
+                if job.terms is not None and job.terms.is_suspect:
+                    self._suspect = job
+            for job in jobs[1:]:
+                if not self._serve(job):
+                    self._give_back(job)
+            return jobs[0] if jobs else None
+        finally:
+            self._is_taking = False
+            self._serve(None)
+
+    async def _be_served(self) -> HeldJob | None:
+        served: asyncio.Future[HeldJob | None] = asyncio.get_running_loop().create_future()
+        self._idle[served] = None
+        try:
+            return await served
+        except asyncio.CancelledError:
+            if not served.cancelled() and (job := served.result()) is not None:
+                self._give_back(job)
+            raise
+
+    def _serve(self, job: HeldJob | None) -> bool:
+        """Return whether a task was idle. Without a job, that one takes the next jobs."""
+        while self._idle:
+            if not (served := self._idle.popitem()[0]).done():
+                served.set_result(job)
+                return True
+        return False
+
+    def _give_back(self, job: HeldJob) -> None:
+        self.release(job)
+        job.give_back_later()
+
+    def release(self, job: HeldJob) -> None:
+        del self.jobs[job.lease]
+        if job is self._suspect:
+            self._suspect = None
+            self._end_wait()
+
+    async def _wait(self) -> bool:
+        """Return False if what to wait for has changed."""
+        if self._backlog > _BATCH_MAX:  # a turn would cost a client a round trip
+            return True
+        wait = asyncio.timeout(None)
+        try:
+            async with wait:
+                self._waiting = wait
+                if avoided := self.avoided:
+                    with contextlib.suppress(ConfigError):  # the host runs a former release
+                        await self._queue._until("_has_ready_without", None, "", avoided)
+                        return True
+                await self._queue._until("_has_ready", None, "")
+                return True
+        except TimeoutError:
+            if not wait.expired():
+                raise
+            return False
+        finally:
+            self._waiting = None
+
+    def _end_wait(self) -> None:
+        if self._waiting is not None and not self._waiting.expired():
+            self._waiting.reschedule(0)
+
+    def _avoid(self, mark: str, seconds: float) -> None:
+        def end() -> None:
+            del self._pauses[mark]
+            self._end_wait()
+
+        if mark not in self._pauses:
+            self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
+
+    async def _take(self) -> list[HeldJob]:
+        count = min(1 + len(self._idle), _BATCH_MAX)
+        backlog, self._backlog = self._backlog, 0
+        stamp = self._queue._home.log.current().generation(self._queue)
+        if stamp >= STAMP_MIN or self._is_kept:
+            try:
+                return await self._take_from_catalog(self.avoided, count, stamp)
+            except ConfigError:  # the queue has got a class of the application
+                self._is_kept = False
+        takes = [self._take_as_get_does() for _ in range(min(count, backlog or 1))]
+        outcomes = await asyncio.gather(*takes, return_exceptions=True)
+        if not (jobs := [it for it in outcomes if isinstance(it, HeldJob)]) and isinstance(outcomes[0], BaseException):
+            raise outcomes[0]
+        return jobs
+
+    async def _take_from_catalog(self, avoided: tuple[str, ...], count: int, stamp: int) -> list[HeldJob]:
+        queue, first, asked_at = self._queue, new_lease(), runtime.steady()
+        try:
+            items, terms, self._backlog = await queue._take_without(avoided, first, count, self.lease_s, timeout=None)
+        except UnreadableValueError as error:
+            items, terms, self._backlog = error.rest
+            self._note_unreadable(error)
+            self._avoid(str(stamp), _REREAD_S)
+            await self._refuse([*error.values], stamp)
+        except AppliedWithoutResultError:
+            await self._refuse([*range(first, first + count)], None)
+            return []
+        return [
+            HeldJob(queue, Job(it, at), terms[at], asked_at, self._results, is_kept=True) for at, it in items.items()
+        ]
+
+    async def _refuse(self, leases: list[int], stamp: int | None) -> None:
+        for at in range(0, len(leases), _REFUSED_MAX):
+            with contextlib.suppress(AppliedWithoutResultError):
+                await self._queue._refuse_leases(leases[at : at + _REFUSED_MAX], stamp, timeout=None)
+
+    async def _take_as_get_does(self) -> HeldJob | None:
+        queue, asked_at = self._queue, runtime.steady()
+        try:
+            taken = await queue._take(self.lease_s, None)
+        except UnreadableValueError as error:
+            self._note_unreadable(error)
+            return None
+        if not taken:
+            return None
+        try:
+            terms, self._backlog, self._is_kept = await queue._describe_lease(taken[0].lease, stale=True, timeout=None)
+        except ConfigError:  # the host runs a former release: guess that more jobs follow
+            self._backlog = min(self._backlog + 2, _BATCH_MAX)
+            return HeldJob(queue, taken[0], None, asked_at, self._results, is_kept=False)
+        return (
+            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._results, is_kept=self._is_kept)
+        )
+
+    def _note_unreadable(self, error: UnreadableValueError) -> None:
+        if error.field not in self._unreadable:
+            self._unreadable.add(error.field)
+            what = f"the queue {self._queue._name!r}"
+            _log.warning("%s leaves items to another build: %s", what, error, extra={"aioraft": {"task": what}})

@@ -1,0 +1,625 @@
+"""`Queue`: each item goes to one consumer, and to another one if that consumer fails."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, ClassVar, Final, TypeVar, Unpack, cast, overload
+
+from ..._codec._lineage import NIL
+from ..._codec._results import STAMP_BYTES, bare, parcel_of
+from ..._config import DEFAULT_TIMEOUT, Duration, Timeout, as_seconds, check_timeout
+from ..._core import ReadyItems
+from ..._errors import RaftError, ReadTimeoutError, UnreadableValueError
+from ..._memory import ROW_BYTES
+from ..._runtime import runtime
+from ..._runtime._inside import DIRECT_CALLS
+from ..._runtime._pacing import Deadline
+from ..._runtime._tracing import trace_context
+from ..._wire._levels import MENDS_LEVEL, mended, since_level
+from ..._wire._outcomes import DeclinedError
+from ..._wire._status import NO_LEADER
+from .._classes._growth import decoded_bytes, grows, handles
+from .._classes._options import Reads, Seconds, Writes, command, query
+from .._collections._caller_steps import removes
+from .._collections._deadlines import check_positive
+from .._collections._value_signature import V, fills
+from .._watching._waiting import current, wait_at
+from ._consumer import Consumer
+from ._job_results import wait_for_result
+from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
+from ._running_job import SHORT_RESULT_BYTES
+from ._state import NO_RECORD, RETRIED, SUSPECT, UNNAMED, JobRecord, QueueState
+
+__all__ = ["Job", "Queue"]
+
+
+_FREE_LEASES_MAX: Final = 10_000
+"""A node at its memory limit still grants this many leases, so that consumers can empty the queue; and records the
+errors of as many jobs."""
+
+
+_UNREADABLE_DELAY_S: Final = 5.0
+"""An item that `get` cannot read is offered again after this time, perhaps to another build."""
+
+
+_NAME_CHARS_MAX: Final = 1000
+_BATCH_BYTES: Final = 64 << 10
+_PAGE_BYTES: Final = 1 << 20
+
+R = TypeVar("R")
+
+
+def _has_few_leases(queue: Queue[Any], *_: object) -> bool:
+    return len(queue._leases) < _FREE_LEASES_MAX
+
+
+def _may_record_error(queue: Queue[Any], lease: int, *_: object) -> bool:
+    has_one = queue._record_of_job(queue._leases.get(lease, 0)).error is not None
+    return has_one or len(queue._delayed) + len(queue._jobs_marked) + len(queue._failed) < _FREE_LEASES_MAX
+
+
+def _bytes_of_job(queue: Queue[Any], lease: int) -> int:
+    """Without the rows of its lease, which may have been granted beyond the limit."""
+    if (number := queue._leases.get(lease)) is None:
+        return 0
+    has_ready_row = queue._items._kept is not None and not queue._record_of_job(number).keep_s
+    return len(queue._items._find(number) or b"") + (1 + has_ready_row) * ROW_BYTES
+
+
+def _is_repeat(queue: Queue[Any], _item: object, id: str | None, *_: object) -> bool:
+    return id in queue._job_numbers
+
+
+def _has_short_result(_queue: object, _lease: int, result: bytes | None, *_: object) -> bool:
+    return len(result or b"") <= SHORT_RESULT_BYTES
+
+
+def _new_id() -> str:
+    return runtime.random.randbytes(12).hex()
+
+
+def _check_job(record: JobRecord, delay: float) -> None:
+    if not 0 < len(record.id) <= _NAME_CHARS_MAX or record.id.startswith(UNNAMED):
+        raise ValueError(f"the id of a job has 1 to {_NAME_CHARS_MAX} characters, and does not begin with {UNNAMED}")
+    if len(record.ordering_key or "") > _NAME_CHARS_MAX:
+        raise ValueError(f"an ordering key has at most {_NAME_CHARS_MAX} characters: use a hash of a longer one")
+    for seconds in filter(None, (delay, record.keep_s)):
+        check_positive(seconds)
+
+
+class Queue(QueueState[V]):
+    """A queue. Items with a higher `priority` come first, otherwise the order is that of `put`: `jobs = Queue[str]()`.
+
+    ```python
+    await jobs.consume(resize)  # in each worker; `get` and `done` are its single steps
+
+    job = await jobs.submit("1.jpg")  # in any process; `put` adds an item that no one follows
+    print(await jobs.result(job))
+    ```
+
+    - `maxsize`: the largest number of items; 0 means no limit.
+    - `attempts`: an item is set aside (see `failed_jobs`) after this many leases ended without `done`; 0: never.
+    """
+
+    _unlisted: ClassVar[tuple[str, ...]] = (
+        *QueueState._unlisted,
+        *QueueState._job_tables,
+        *("_result_shapes", "_add_result_shape"),
+        *("submit", "cancel", "retry", "delete", "_submit_exported"),
+        *("_take_without", "_finish_lease", "_finish_leases", "_fail_lease", "_postpone_lease", "_refuse_leases"),
+    )
+
+    @command(version=2)
+    @mended
+    @grows(4)
+    def put(self, item: V, priority: int = 0, delay: Seconds = 0.0, **_: Unpack[Writes]) -> None:
+        """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
+        caused by an OverflowError.
+        """
+        self._use_room()
+        self._admit_job(self._new_number(), item, priority, cast("float", delay), NO_RECORD)
+
+    @put.before(1)
+    @mended  # or it would be chosen while the newer version waits for the mends
+    @grows(2)
+    def _put_1(self, item: V, priority: int = 0) -> None:
+        self._admit_job(self._new_number(), item, priority, 0.0, NO_RECORD)
+
+    @command
+    @mended
+    @grows(8, unless=_is_repeat)
+    @fills("id", _new_id, is_result=True)
+    @fills("context", trace_context)
+    def submit(
+        self,
+        item: V,
+        *,
+        id: str | None = None,
+        ordering_key: str | None = None,
+        priority: int = 0,
+        delay: Seconds = 0.0,
+        keep: Seconds = 600.0,
+        context: str = "",
+        **_: Unpack[Writes],
+    ) -> str:
+        """Add an item as `put` does, and return the id of its job, for `status`, `result` and `cancel`.
+
+        - `id`: by default a random one. While the queue knows a job with this id, the call adds nothing.
+        - `ordering_key`: jobs with the same one run one at a time, in the order in which they were added.
+        - `keep`: for how many seconds the queue knows the job and its result, once it is done or cancelled.
+        - `context`: that of a trace, which `aioraft.opentelemetry` fills in.
+
+        An id or ordering key has up to 1,000 characters. Raises `ApplyError`, caused by a ValueError, for a wrong one.
+        """
+        if id is None:
+            id = f"{self.entry.index}:{self._home.draw_salt()}" if self._home.has_mends else f"{self.entry.index}"
+        delay, keep = cast("tuple[float, float]", (delay, keep))
+        record = JobRecord(id, keep, context, ordering_key)
+        _check_job(record, delay)
+        if record.id not in self._job_numbers:
+            self._use_room()
+            self._admit_job(self._new_number(), item, priority, delay, record)
+        return record.id
+
+    @command
+    @since_level(3)
+    @mended
+    @grows(5)
+    def _put_exported(
+        self, item: V, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
+    ) -> None:
+        """Add an item that has had `attempts` already, or was set aside: for `aioraft import`."""
+        self._import_job(item, priority, delay, attempts, NO_RECORD, has_failed=failed)
+
+    @command
+    @mended
+    @grows(9)
+    def _submit_exported(
+        self, item: V, job: ExportedJob, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
+    ) -> None:
+        """The same for a job with a record."""
+        record = JobRecord(job.id, job.keep, "", job.ordering_key, error=job.error)
+        if job.id or job.keep or job.ordering_key is not None:
+            _check_job(record, delay)
+        if failed:
+            record = record._replace(ending="failed", ended_at=job.failed_at.timestamp() if job.failed_at else None)
+        if job.id not in self._job_numbers:
+            self._import_job(item, priority, delay, attempts, record, has_failed=failed)
+
+    def _import_job(
+        self, item: V, priority: int, delay: float, attempts: int, record: JobRecord, *, has_failed: bool
+    ) -> None:
+        number = self._new_number()
+        if has_failed:
+            self._failed[number] = (priority, item)
+            self._note_job_change(number, record)
+            if record is not NO_RECORD:
+                self._keep_job_record(number, record._replace(attempts=attempts))
+            return
+        self._admit_job(number, item, priority, delay, record)
+        if attempts:
+            self._returns[number] = attempts
+
+    async def wait_for_room(self, *, timeout: Duration | None = None) -> None:
+        """Wait until the queue is not full. If another producer was quicker, `put` still fails.
+
+        One producer is woken for each free place, and another if that one puts nothing for half a second.
+
+        `timeout`: seconds; None waits for ever. Raises `ReadTimeoutError`.
+        """
+        await self._until("_has_room", as_seconds(timeout), "the queue was full")
+
+    async def get(self, *, lease: Duration = 30.0, timeout: Duration | None = None) -> Job[V]:
+        """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
+
+        `timeout`: how many seconds to wait for an item; None waits for ever. Raises `ReadTimeoutError`. After an
+        `UnreadableValueError` the item comes back in five seconds, and has used no attempt.
+        """
+        if (direct := DIRECT_CALLS.get()) is not None:
+            direct.warn_of_write(self, "take")  # that runs in a task, which does not know the caller's line
+        deadline = Deadline(check_timeout(timeout))
+        while True:
+            await self._until("_has_ready", deadline.seconds(), "there was no item")
+            if jobs := await self._unless_cancelled(self._take(lease, DEFAULT_TIMEOUT)):
+                return jobs[0]
+
+    async def consume(
+        self,
+        handler: Callable[[V], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        lease: Duration = 30.0,
+        retry_after: Duration = 1.0,
+        time_limit: Duration | None = None,
+    ) -> None:
+        """Call `handler(item)` for each item, `concurrency` at a time, until cancelled or the node or client closes.
+
+        The item is done when the handler returns. If the handler raises, the exception is logged, and the item comes
+        back after `retry_after` seconds, about doubled with each attempt up to ten minutes, behind the items that are
+        ready by then. Outages only delay the loop. A handler that meets a full store or a full next queue uses no
+        attempt, and runs again until there is room. `current_job` has the id and attempt.
+
+        The lease is renewed while the handler runs: another consumer gets the item `lease` seconds after this process
+        has died or lost contact. So an item can be handled twice, but see `aioraft.transactional`. A handler whose
+        lease is about to end is cancelled.
+
+        `time_limit`: seconds after which a call of the handler is cancelled, and has failed.
+
+        At the end, running handlers have half of `Config.close_timeout` to finish. Then they are cancelled, and their
+        items given back. Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
+        """
+        await Consumer(self, handler, concurrency, lease, retry_after, time_limit).run()
+
+    @command(version=2)
+    @grows(3, unless=_has_few_leases)
+    def take(self, lease: Seconds = 30.0, **_: Unpack[Writes]) -> Job[V] | None:
+        """Lease the next item for `lease` seconds; return None if there is none."""
+        if not self._is_counting:
+            self._is_counting = True
+        return self._take_next(self.entry.index, cast("float", lease))
+
+    @take.before(1)
+    @grows(3, unless=_has_few_leases)
+    def _take_1(self, lease: float = 30.0) -> Job[V] | None:
+        return self._take_next(self.entry.index, lease)
+
+    @command
+    @since_level(5)
+    @grows(3, unless=_has_few_leases)
+    def _take_as(self, number: int, lease: float = 30.0) -> Job[V] | None:
+        """As `take`, for a transaction, which chooses the number of the lease."""
+        if number in self._ends:
+            raise ValueError("the number that was drawn for the lease is in use: repeat the transaction")
+        self._is_counting = True
+        return self._take_next(number, lease)
+
+    @command
+    def renew(self, lease: int, seconds: Seconds = 30.0, **_: Unpack[Writes]) -> bool:
+        """Let the lease end `seconds` from now; return whether it was still valid."""
+        if lease not in self._leases:
+            return False
+        self._deadlines.set(lease, seconds)
+        return True
+
+    @command
+    @grows(0, ends=_bytes_of_job)
+    def done(self, lease: int, **_: Unpack[Writes]) -> bool:
+        """Remove the item; return whether the lease was still valid. If it was not, another consumer may have the
+        item.
+        """
+        return self._complete_lease(lease, NIL)
+
+    @command(version=2)
+    def give_back(self, lease: int, delay: Seconds = 0.0, *, counts: bool = True, **_: Unpack[Writes]) -> bool:
+        """Put the item back at its former position in the queue, available after `delay` seconds; return whether the
+        lease was still valid.
+
+        It counts as an attempt unless `counts` is False.
+        """
+        delay = cast("float", delay)
+        if delay and lease in self._leases and not (counts and self._is_last_attempt(self._leases[lease])):
+            check_positive(delay)
+        if (job := self._close_lease(lease)) is not None:
+            self._came_back(*job, delay, "it was given back" if counts else None)
+        return job is not None
+
+    @give_back.before(1)
+    def _give_back_1(self, lease: int) -> bool:
+        if (job := self._close_lease(lease)) is not None:
+            self._came_back(*job, 0.0, None)
+        return job is not None
+
+    @command
+    def cancel(self, id: str, **_: Unpack[Writes]) -> bool:
+        """Cancel a job; return False if it has ended already, or is not known.
+
+        `consume` cancels a handler that runs it. The next job with its ordering key begins once that has ended.
+        """
+        return (number := self._number_of_job(id)) is not None and self._cancel_number(number)
+
+    @command
+    def retry(self, id: str, **_: Unpack[Writes]) -> bool:
+        """Put back a job that was set aside, with all its attempts; return whether there was one.
+
+        It comes after the jobs that have its ordering key now.
+        """
+        if (number := self._number_of_job(id)) is None or number not in self._failed:
+            return False
+        self._readmit_job(number)
+        return True
+
+    @command
+    def delete(self, id: str, **_: Unpack[Writes]) -> bool:
+        """Forget a job that was set aside, or the result of one that has ended; return whether there was one."""
+        if (number := self._number_of_job(id)) is None or number in self._items:
+            return False
+        self._failed.pop(number, None)
+        self._deadlines.drop(-number)
+        self._forget_job_record(number)
+        return True
+
+    @command
+    @handles(lambda self: len(self._failed) * ROW_BYTES)
+    def retry_failed(self, **_: Unpack[Writes]) -> int:
+        """Put back all items that were set aside, as if they had never been tried; return how many."""
+        numbers = list(self._failed)
+        for number in numbers:
+            self._readmit_job(number)
+        return len(numbers)
+
+    @command
+    @handles(lambda self: 2 * decoded_bytes(self._failed))
+    @removes("failed")
+    def pop_failed(self, **_: Unpack[Writes]) -> list[V]:
+        """Remove all items that were set aside, and return them."""
+        items = [item for _, item in self._failed.values()]
+        for number in self._failed:
+            self._forget_job_record(number)
+        self._failed.clear()
+        return items
+
+    @command
+    def clear(self, **_: Unpack[Writes]) -> None:
+        """Remove all items, also leased ones and those that were set aside, and all results."""
+        for table in (self._items, self._leases, self._ends, self._delayed, self._returns, self._failed):
+            table.clear()
+        for name in self._job_tables:
+            getattr(self, name).clear()
+        self._is_counting, self._last_number = False, 0
+        self._ready = ReadyItems()
+        self._deadlines.restart()
+        self._producers.wake()
+
+    @command
+    def set_limits(self, *, maxsize: int | None = None, attempts: int | None = None, **_: Unpack[Writes]) -> None:
+        """Change `maxsize` or `attempts`. The arguments of `Queue` set only their initial values."""
+        if maxsize is not None:
+            self._maxsize = maxsize
+            self._producers.wake()
+        if attempts is not None:
+            self._attempts_max = attempts
+
+    @query
+    def failed(self, **_: Unpack[Reads]) -> list[V]:
+        """Return the items that were set aside after too many attempts."""
+        return [item for _, item in self._failed.values()]
+
+    @query
+    def attempts(self, lease: int, **_: Unpack[Reads]) -> int:
+        """Return which attempt at its item this lease is, beginning with 1; 0 if the lease is over."""
+        return self._returns.get(self._leases[lease], 0) + 1 if lease in self._leases else 0
+
+    @query
+    def size(self, **_: Unpack[Reads]) -> int:
+        """Return how many items there are, including leased and delayed ones."""
+        return len(self._items)
+
+    @query
+    def counts(self, **_: Unpack[Reads]) -> JobCounts:
+        """Return how many jobs are in each state, without visiting them."""
+        running, delayed = len(self._leases), len(self._delayed)
+        firsts = (next(iter(times.values()), 0.0) for times in (self._jobs_ready_at, self._jobs_held_at))
+        since = min(filter(None, firsts), default=0.0)
+        oldest_s = since and max(0.0, runtime.wall_ns() / 1e9 - since)
+        return JobCounts(len(self._items) - running - delayed, running, delayed, len(self._failed), oldest_s)
+
+    @query
+    def failed_jobs(self, after: int | None = None, limit: int = 100, **_: Unpack[Reads]) -> list[FailedJob[V]]:
+        """Return a page of the jobs that were set aside, in the order in which they were added.
+
+        It has up to `limit` jobs, and about 1 MiB. For the next one, pass the `position` of its last job as `after`.
+        """
+        page, room_bytes = list[FailedJob[V]](), _PAGE_BYTES
+        for number in self._failed._sorted_keys("", after, limit):
+            id, _state, attempts, error, failed_at = self._status_of_job(number)
+            page.append(FailedJob(id, self._failed[number][1], attempts, error, failed_at, number))
+            if (room_bytes := room_bytes - len(self._failed._find(number) or b"") - len(error or "") - ROW_BYTES) <= 0:
+                break
+        return page
+
+    @query
+    def status(self, id: str, **_: Unpack[Reads]) -> JobStatus | None:
+        """Return where a job stands; None if there is no such job, or its time to `keep` is over."""
+        return None if (number := self._number_of_job(id)) is None else self._status_of_job(number)
+
+    @overload
+    async def result(self, id: str, *, timeout: Duration | None = None) -> Any: ...
+    @overload
+    async def result(self, id: str, kind: type[R], *, timeout: Duration | None = None) -> R: ...
+    async def result(self, id: str, kind: Any = Any, *, timeout: Duration | None = None) -> Any:
+        """Wait until a job from `submit` has ended, and return what its handler has returned.
+
+        The result has builtin types, or the type `kind`: `await jobs.result(id, Invoice)`. `timeout`: seconds; None
+        waits for ever. A timeout or cancellation of this call leaves the job alone.
+
+        Raises `JobError` if the job was set aside, cancelled or forgotten, or if its result could not be encoded in
+        64 KiB; `ReadTimeoutError`; and TypeError if the result has another type.
+        """
+        return await wait_for_result(self, id, kind, check_timeout(timeout))
+
+    @query
+    def _ending_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
+        """As `_outcome_of_job`, for callers of former releases."""
+        return self._show_ending(id, bare)
+
+    @query
+    def _outcome_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
+        return self._show_ending(id, lambda kept: parcel_of(kept, lambda stamp: self._result_shapes.get(stamp.hex())))
+
+    def _show_ending(self, id: str, show: Callable[[bytes], bytes]) -> tuple[JobStatus | None, bytes | None] | None:
+        if (number := self._job_numbers.get(id)) is None:
+            return None, None
+        record = self._job_records[number]
+        return None if record.ending is None else (self._status_of_job(number), record.result and show(record.result))
+
+    @query
+    def _has_result_shape(self, stamp: bytes) -> bool | None:
+        """Return None while results must be bare: a former release may have to serve them."""
+        return stamp.hex() in self._result_shapes if self._home.has_mends else None
+
+    @command
+    @since_level(MENDS_LEVEL)
+    def _add_result_shape(self, shape: bytes) -> None:
+        """It is taken at the memory limit too: there is one for each class that handlers return."""
+        self._result_shapes.setdefault(shape[:STAMP_BYTES].hex(), shape)
+
+    # The calls of `consume`
+
+    @command
+    @grows(3, unless=_has_few_leases)
+    def _take_without(
+        self, avoided: tuple[str, ...], first: int, count: int, seconds: float
+    ) -> tuple[dict[int, V], dict[int, Terms], int]:
+        """Lease up to `count` jobs, under the numbers from `first` on. Also return how many more are ready."""
+        if not self._is_counting:
+            self._is_counting = True
+        items, terms, room_bytes = dict[int, V](), dict[int, Terms](), _BATCH_BYTES
+        for lease in range(first, first + count):
+            if room_bytes < 0 or self._ends._rows.has(lease) or not self._count_ready(avoided):
+                break
+            number = self._lease_first_ready(lease, seconds, avoided)
+            items[lease], terms[lease] = self._items[number][1], self._terms_of_job(number)
+            room_bytes -= len(self._items._find(number) or b"")
+            if terms[lease].is_suspect:
+                avoided = *avoided, SUSPECT
+        self._note_taken(len(items), avoided)
+        return items, terms, len(self._ready)
+
+    @command
+    def _finish_leases(self, results: dict[int, bytes | None]) -> None:
+        """The results are shorter than the rows that go."""
+        for lease, result in results.items():
+            self._complete_lease(lease, result)
+
+    @command
+    @grows(unless=_has_short_result, ends=_bytes_of_job)
+    def _finish_lease(self, lease: int, result: bytes | None, must_hold: bool = False) -> None:
+        if must_hold and (lease not in self._leases or lease in self._jobs_cancelled):
+            raise LookupError("the job was cancelled, or its lease has ended")
+        self._complete_lease(lease, result)
+
+    @command
+    @mended
+    @grows(4, unless=_may_record_error)
+    def _fail_lease(self, lease: int, error: str, delay: float) -> bool:
+        """Return whether the job was set aside."""
+        check_positive(delay)
+        return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
+
+    @command
+    @since_level(MENDS_LEVEL)
+    @grows(4, unless=_may_record_error)
+    def _postpone_lease(self, lease: int, error: str, delay: float) -> None:
+        """As `_fail_lease`, but it uses no attempt. Call it only if `_count_refusals` has a number."""
+        check_positive(delay)
+        if (job := self._close_lease(lease)) is not None:
+            number, record = job
+            self._came_back(number, record._replace(error=error, refusals=record.refusals + 1), delay, None, RETRIED)
+
+    @query
+    def _count_refusals(self, lease: int) -> int | None:
+        can_count = self._home.has_mends and self._items._kept is not None
+        return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
+
+    @query
+    def _count_done(self) -> int:
+        return self._jobs_done
+
+    @command
+    def _refuse_leases(self, leases: list[int], stamp: int | None) -> None:
+        """Give back jobs that no handler has seen. Consumers with this stamp cannot read them."""
+        for number, record in filter(None, map(self._close_lease, leases)):
+            mark = "" if stamp is None else str(stamp)
+            self._came_back(number, record._replace(refusals=record.refusals + 1) if mark else record, 0.0, None, mark)
+
+    @query
+    def _describe_lease(self, lease: int) -> tuple[Terms | None, int, bool]:
+        """Also return how many jobs are ready, and whether the queue is in the catalog."""
+        terms = self._terms_of_job(self._leases[lease]) if lease in self._leases else None
+        return terms, len(self._ready), self._items._kept is not None
+
+    @query
+    def _cancelled_leases(self) -> list[int]:
+        return list(self._jobs_cancelled)
+
+    @query
+    def _count_leases(self) -> tuple[int, int]:
+        """Consumers of format 6 ask this. The answer keeps them from waiting for others."""
+        return 0, 0
+
+    # Waiting
+
+    @query
+    def _has_ready(self) -> bool:
+        return self._count_ready() > 0
+
+    @query
+    def _has_ready_without(self, avoided: tuple[str, ...]) -> bool:
+        return self._count_ready(avoided) > 0
+
+    @query
+    def _has_room(self) -> bool:
+        return self._count_room() > 0
+
+    async def _wait_for_turn(self, condition: str, seconds: float | None, *args: Any) -> bool:
+        query = self._schema().queries[condition]
+        if (wait := self._home.remote_wait(self)) is None:
+            if seconds != 0 or not query.function(self, *args):
+                await self._turns_for(condition, *args).wait(seconds)
+            return True
+        arguments = query.encode(args, {})
+        while True:
+            try:
+                return bool(await wait.ask("turn", seconds, condition, arguments))
+            except DeclinedError:
+                if (await wait.poll(condition, arguments))[1]:
+                    return True
+
+    async def _until(self, condition: str, seconds: float | None, otherwise: str, *args: Any) -> None:
+        """Wait until the query `condition` returns true, and it is this caller's turn."""
+        route, limit = current(self)._home.route, asyncio.timeout(seconds)
+        if seconds == 0 and route is not None and route.is_remote:  # ask once: no node answers before such a deadline
+            if not await getattr(self, condition)():
+                raise ReadTimeoutError(otherwise)
+            return
+        try:
+            async with limit:
+                await wait_at(self, lambda queue: queue._wait_for_turn(condition, seconds, *args))
+        except TimeoutError as error:
+            if not limit.expired():
+                raise
+            log = self._home.open_log
+            lacks_leader = log is not None and log.core().leadership[2] is None
+            hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
+            raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
+
+    async def _take(self, lease: Duration, timeout: Timeout) -> list[Job[V]]:
+        try:
+            return [job] if (job := await self.take(lease, timeout=timeout)) else []
+        except UnreadableValueError as error:
+            await self.give_back(error.key, _UNREADABLE_DELAY_S, counts=False, timeout=timeout)
+            raise
+
+    async def _unless_cancelled(self, take: Coroutine[Any, Any, R]) -> R:
+        """Return the jobs that `take` leases. If this call is cancelled, they are given back."""
+        taking = asyncio.create_task(take)
+        try:
+            return await asyncio.shield(taking)
+        except asyncio.CancelledError:
+            self._return_later(taking)
+            raise
+        except Exception as error:
+            for turns in () if isinstance(error, UnreadableValueError) else current(self)._consumers.values():
+                turns.pass_on()  # the item is still there: wake another consumer for it
+            raise
+
+    def _return_later(self, taking: asyncio.Future[Any]) -> None:
+        returning = asyncio.ensure_future(self._return(taking))
+        self._home.unfinished.add(returning)
+        returning.add_done_callback(self._home.unfinished.discard)
+
+    async def _return(self, taking: asyncio.Future[Any]) -> None:
+        with contextlib.suppress(RaftError, TypeError):  # if this fails, the lease ends by itself
+            await asyncio.gather(*(self.give_back(job.lease, counts=False) for job in await taking))

@@ -1,0 +1,234 @@
+"""`HeldJob`: a job that `Queue.consume` has leased, and the calls that end its lease. `RunningJob` shows it to its
+handler.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import traceback
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import Any, Final, cast
+
+from ..._background._loops import is_passing, retry_delay_s
+from ..._codec._lineage import NIL
+from ..._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
+from ..._former.errors import says_another_queue_full, says_never_fits
+from ._job_results import ResultWriter, Send
+from ._jobs import Job, Terms
+from ._state import log_set_aside
+
+__all__ = [
+    "HELD_JOB",
+    "SHORT_RESULT_BYTES",
+    "Finishing",
+    "HeldJob",
+    "RunningJob",
+    "current_job",
+    "held_job",
+]
+
+_ERROR_BYTES_MAX: Final = 500
+"""It fits into an entry, whatever `Config.max_entry_bytes` is."""
+
+_UNCOUNTED_DELAY_S: Final = 2.0
+"""Where a queue cannot count refusals, their pauses do not grow."""
+
+SHORT_RESULT_BYTES: Final = 72
+"""Such a result takes less memory than the end of its job frees."""
+
+
+class Finishing:
+    """Ends the jobs that succeed in one turn of the event loop by one entry, which the first of their tasks sends."""
+
+    def __init__(self, queue: Any) -> None:
+        self._queue = queue
+        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * SHORT_RESULT_BYTES))
+        self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
+
+    async def add(self, lease: int, result: bytes | None) -> bool:
+        """Return False if the job may not have ended."""
+        if self._open is not None and len(self._open[0]) < self._count_max:
+            unconfirmed, is_over = self._open
+            unconfirmed[lease] = result
+            await is_over.wait()
+            return not unconfirmed
+        unconfirmed, is_over = self._open = {lease: result}, asyncio.Event()
+        try:
+            await asyncio.sleep(0)
+            self._open = None
+            with contextlib.suppress(RaftError):  # each task meets that error itself
+                await self._queue._finish_leases(unconfirmed, timeout=None)
+                unconfirmed.clear()
+        finally:
+            is_over.set()
+        return not unconfirmed
+
+
+class HeldJob:
+    """Its calls have no deadline. Those of the catalog raise `ConfigError` if the queue has just left it."""
+
+    def __init__(
+        self, queue: Any, job: Job[Any], terms: Terms | None, asked_at: float, results: ResultWriter, *, is_kept: bool
+    ) -> None:
+        self.queue = queue  # a `Queue`, whose module imports this one
+        self.item, self.lease = job
+        self._results = results
+        self.terms = terms
+        """None at a host of a former release."""
+        self.asked_at = asked_at
+        """By `steady`. The lease has not begun before."""
+        self.is_kept = is_kept
+        self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
+        self.interrupt: Callable[[str], None] = lambda reason: None
+        self.is_wanted_back = self.has_asked_to_end = False
+        """For a handler on a thread, as those of a `Claim`."""
+
+    def __str__(self) -> str:
+        return "a job" if self.terms is None else f"the job {self.terms.id!r}"
+
+    async def encode_result(self, result: object, send: Send) -> bytes | None:
+        """Return None for a result that is not kept. The job is done all the same."""
+        if self.terms is None or not self.terms.keeps_result:
+            return None
+        return NIL if result is None else await self._results.encode(result, send)
+
+    def give_back_later(self) -> None:
+        """It uses no attempt. The caller may be cancelled meanwhile."""
+        taken: asyncio.Future[list[HeldJob]] = asyncio.get_running_loop().create_future()
+        taken.set_result([self])
+        self.queue._return_later(taken)
+
+    async def finish(self, result: object, together: Finishing) -> None:
+        """Repeat the call until it has an answer, so that the job does not run again."""
+        has_room = True
+        for failures in itertools.count(1):
+            try:
+                data = await self.encode_result(result, _send_alone) if has_room else None
+                if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
+                    return
+                if self.is_kept:
+                    with contextlib.suppress(ConfigError):
+                        await self.queue._finish_lease(self.lease, data, timeout=None)
+                        return
+                await self.queue.done(self.lease, timeout=None)
+            except RaftError as error:
+                if not is_passing(error):
+                    raise
+                has_room &= not isinstance(error, MemoryLimitError | ProposalTooLargeError)
+                await asyncio.sleep(retry_delay_s(failures))
+            else:
+                return
+
+    async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> bool:
+        """`delay_s` gets the number of this attempt. Return False if there is no memory for the error."""
+        queue, terms = self.queue, self.terms
+        if self.is_kept and terms is not None:
+            try:
+                if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
+                    log_set_aside(queue._name, terms.id, terms.attempt, text)
+            except MemoryLimitError:
+                return False
+            except ConfigError:
+                pass
+            else:
+                return True
+        if attempt := await queue.attempts(self.lease, timeout=None):
+            await queue.give_back(self.lease, delay_s(attempt), timeout=None)
+        return True
+
+    async def postpone(self, error: BaseException, delay_s: Callable[[int], float]) -> None:
+        """As `fail`, but it uses no attempt. `delay_s` gets the number of this refusal."""
+        queue = self.queue
+        with contextlib.suppress(ConfigError, MemoryLimitError):
+            if (earlier := await queue._count_refusals(self.lease, stale=True, timeout=None)) is not None:
+                await queue._postpone_lease(self.lease, _describe(error), delay_s(earlier + 1), timeout=None)
+                return
+        await queue.give_back(self.lease, max(delay_s(1), _UNCOUNTED_DELAY_S), counts=False, timeout=None)
+
+    async def lacked_room(self, error: BaseException) -> bool:
+        """Whether its handler was refused room that others can make (rule J4).
+
+        Its own queue may be full of such jobs. If that has room, the error may be from another cluster.
+        """
+        group = self.queue._home.log.id.group
+        if _is_lack_of_room(error, group, self.queue._name):
+            return True
+        return _is_lack_of_room(error, group, None) and bool(await self.queue._has_room(stale=True, timeout=None))
+
+
+def _is_lack_of_room(error: BaseException, group: int, queue_name: str | None) -> bool:
+    seen: set[int] = set()
+    cause: BaseException | None = error
+    while cause is not None and id(cause) not in seen:
+        seen.add(id(cause))
+        if isinstance(cause, MemoryLimitError):
+            return not says_never_fits(cause)
+        if isinstance(cause, RaftError) and cause._group not in (None, group):
+            queue_name = None
+        if says_another_queue_full(cause, queue_name):
+            return True
+        if isinstance(cause, BaseExceptionGroup):
+            parts = cast("BaseExceptionGroup[BaseException]", cause).exceptions
+            return all(id(it) not in seen and _is_lack_of_room(it, group, queue_name) for it in parts)
+        cause = cause.__cause__
+    return False
+
+
+async def _send_alone(command: Any, argument: bytes) -> None:
+    await command(argument, timeout=None)
+
+
+def _describe(error: BaseException) -> str:
+    while isinstance(error, BaseExceptionGroup):  # that of a task group says nothing itself
+        error = cast("BaseException", error.exceptions[0])
+    text = "".join(traceback.format_exception_only(error)).strip()
+    return text.encode(errors="replace")[:_ERROR_BYTES_MAX].decode(errors="ignore")
+
+
+HELD_JOB: Final[ContextVar[HeldJob | None]] = ContextVar("aioraft: job", default=None)
+
+
+def held_job(what: str) -> HeldJob:
+    if (job := HELD_JOB.get()) is None:
+        raise ConfigError(f"{what} needs a job: use it in a handler of Queue.consume")
+    return job
+
+
+class RunningJob:
+    """The job of a handler: see `current_job`."""
+
+    def __init__(self, job: HeldJob, terms: Terms) -> None:
+        self._job, self._terms = job, terms
+
+    @property
+    def id(self) -> str:
+        """The same in all attempts, so it can be the idempotency key of a request to another system."""
+        return self._terms.id
+
+    @property
+    def attempt(self) -> int:
+        """Which attempt this is, beginning with 1."""
+        return self._terms.attempt
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether a blocking handler should stop: at its time limit, a shutdown, a lost lease, or `Queue.cancel`. If it
+        has seen True, its job is unfinished, unless its transaction has committed.
+
+        An asynchronous handler is cancelled instead. For that one, this says whether the reason is `Queue.cancel`.
+        """
+        self._job.has_asked_to_end = is_wanted_back = self._job.is_wanted_back
+        return is_wanted_back or self._job.is_cancelled
+
+    def __repr__(self) -> str:
+        return f"<aioraft.RunningJob {self.id!r} attempt={self.attempt}>"
+
+
+def current_job() -> RunningJob:
+    """Return the job for which `Queue.consume` has called this code. Raises `ConfigError` outside of a handler."""
+    if (job := held_job("current_job()")).terms is None:
+        raise ConfigError("current_job() needs a newer release of aioraft than the connected node runs: upgrade it")
+    return RunningJob(job, job.terms)

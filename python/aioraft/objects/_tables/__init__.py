@@ -1,0 +1,9 @@
+"""`Table`: the rows of an object on a replica.
+
+| module | what |
+|---|---|
+| `_table`, `_scan` | the rows; their pages |
+| `_history` | what entries have changed |
+| `_kept` | values that stay encoded, in the catalog |
+| `_originals` | the fields that a build lacks, outside of the catalog |
+"""

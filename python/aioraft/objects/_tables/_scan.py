@@ -1,0 +1,70 @@
+"""`Scan`: iterates over an object of any size, a page at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from typing import Any, Final, TypeVar
+
+from ..._errors import UnreadableValueError
+from ._table import Table
+
+__all__ = ["Scan", "page_of"]
+
+T = TypeVar("T")
+
+_PAGE_ROWS: Final = 500
+_PAGE_BYTES: Final = 256 << 10
+
+
+def page_of(
+    table: Table[Any, Any], prefix: str, after: Any, end: str | None = None, *, reverse: bool = False
+) -> tuple[list[Any], Any]:
+    """Return the keys of the next page, and the last of them if more may follow."""
+    keys, room_bytes = table._sorted_keys(prefix, after, _PAGE_ROWS, end, reverse=reverse), _PAGE_BYTES
+    for count, key in enumerate(keys, 1):
+        if (room_bytes := room_bytes - len(str(key)) - len(table._find(key) or b"")) <= 0:
+            return keys[:count], key
+    return keys, keys[-1] if len(keys) == _PAGE_ROWS else None
+
+
+class Scan(AsyncIterator[T]):
+    """Unlike a generator, it needs no closing, and can go on after an error. Its cursor is valid on every node."""
+
+    def __init__(
+        self,
+        fetch: Callable[[Any], Awaitable[tuple[Any, Any]]],
+        items_of: Callable[[Any], Iterable[T]],
+        after: object = None,
+    ) -> None:
+        self._fetch, self._items_of, self._cursor = fetch, items_of, after
+        self._page = deque[T]()
+        self._has_more = True
+
+    async def __anext__(self) -> T:
+        await self._fill()
+        if not self._page:
+            raise StopAsyncIteration
+        return self._page.popleft()
+
+    async def next_page(self) -> deque[T]:
+        """For `aioraft.sync`, where each call changes the thread. The page after the last one is empty."""
+        await self._fill()
+        page, self._page = self._page, deque[T]()
+        return page
+
+    async def _fill(self) -> None:
+        while self._has_more and not self._page:
+            await asyncio.sleep(0)  # a node answers stale reads, and those of a transaction, without waiting
+            try:
+                self._take(*await self._fetch(self._cursor))
+            except UnreadableValueError as error:
+                if error.rest is not None:
+                    self._take(*error.rest)
+                    error.rest = None
+                raise
+
+    def _take(self, page: Any, cursor: object) -> None:
+        self._page.extend(self._items_of(page))
+        self._cursor, self._has_more = cursor, cursor is not None

@@ -1,0 +1,376 @@
+"""`Table`: a dictionary for replicated state of any size."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable, Iterable, Iterator, MutableMapping
+from itertools import islice
+from typing import Any, Final, TypeVar
+
+from ..._codec._derived import Deriver, deriver_of
+from ..._codec._offsets import UtcDigest, UtcListDigest, in_utc, row_number
+from ..._codec._shapes import shape_of
+from ..._codec._values import decoder, has_floats, writer
+from ..._core import RowParts, Rows
+from ..._errors import ConfigError
+from ._history import History
+from ._kept import KeptValues, value_in
+from ._originals import Originals
+
+__all__ = ["Table", "frozen_state_error"]
+
+K = TypeVar("K", bound=str | int)
+V = TypeVar("V")
+
+_PAGE_KEYS_MAX: Final = 1024
+"""How many keys an iteration reads ahead. It begins with one, since it may need no more."""
+
+_SEARCH_ROWS_MAX: Final = 20_000
+"""How many rows `_key_of` searches, which takes some milliseconds. The search runs only after a comparison of the
+replicas has found a difference."""
+
+
+class _Unfrozen:
+    """The owner (`Home` in `_replicated`) of a table that belongs to no node yet. Such a table may be changed."""
+
+    is_frozen = False
+
+
+_UNFROZEN: Final = _Unfrozen()
+
+
+def frozen_state_error(what: str) -> ConfigError:
+    """Return the error for a change of the state outside of a command. Such a change would not be replicated."""
+    return ConfigError(
+        f"{what} would be changed on this node only: the state is changed inside commands, which run on every node; "
+        "write a method with @aioraft.command, and await it. Declare fields that are not replicated as Local[...]"
+    )
+
+
+class Table(MutableMapping[K, V]):
+    """A dictionary whose snapshot takes no time on the event loop, however many keys it has.
+
+    Declare it as a field, and each object has one:
+
+    ```python
+    class Prices(aioraft.Replicated):
+        prices: Table[str, float]
+    ```
+
+    Keys are strings or whole numbers, in the order in which they were added. Values are stored encoded, and each
+    `table[key]` returns a new copy: to change a list in a table, change the copy and assign it again.
+    """
+
+    __slots__ = (
+        "_before_change",
+        "_deriver",
+        "_has_floats",
+        "_hint",
+        "_history",
+        "_home",
+        "_is_list",
+        "_kept",
+        "_keys_version",
+        "_on_change",
+        "_originals",
+        "_read",
+        "_rows",
+        "_staged",
+        "_utc_digest",
+        "_write",
+    )
+
+    def __init__(self) -> None:
+        self._rows = Rows()
+        self._before_change: Callable[[Rows, str, Any], None] | None = None
+        """Set while a `Past` records. It gets the rows, how they will change, and the key."""
+        self._staged: Table[K, V] | None = None
+        """During a restore: the rows of the snapshot that have been read so far."""
+        self._history: History | None = None
+        """Set once a transaction has read the table's keys."""
+        self._on_change: Callable[[K | None], None] | None = None
+        """Set while queries wait for single keys. It gets each key that is put or deleted, or None for all."""
+        self._home: Any = _UNFROZEN
+        self._read: Callable[[bytes], V] = decoder(Any)
+        self._write = writer(Any)
+        self._hint: Any = Any
+        self._kept: KeptValues | None = None
+        """Set if the table has the values of an object in the catalog. It then takes and returns them encoded."""
+        self._originals: Originals | None = None
+        self._deriver: Deriver | None = None
+        self._has_floats = self._is_list = False
+        self._utc_digest: UtcDigest | UtcListDigest | None = None
+        """Set if the values have datetimes."""
+        self._keys_version = 0  # counts additions and removals of keys
+
+    def __getitem__(self, key: K) -> V:
+        data = self._rows.get(key)
+        if data is None:
+            raise KeyError(key)
+        value = self._read(data)
+        if self._deriver is not None and not self._home.is_frozen:
+            self._deriver.origin(self._home.entry, value, data)
+        if self._originals is not None and not self._home.is_frozen:
+            self._originals.note_read(self._home.entry, key)
+        return value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        if type(key) is not str and type(key) is not int:
+            raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
+        data = self._encode(value) if self._has_floats else self._write(value)
+        if self._home.is_frozen:
+            raise frozen_state_error("a Table")
+        if self._deriver is not None:
+            data = self._deriver.derive(data, self._deriver.origin(self._home.entry, value, self._rows.get(key)))
+        if self._utc_digest is not None:
+            self._utc_digest.put(self._rows, key, data)
+        if self._originals is not None:
+            self._originals.note_put(self._home.entry, key, data)
+        if self._before_change is not None:
+            self._before_change(self._rows, "put", key)
+        if is_new := self._rows.put(key, data):
+            self._keys_version += 1
+        if self._history is not None:
+            self._history.mark(key, self._home.entry, is_new)
+        if self._on_change is not None:
+            self._on_change(key)
+
+    def __delitem__(self, key: K) -> None:
+        if self._home.is_frozen and key in self:
+            raise frozen_state_error("a Table")
+        if self._utc_digest is not None:
+            self._utc_digest.put(self._rows, key, None)
+        if self._originals is not None:
+            self._originals.rows.remove(key)
+        if self._before_change is not None:
+            self._before_change(self._rows, "remove", key)
+        if not self._rows.remove(key):
+            raise KeyError(key)
+        self._keys_version += 1
+        if self._history is not None:
+            self._history.mark(key if isinstance(key, str) else int(key), self._home.entry, True)
+        if self._on_change is not None:
+            self._on_change(key)
+
+    def __contains__(self, key: object) -> bool:
+        return self._rows.has(key)
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+    def __iter__(self) -> Iterator[K]:
+        keys_version = self._keys_version
+        keys, cursor = self._rows.page(0, 1)
+        while keys:
+            for key in keys:
+                yield key
+                if self._keys_version != keys_version:
+                    raise RuntimeError("keys of a Table changed during iteration: iterate over list(table)")
+            keys, cursor = self._rows.page(cursor, min(8 * len(keys), _PAGE_KEYS_MAX))
+
+    def clear(self) -> None:
+        self._rows, self._originals = self._rows_to_change("clear", None).emptied(), None
+        self._utc_digest = self._new_utc_digest()
+        if self._history is not None:
+            self._history.mark_all(self._home.entry)
+        if self._on_change is not None:
+            self._on_change(None)
+
+    def _pop_newest(self) -> K | None:
+        """Remove the newest key and return it. `popitem` would remove the oldest one."""
+        key: K | None = next(iter(self._rows.newest(1)), None)
+        if key is not None:
+            del self[key]
+        return key
+
+    def __repr__(self) -> str:
+        shown = ", ".join(f"{key!r}: {self[key]!r}" for key in islice(self, 10))
+        return f"Table({{{shown}{', ...' if len(self) > 10 else ''}}})"
+
+    def _find(self, key: Any) -> bytes | None:
+        return self._rows.get(key)
+
+    def _over(self, key: K, value: Any, shown: object = None) -> Any:
+        """Return a value with those fields of the key's present one that its writer does not know (rule E7).
+
+        Raises `UnknownFieldError`, about the key `shown` if that is given.
+        """
+        if self._kept is None or not self._kept.may_refuse(value) or (row := self._rows.get(key)) is None:
+            return value
+        return self._kept.over(key if shown is None else shown, value_in(self._read(row)), value)
+
+    def _equals(self, key: object, stored: Any, expected: Any, *, is_search: bool = False) -> bool:
+        if self._kept is None:
+            return bool(stored == expected)
+        return self._kept.equals(key, stored, expected, is_search=is_search)
+
+    def _encode(self, value: V) -> bytes:
+        data = self._write(value)
+        # Store an `int` as the declared `float`, as a replica does that has read the value from a restored field.
+        return self._reencode(data) if self._has_floats and type(value) is not float else data
+
+    def _rows_to_change(self, how: str, key: object) -> Rows:
+        """Return the rows, for a change that adds or removes keys."""
+        if self._home.is_frozen:
+            raise frozen_state_error("a Table")
+        if self._before_change is not None:
+            self._before_change(self._rows, how, key)
+        self._keys_version += 1
+        return self._rows
+
+    def _move_to_end(self, key: K) -> None:
+        if (data := self._rows.get(key)) is not None:
+            self._rows_to_change("put", key).remove(key)
+            self._rows.put(key, data)
+
+    def _become_list(self) -> None:
+        """Make the keys of this empty table consecutive positions, for `_insert` and `_cut`."""
+        self._rows, self._is_list = Rows(is_list=True), True
+
+    def _insert(self, place: int, value: V, *, moves_earlier: bool) -> None:
+        data, digest = self._encode(value), self._utc_digest
+        rows = self._rows_to_change("insert, earlier" if moves_earlier else "insert", place)
+        if isinstance(digest, UtcListDigest) and (twin := digest.twin_for(rows, data)) is not None:
+            twin.insert(place, in_utc(data), moves_earlier=moves_earlier)
+        rows.insert(place, data, moves_earlier=moves_earlier)
+        if self._originals is not None:
+            self._originals.shift(place.__ge__ if moves_earlier else place.__le__, -1 if moves_earlier else 1)
+
+    def _cut(self, place: int, *, moves_earlier: bool) -> None:
+        self._rows_to_change("cut, earlier" if moves_earlier else "cut", place).cut(place, moves_earlier=moves_earlier)
+        if self._originals is not None:
+            self._originals.rows.remove(place)
+            if self._rows.has(place):  # otherwise it was at an end
+                self._originals.shift(place.__gt__ if moves_earlier else place.__lt__, 1 if moves_earlier else -1)
+        if (twin := self._twin()) is not None:
+            twin.cut(place, moves_earlier=moves_earlier)
+
+    def _twin(self) -> Rows | None:
+        return self._utc_digest.twin if isinstance(self._utc_digest, UtcListDigest) else None
+
+    def _new_utc_digest(self) -> UtcDigest | UtcListDigest | None:
+        if self._kept is not None or not shape_of(self._hint).has_datetimes:
+            return None
+        return UtcListDigest() if self._is_list else UtcDigest()
+
+    def _sorted_keys(
+        self, prefix: str, after: Any = None, limit: int | None = None, end: Any = None, *, reverse: bool = False
+    ) -> list[K]:
+        """Return the first `limit` keys between `after` and `end` that begin with `prefix`. It visits no other keys."""
+        most = len(self) if limit is None else max(0, min(limit, len(self)))
+        return self._rows.sorted_keys(prefix, after, most, end, reverse)
+
+    def _under(self, prefix: str) -> Iterator[tuple[K, V]]:
+        """Return the present items whose keys begin with `prefix`, in the table's order. It visits no other keys."""
+        return self._decoded(self._rows.under(prefix))
+
+    def _decoded(self, parts: RowParts) -> Iterator[tuple[K, V]]:
+        for keys, values in iter(parts.read, None):
+            yield from zip(keys, map(self._read, values), strict=True)
+
+    def _size(self) -> tuple[int, int]:
+        """Return the number of rows, and their bytes. A restore must not look like memory that is lost to the state."""
+        rows, size_bytes = self._rows.size()
+        more_rows, more_bytes = (0, 0) if self._originals is None else self._originals.rows.size()
+        size = rows + more_rows, more_bytes + (size_bytes if self._twin() is None else 2 * size_bytes)
+        return size if self._staged is None else max(size, self._staged._size())
+
+    # Snapshots
+
+    def _is_new(self) -> bool:
+        """Whether the table is not attached to a node yet."""
+        return self._home is _UNFROZEN
+
+    def _attach(self, home: Any, hint: Any, *, is_own: bool = False) -> None:
+        """Attach the table to `home`, with values of the type `hint`. It refuses changes while `home.is_frozen`.
+
+        `is_own`: a class of the application declares it.
+        """
+        self._deriver = deriver_of(shape_of(hint), home) if is_own else None
+        self._home, self._hint = home, hint
+        self._keep(None)
+
+    def _keep(self, kept: KeptValues | None) -> None:
+        """Leave the values encoded from now on; or with None, decode them. The rows stay as they are."""
+        self._kept, self._originals, hint = kept, None, self._hint
+        self._has_floats = kept is None and hint is not Any and has_floats(hint)
+        self._utc_digest = self._new_utc_digest()
+        self._read, self._write = (decoder(hint), writer(hint)) if kept is None else (kept.read, kept.write)
+
+    def _snapshot(self) -> Iterator[tuple[list[Any], list[bytes]]]:
+        """Return the present keys and encoded values in parts. These may be read later, and in another thread."""
+        return iter(self._rows.snapshot().read, None)
+
+    def _stage(self, kept: KeptValues | None = None) -> Table[K, V]:
+        """Return an empty table of the same type, whose rows `_take_staged` will take."""
+        staged = copy.copy(self)
+        staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
+        staged._utc_digest, staged._originals, staged._on_change = self._new_utc_digest(), None, None
+        staged._before_change = None
+        if kept is not self._kept:
+            staged._keep(kept)
+        self._staged = staged
+        return staged
+
+    def _take_staged(self) -> None:
+        if self._staged is not None:
+            if self._staged._kept is not self._kept:
+                self._keep(self._staged._kept)
+            self._originals = self._staged._originals
+            self._rows, self._utc_digest, self._staged = self._staged._rows, self._staged._utc_digest, None
+            self._keys_version += 1
+
+    def _restore(
+        self, keys: list[K], values: list[bytes], *, has_new_type: bool = False, is_former: bool = False
+    ) -> None:
+        """Add rows. A snapshot repeats those of an object that is registered under several names.
+
+        Unless `has_new_type`, they keep their bytes: the replicas that have not restored have the same ones.
+        """
+        if (
+            has_new_type
+            and self._kept is None
+            and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk()))
+        ):
+            values = [*map(self._reencode, values)]
+        if is_former and self._deriver is not None:  # as a restore by that release does
+            values = [self._deriver.derive(data, is_former=True) for data in values]
+        if self._utc_digest is not None:
+            self._utc_digest.extend(self._rows, keys, values)
+        self._rows.extend(keys, values)
+
+    def _with_originals(self, links: Iterable[Any] = ()) -> Originals:
+        self._originals = self._originals or Originals(shape_of(self._hint), links)
+        return self._originals
+
+    def _restore_originals(self, keys: list[K], values: list[bytes], *, renews_rows: bool) -> None:
+        """Add the tagged originals of restored rows. With `renews_rows`, those get the fields that have returned."""
+        originals = self._with_originals()
+        for key, original in zip(keys, values, strict=True):
+            if key in self and (row := originals.as_row(original)) is not None:
+                if renews_rows:
+                    row = self._reencode(row)
+                    if self._utc_digest is not None:
+                        self._utc_digest.put(self._rows, key, row)
+                    self._rows.put(key, row)
+                originals.keep(key, original, row)
+
+    def _digest(self) -> tuple[int, int]:
+        """Return a digest of the rows, which depends neither on their order nor on the process.
+
+        The first number is the sum of a checksum for each row. For the second, each checksum is multiplied by the row's
+        number, a hash of its key. So if two tables differ in one row, the difference of their second numbers, divided
+        by that of their first numbers, is the number of that row.
+        """
+        return self._rows.digest() if self._utc_digest is None else self._utc_digest.of(self._rows)
+
+    def _key_of(self, number: int) -> K | None:
+        """Return the key of the row with this number, if it is among the first `_SEARCH_ROWS_MAX` rows."""
+        return next((key for key in islice(self, _SEARCH_ROWS_MAX) if row_number(key) == number), None)
+
+    def _reencode(self, data: bytes) -> bytes:
+        """Encode a value again by its current type, which may have a new field, or declare `float` for an `int`."""
+        try:
+            return self._write(self._read(data))
+        except (TypeError, ValueError, OverflowError):  # keep it: a command that reads it will get the error
+            return data

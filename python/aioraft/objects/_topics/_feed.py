@@ -1,0 +1,295 @@
+"""`Feed`: brings a topic's messages to all its subscribers in this process, by one wait at a time.
+
+A subscriber's `Inbox` is *live* while the feed fills it. One that is new or full, or whose feed has changed its node,
+reads pages of the topic until it has caught up. Either way it takes only what directly follows its position (rule U1).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import copy
+import functools
+from collections.abc import Awaitable
+from typing import Any, Final
+
+from ..._errors import MissedMessagesError, RaftError, UnreadableValueError
+from ..._log._log import Log
+from ..._log._starts import Start
+from ..._runtime import runtime
+from ..._wire._transactions import decoder_of
+from .._watching._waiting import wait_at
+from ._audience import Listening
+from ._messages import Heads, Message, Page, Patterns
+
+__all__ = ["Feed", "Inbox"]
+
+_INBOX_BYTES: Final = 256 << 10
+"""An inbox with more than this gets no further page."""
+
+_MESSAGE_BYTES: Final = 100
+"""What a message counts for beside its stored size."""
+
+
+class Inbox:
+    """The messages that one subscriber has yet to take. In the place of an unreadable value they have its error."""
+
+    def __init__(self, pattern: str, after: str | None) -> None:
+        self.pattern = pattern
+        self.through = after
+        """It has had all its messages up to this position; while it is live, also up to that of the feed."""
+        self.start: Start | None = None
+        """Set while it waits for its first position."""
+        self.messages: list[Message[Any]] = []
+        self.size_bytes = 0
+        self.is_live = self.is_reading = False
+        self.error: Exception | None = None
+        self.waiter: asyncio.Future[None] | None = None
+
+    def wake(self) -> None:
+        if self.waiter is not None and not self.waiter.done():
+            self.waiter.set_result(None)
+
+    def fail(self, error: Exception) -> None:
+        self.error = copy.copy(error)
+        self.error.__cause__ = error.__cause__
+        self.wake()
+
+
+class _Channel:
+    """The inboxes with one pattern."""
+
+    __slots__ = ("inboxes", "since")
+
+    def __init__(self) -> None:
+        self.inboxes: dict[Inbox, None] = {}
+        self.since: str | None = None
+        """The feed has yet to bring all messages after this position. None until the node knows the pattern."""
+
+
+class Feed:
+    def __init__(self, topic: Any) -> None:
+        """`topic` is a `Topic`, whose module imports this one."""
+        self._topic = topic
+        self._channels = Patterns[_Channel]()
+        self._changed: dict[str, None] = {}
+        """The patterns that have come or gone since the last request."""
+        self._position = ""
+        self._listening: asyncio.Task[None] | None = None
+        self._quiet_wait: asyncio.Timeout | None = None
+        """Ends a request without changes, when there are some."""
+        self._wanted: dict[tuple[str, str], list[Inbox]] = {}
+        """The pages that are about to be read, by their patterns and positions."""
+        self._reads = set[asyncio.Task[None]]()
+
+    def begin(self, inbox: Inbox) -> None:
+        """Let an inbox without a position begin now. It is woken when it has one, or an error."""
+        home = self._topic._home
+        if (log := home.open_log) is None:
+            raise home.refusal("Topic.subscribe")
+        _ = log.core().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
+        inbox.start = start = Start.now(log, self._topic, _read_position)
+
+        def end(read: asyncio.Task[None]) -> None:
+            inbox.start, inbox.through = None, start.position
+            if not read.cancelled() and isinstance(error := read.exception(), Exception):
+                inbox.fail(error)
+            inbox.wake()
+
+        start.own_read.add_done_callback(end)
+
+    def serve(self, inbox: Inbox) -> None:
+        """Take the next step for an empty inbox that is not live. It is woken after that step."""
+        if inbox.through is None and inbox.start is None:
+            try:
+                self.begin(inbox)
+            except RaftError as error:
+                asyncio.get_running_loop().call_soon(inbox.fail, error)  # later, so that a loop of retries yields
+                return
+        if (channel := self._channels.values.get(inbox.pattern)) is None:
+            channel = self._channels.setdefault(inbox.pattern, _Channel())
+            self._change(inbox.pattern)
+        channel.inboxes[inbox] = None
+        if self._listening is None or self._listening.done():
+            self._listening = asyncio.create_task(self._listen(), context=contextvars.Context())
+        if channel.since is None or inbox.through is None or inbox.is_reading:
+            return
+        if inbox.through == max(channel.since, self._position):  # any other position needs the topic's check
+            inbox.is_live = True
+            inbox.wake()
+            return
+        inbox.is_reading, key = True, (inbox.pattern, inbox.through)
+        self._wanted.setdefault(key, []).append(inbox)
+        if len(self._wanted[key]) == 1:
+            self._reads.add(read := asyncio.create_task(self._read(*key), context=contextvars.Context()))
+            read.add_done_callback(self._reads.discard)
+
+    def leave(self, inbox: Inbox) -> None:
+        if (channel := self._channels.values.get(inbox.pattern)) is not None:
+            channel.inboxes.pop(inbox, None)
+            if not channel.inboxes:
+                self._channels.remove(inbox.pattern)
+                self._change(inbox.pattern)
+
+    def _change(self, pattern: str) -> None:
+        self._changed[pattern] = None
+        if self._quiet_wait is not None:
+            self._quiet_wait.reschedule(-1)
+            self._quiet_wait = None
+
+    # Catching up
+
+    async def _read(self, pattern: str, after: str) -> None:
+        await asyncio.sleep(0)  # also in an eager task, the subscribers that were woken together share this read
+        inboxes = self._wanted.pop((pattern, after))
+        try:
+            page, found = await _opened(wait_at(self._topic, lambda it: it._page(pattern, after, timeout=None)))
+        except Exception as error:
+            for inbox in inboxes:
+                inbox.fail(error)
+            return
+        finally:
+            for inbox in inboxes:
+                inbox.is_reading = False
+                inbox.wake()
+        channel, messages = self._channels.values.get(pattern), [it for it, _ in found]
+        since = None if channel is None else channel.since
+        for inbox in inboxes:
+            if page is None:
+                inbox.fail(_missed_error(self._topic._name))
+            else:
+                inbox.messages += messages
+                inbox.through, inbox.is_live = page.through, since is not None and since <= page.through
+
+    # Live messages
+
+    async def _listen(self) -> None:
+        while self._channels.values:
+            self._changed, self._position = dict.fromkeys(self._channels.values), ""
+            try:
+                await self._follow(runtime.random.getrandbits(63))
+            except Exception as error:
+                # After an answer, the cause may be one message. Each subscriber's own read then shows whose it is.
+                if not self._position:
+                    for channel in self._channels.values.values():
+                        for inbox in channel.inboxes:
+                            inbox.fail(error)
+                    return
+            finally:
+                for channel in self._channels.values.values():
+                    channel.since = None
+                    for inbox in channel.inboxes:
+                        self._detach(inbox)
+
+    async def _follow(self, listener: int) -> None:
+        """Return when the node does not know this listener, or there is no subscriber."""
+        version = 0
+        while self._channels.values or self._changed:
+            added, removed = self._take_changes()
+            asked = Listening(listener, version, self._position, [*added], removed)
+            limit = asyncio.timeout(None)
+            try:
+                async with limit:
+                    self._quiet_wait = None if added or removed else limit
+                    page, found = await _opened(wait_at(self._topic, functools.partial(_ask, asked)))
+            except TimeoutError:
+                if limit.expired():
+                    continue
+                raise
+            finally:
+                self._quiet_wait = None
+            if page is None:
+                return
+            version += bool(added or removed)
+            self._deliver(found)
+            self._position = page.through
+            for channel in added.values():
+                channel.since = page.newest
+                for inbox in channel.inboxes:
+                    inbox.wake()
+
+    def _take_changes(self) -> tuple[dict[str, _Channel], list[str]]:
+        """Return as many as fit into a request."""
+        added, removed, log = dict[str, _Channel](), list[str](), self._topic._home.log
+        room_bytes = 1 if log is None else min(log.config.max_entry_bytes // 4, _INBOX_BYTES)
+        while self._changed and room_bytes > 0:
+            pattern, _ = self._changed.popitem()
+            room_bytes -= _MESSAGE_BYTES + len(pattern.encode())
+            if pattern in self._channels.values:
+                added[pattern] = self._channels.values[pattern]
+            else:
+                removed.append(pattern)
+        return added, removed
+
+    def _deliver(self, found: list[tuple[Message[Any], int]]) -> None:
+        shares: dict[_Channel, list[tuple[Message[Any], int]]] = {}
+        for it in found:
+            for channel in self._channels.matching(it[0].subject):
+                shares.setdefault(channel, []).append(it)
+        for channel, share in shares.items():
+            if channel.since is None:
+                continue
+            messages, size_bytes = [it for it, _ in share], sum([size for _, size in share])
+            first, channel.since = messages[0].position, max(channel.since, messages[-1].position)
+            for inbox in channel.inboxes:
+                if inbox.size_bytes > _INBOX_BYTES:
+                    self._detach(inbox)
+                elif inbox.is_live:
+                    through = inbox.through or ""  # its last page may be ahead of the feed
+                    inbox.messages += messages if through < first else [it for it in messages if it.position > through]
+                    inbox.size_bytes += size_bytes
+                    inbox.wake()
+
+    def _detach(self, inbox: Inbox) -> None:
+        if inbox.is_live:
+            inbox.is_live, inbox.through = False, max(inbox.through or "", self._position)
+        inbox.wake()
+
+
+async def _read_position(log: Log, topic: Any) -> str:
+    page: Page[Any] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
+    return page.through
+
+
+async def _ask(asked: Listening, topic: Any) -> Any:
+    home, query = topic._home, topic._schema().queries["_news"]
+    if home.open_log is None:
+        raise home.refusal("Topic.subscribe")
+    if (remote := home.remote_wait(topic)) is not None:
+        return await remote.ask("messages", None, "_news", query.encode(tuple(asked), {}))
+    home.route.running_core()
+    await topic._audience.wait(asked)
+    return await home.route.query((topic, "_news", tuple(asked), {}), True, None)
+
+
+async def _opened(answer: Awaitable[Page[Any] | None]) -> tuple[Page[Any] | None, list[tuple[Message[Any], int]]]:
+    """Return a page, and its messages with their sizes."""
+    try:
+        if (page := await answer) is None:
+            return None, []
+    except UnreadableValueError as error:
+        rest: Page[Any] = error.rest
+        page = rest._replace(values=rest.values | {at: _unreadable_error(error, at) for at in error.values})
+    heads: Heads = decoder_of(Heads)(page.heads)
+    return page, [
+        (Message(page.values[at], subject, at, context), size_bytes + _MESSAGE_BYTES)
+        for at, subject, context, size_bytes in heads
+    ]
+
+
+def _unreadable_error(of_page: UnreadableValueError, position: str) -> UnreadableValueError:
+    """The error of a page describes only the first of its unreadable values."""
+    error = UnreadableValueError(
+        *of_page.args
+        if position == of_page.key
+        else (f"this build cannot read the value of {position!r}: run the build that has published it", position)
+    )
+    error.values = {position: of_page.values[position]}
+    return error
+
+
+def _missed_error(name: str) -> MissedMessagesError:
+    return MissedMessagesError(
+        f"{name!r} no longer has all messages after this subscriber's position, or the position is from a history that "
+        "was lost or replaced: read the present state, and subscribe anew"
+    )

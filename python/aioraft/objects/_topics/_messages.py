@@ -1,0 +1,136 @@
+"""`Message`, and the forms that a topic's messages, positions and subjects have between a replica and its subscribers.
+
+A *position* is the index of a message's entry, its number within that entry, and the *mark* of its history, all in
+hexadecimal digits of fixed width. A new topic draws a mark, and so does each epoch (rule N1).
+
+A *pattern* is a prefix of subjects, or one subject followed by `END`.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections import Counter
+from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+
+from ..._core import Entry
+from ..._errors import ConfigError, safe_repr
+from ..._wire._entries import epoch_of
+from .._collections._value_signature import V
+
+__all__ = [
+    "END",
+    "ORIGIN",
+    "Heads",
+    "Message",
+    "Page",
+    "Patterns",
+    "check_context",
+    "check_position",
+    "check_subject",
+    "mark_of",
+    "position_after",
+]
+
+T = TypeVar("T")
+
+END: Final = "\0"
+
+ORIGIN: Final = "0" * 28
+"""The position of a topic before its first message."""
+
+_POSITION: Final = re.compile("[0-9a-f]{28}")
+_SUBJECT_CHARS_MAX: Final = 256
+_CONTEXT_CHARS_MAX: Final = 1024
+
+
+class Message(NamedTuple, Generic[V]):
+    """What a subscriber gets. Do not change the value: other subscribers share the same object."""
+
+    value: V
+    subject: str
+    position: str
+    """`subscribe(after=position)` continues after this message, in any process. Later positions compare as greater."""
+    context: str = ""
+    """What the publisher has passed beside the value, such as a trace context."""
+
+
+Heads: TypeAlias = list[tuple[str, str, str, int]]
+"""The position, subject, context and stored size of each message."""
+
+
+class Page(NamedTuple, Generic[V]):
+    """All messages that a reader has asked for, up to the position `through`."""
+
+    through: str
+    newest: str
+    """The position of the topic."""
+    heads: bytes
+    """`Heads`, encoded, so that the search for values in a result passes over them."""
+    values: dict[str, V]
+    """By their positions."""
+
+
+def position_after(last: str, entry: Entry) -> str:
+    """Return the position of the next message, which is in `entry`."""
+    index = int(last[:16], 16)
+    if index == entry.index:
+        return f"{index:016x}{int(last[16:20], 16) + 1:04x}{mark_of(last)}"
+    if index and epoch_of(index) == epoch_of(entry.index):
+        return f"{entry.index:016x}0000{mark_of(last)}"
+    # With the times, two restores of one backup get different marks, and so do two clusters.
+    mark = zlib.crc32(b"%d %d %d" % (entry.index, entry.timestamp_ns, int((entry.wall_time or 0) * 1e3)))
+    return f"{entry.index:016x}0000{mark:08x}"
+
+
+def mark_of(position: str) -> str:
+    return position[20:]
+
+
+def check_position(after: object) -> None:
+    if after not in (None, "") and not (isinstance(after, str) and _POSITION.fullmatch(after)):
+        raise ConfigError(
+            f'after = {safe_repr(after)}: give the position of a message or of the topic, "" for all messages that are '
+            "kept, or None for new ones"
+        )
+
+
+def check_subject(subject: object) -> str:
+    if not isinstance(subject, str) or len(subject) > _SUBJECT_CHARS_MAX or not _is_text(subject):
+        raise ConfigError(f"a subject is a text of at most {_SUBJECT_CHARS_MAX} characters, without NUL")
+    return subject
+
+
+def check_context(context: object) -> None:
+    if not isinstance(context, str) or len(context) > _CONTEXT_CHARS_MAX:
+        raise ConfigError(f"a context is a text of at most {_CONTEXT_CHARS_MAX} characters")
+
+
+def _is_text(subject: str) -> bool:
+    return END not in subject and (subject.isascii() or not re.search("[\ud800-\udfff]", subject))
+
+
+class Patterns(Generic[T]):
+    """Values by patterns. It finds those of a subject without visiting the others."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, T] = {}
+        self._lengths = Counter[int]()
+        """How many prefixes have each length."""
+
+    def setdefault(self, pattern: str, value: T) -> T:
+        if pattern not in self.values and not pattern.endswith(END):
+            self._lengths[len(pattern)] += 1
+        return self.values.setdefault(pattern, value)
+
+    def remove(self, pattern: str) -> None:
+        del self.values[pattern]
+        if not pattern.endswith(END):
+            self._lengths -= Counter([len(pattern)])
+
+    def matching(self, subject: str) -> list[T]:
+        found = [] if (value := self.values.get(subject + END)) is None else [value]
+        for length in self._lengths:
+            if length <= len(subject) and (value := self.values.get(subject[:length])) is not None:
+                found.append(value)  # noqa: PERF401 - most topics have no prefix to try
+        return found

@@ -1,0 +1,92 @@
+"""`Subscription`: the iterator that `Topic.subscribe` returns."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import copy
+import weakref
+from collections.abc import AsyncIterator
+from typing import Any, Self
+
+from ..._errors import NodeClosedError, ReentrantCallError, UnreadableValueError
+from .._classes._replicated import Replicated
+from .._collections._value_signature import V
+from ._feed import Feed, Inbox
+from ._messages import Message
+
+__all__ = ["Subscription"]
+
+
+class Subscription(AsyncIterator[Message[V]]):
+    """The messages of one subscriber, for one task at a time. If a wait is cancelled, no message is lost.
+
+    `Topic.subscribe` says where it begins. It ends with its `async with` block, with `aclose`, when it is dropped, and
+    when its node or client is closed.
+    """
+
+    def __init__(self, topic: Replicated, feed: Feed, inbox: Inbox) -> None:
+        self._topic, self._feed, self._inbox = topic, feed, inbox
+        self._taken: list[Message[Any]] = []
+        """The next message is the last."""
+        self._has_begun = self._is_closed = False
+
+    async def __aenter__(self) -> Self:
+        """Wait until the subscription has begun: it gets all that any process publishes from then on."""
+        while not (self._inbox.is_live or self._inbox.messages or self._taken or self._is_closed):
+            await self._change()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.aclose()
+
+    async def aclose(self) -> None:
+        """End the iteration, also for a task that waits in it."""
+        self._is_closed, self._taken = True, []
+        self._feed.leave(self._inbox)
+        self._inbox.wake()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message[V]:
+        """Return the next message, waiting for it. `Topic.subscribe` lists the errors."""
+        while not self._taken:
+            if self._is_closed:
+                raise StopAsyncIteration
+            if (inbox := self._inbox).messages:
+                self._taken, inbox.messages, inbox.size_bytes = inbox.messages[::-1], [], 0
+                break
+            try:
+                await self._change()
+            except NodeClosedError:
+                if self._topic._home.open_log is None:
+                    raise
+                await self.aclose()
+        message = self._taken.pop()
+        if type(message[0]) is UnreadableValueError:
+            raise copy.copy(message[0])
+        return message
+
+    def _change(self) -> asyncio.Future[None]:
+        """Return a future for the next change of the empty inbox, or raise its error."""
+        inbox, loop = self._inbox, asyncio.get_running_loop()
+        if (error := inbox.error) is not None:
+            inbox.error = None
+            raise error
+        if inbox.waiter is not None and not inbox.waiter.done():
+            raise ReentrantCallError("another task waits for this subscription: let each task subscribe by itself")
+        inbox.waiter = waiter = loop.create_future()
+        if not inbox.is_live:
+            if not self._has_begun:
+                self._has_begun = True
+                weakref.finalize(self, _leave_soon, loop, weakref.ref(self._feed), weakref.ref(inbox)).atexit = False
+            self._feed.serve(inbox)
+        return waiter
+
+
+def _leave_soon(loop: asyncio.AbstractEventLoop, find_feed: weakref.ref[Feed], find_inbox: weakref.ref[Inbox]) -> None:
+    """Any thread may call this, as the garbage collector does."""
+    if (feed := find_feed()) is not None and (inbox := find_inbox()) is not None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(feed.leave, inbox)

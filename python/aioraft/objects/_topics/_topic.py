@@ -1,0 +1,251 @@
+"""`Topic`: each message goes to every subscriber of its subject."""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any, ClassVar, Final, Unpack
+
+from ..._codec._values import encoder
+from ..._config import Duration, as_seconds
+from ..._errors import ConfigError, RaftError, safe_repr
+from ..._runtime._tracing import trace_context
+from ..._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
+from ..._wire._levels import since_level
+from .._classes._growth import grows, is_no_longer
+from .._classes._options import Reads, Writes, command, query
+from .._classes._replicated import Local, Unattached
+from .._collections._collection import Collection
+from .._collections._value_signature import V, fills
+from .._tables._table import Table
+from ._audience import Audience, Listening
+from ._feed import Feed, Inbox
+from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, check_subject, mark_of, position_after
+from ._subscription import Subscription
+
+__all__ = ["Topic"]
+
+_PAGE_ROWS: Final = 500
+_PAGE_BYTES: Final = 256 << 10
+
+# The state depends on these numbers, so all replicas and all later releases must use the same.
+_DROPPED_SUBJECTS_MAX: Final = 10_000
+_TRIMMED_MAX: Final = 1000
+"""How many messages one step drops, which takes some milliseconds."""
+_AGE_STEP_S: Final = 1.0
+"""In a quiet log, the messages that get too old within this time share the entry that drops them."""
+
+
+def _replaces_oldest(topic: Topic[Any], value: object, subject: str, context: str) -> bool:
+    items, limits, row = topic._items, topic._cache_limits, ((subject, context, 0.0), value)
+    if 0 < limits.max_bytes < items._rows.size()[1] + len(ORIGIN) + len(items._write(row)):
+        return len(items) > 1
+    return 0 < limits.maxsize <= len(items) and is_no_longer(items, next(iter(items)), row)
+
+
+class Topic(Collection[V]):
+    """Messages, which every subscriber of their subject gets once and in order: `events = Topic[Event]()`.
+
+    ```python
+    await events.publish(event, subject="room/7")
+    async for message in events.subscribe("room/7", after=last_seen):  # in any process
+        last_seen = message.position
+    ```
+
+    It keeps the newest `keep` messages, at most `max_bytes` of them, for at most `max_age` seconds, which do not pass
+    while the cluster is down. 0 means no limit. If the members declare different limits, the widest holds.
+    """
+
+    _unlisted: ClassVar[tuple[str, ...]] = (*Collection._unlisted, "publish")
+
+    _items: Table[str, tuple[tuple[str, str, float], V]]
+    """The subject, context and time of each message, and its value, by its position."""
+    _by_subject: Table[str, None]
+    """Has a key for each message: its subject, `END`, and its position."""
+    _dropped: Table[str, str]
+    """The position of the last dropped message of each subject, by its pattern. The oldest is first."""
+    _horizon: str = ORIGIN
+    """Up to this position, messages may have been dropped that `_dropped` does not show."""
+    _newest: str = ORIGIN
+    _ended: Table[str, str]
+    """The last position with each earlier mark. Those beyond it were lost in a recovery."""
+    _declared_limits: Local[Limits] = NO_LIMITS
+    _cache_limits: Local[Limits] = NO_LIMITS
+    """Those that hold, from the catalog."""
+    _audience: Local[Audience]
+    _feed: Local[Feed]
+
+    def __init__(self, *, keep: int = 100_000, max_bytes: int = 0, max_age: Duration = 0) -> None:
+        for name, limit in (("keep", keep), ("max_bytes", max_bytes)):
+            if type(limit) is not int or not 0 <= limit < 2**63:
+                raise ConfigError(f"Topic({name}={safe_repr(limit)}): give a whole number, or 0 for no limit")
+        max_age = as_seconds(max_age)
+        if type(max_age) not in (int, float) or not 0 <= max_age < 2**32:
+            raise ConfigError(f"Topic(max_age={safe_repr(max_age)}): give a number of seconds, or 0 for no limit")
+        self._declared_limits = Limits(keep, max_bytes, math.ceil(max_age * 1000))
+        self._audience, self._feed = Audience(self), Feed(self)
+
+    @command
+    @since_level(CATALOG_LEVEL)
+    @grows(4, unless=_replaces_oldest)
+    @fills("context", trace_context)
+    def publish(self, value: V, subject: str = "", context: str = "", **_: Unpack[Writes]) -> None:
+        """Add a message. In a transaction it never conflicts, and later queries of this topic are refused.
+
+        Raises `ApplyError`, caused by a ValueError, and changes nothing, if `subject` has a NUL or more than 256
+        characters, or `context` more than 1,024.
+        """
+        check_subject(subject)
+        check_context(context)
+        if isinstance(self._home, Unattached):  # a draft, whose entry has no index yet
+            return
+        entry, last = self._home.entry, self._newest
+        position = position_after(last, entry)
+        if mark_of(position) != mark_of(last) and last != ORIGIN:
+            self._ended[mark_of(last)] = last
+        self._newest = position
+        self._items[position] = (subject, context, entry.timestamp), value
+        self._by_subject[subject + END + position] = None
+        self._audience.note(subject, position)
+        self._trim()
+
+    def subscribe(self, subject: str | None = None, *, prefix: str = "", after: str | None = None) -> Subscription[V]:
+        """Iterate over the messages of one subject, of the subjects that begin with `prefix`, or of all.
+
+        `after` is the position of a message, or the result of `position`. With `""` the iteration begins at the oldest
+        message that is kept. None means from now on: nothing that was acknowledged to any process before this call, and
+        everything that this process publishes after it. `async with` waits until that holds for all processes. If the
+        node or client has not started yet, the first step counts as the call. Outages only delay the iteration.
+
+        A step raises `MissedMessagesError` if a message that is due is no longer kept, and `FatalError`. It raises
+        `UnreadableValueError` in the place of a message that this build cannot read, with the position as its `key`;
+        the iteration can then go on. The call itself raises `ConfigError` for a wrong argument.
+        """
+        if subject is not None and prefix:
+            raise ConfigError("subscribe() takes a subject or a prefix, not both")
+        check_position(after)
+        pattern = check_subject(prefix) if subject is None else check_subject(subject) + END
+        inbox = Inbox(pattern, after)
+        if after is None:
+            with contextlib.suppress(RaftError, RuntimeError):  # not running, or not on its loop: the first step begins
+                self._feed.begin(inbox)
+        return Subscription(self, self._feed, inbox)
+
+    @command
+    @since_level(CATALOG_LEVEL)
+    def clear(self, **_: Unpack[Writes]) -> None:
+        """Remove all messages. Subscriptions from an earlier position than the topic's raise `MissedMessagesError`."""
+        for table in (self._items, self._by_subject, self._dropped, self._ended):
+            table.clear()
+        self._horizon = self._newest
+        self.wake_at(None)
+        self._audience.report()
+
+    @query
+    def position(self, **_: Unpack[Reads]) -> str:
+        """Return the position after which all later messages come.
+
+        Read it in one transaction with other objects, to follow their changes from exactly that state. After
+        that transaction's own `publish` it raises `ConfigError`, as `size` does: read first, and then write.
+        """
+        return self._newest
+
+    @query
+    def size(self, **_: Unpack[Reads]) -> int:
+        """Return how many messages are kept."""
+        return len(self._items)
+
+    # For `Feed`
+
+    @query
+    def _news(self, listener: int, version: int, after: str, added: list[str], removed: list[str]) -> Page[V] | None:
+        """Answer a `Listening`; with None if its feed must begin anew."""
+        positions = self._audience.news(Listening(listener, version, after, added, removed))
+        if positions is None or (positions and positions[0] not in self._items):
+            return None
+        return self._page_of([*islice(positions, _PAGE_ROWS)], "")
+
+    @query
+    def _page(self, pattern: str, after: str | None) -> Page[V] | None:
+        """Return the next messages of one subscriber; None if it would miss some."""
+        if after is None:
+            return self._page_of([], pattern)
+        if after and (self._is_foreign(after) or self._has_dropped(pattern, after)):
+            return None
+        if pattern.endswith(END):
+            keys = self._by_subject._sorted_keys(pattern, pattern + after, _PAGE_ROWS)
+        elif self._by_subject._rows.count(pattern) <= 4 * _PAGE_ROWS:
+            keys = self._by_subject._sorted_keys(pattern)
+        else:
+            keys = self._items._sorted_keys("", after, _PAGE_ROWS)
+        return self._page_of(sorted(at for key in keys if (at := key[-len(ORIGIN) :]) > after)[:_PAGE_ROWS], pattern)
+
+    def _page_of(self, positions: Sequence[str], pattern: str) -> Page[V]:
+        """Unless there are `_PAGE_ROWS` positions, the reader has no others."""
+        heads: Heads = []
+        values, room_bytes = dict[str, V](), _PAGE_BYTES
+        through = positions[-1] if len(positions) == _PAGE_ROWS else self._newest
+        for position in positions:
+            (subject, context, _), value = self._items._read(row := self._items._find(position) or b"")
+            if (subject + END).startswith(pattern):
+                heads.append((position, subject, context, len(row)))
+                values[position] = value
+            if (room_bytes := room_bytes - len(row)) < 0:
+                through = position
+                break
+        return Page(through, self._newest, encoder()(heads), values)
+
+    def _is_foreign(self, position: str) -> bool:
+        """Whether a position is from another topic, a removed group, or entries that a recovery has lost (rule N1)."""
+        mark = mark_of(position)
+        return position > (self._newest if mark == mark_of(self._newest) else self._ended.get(mark, ORIGIN))
+
+    def _has_dropped(self, pattern: str, after: str) -> bool:
+        if after in self._items:
+            return False
+        return after < self._horizon or any(position > after for _, position in self._dropped._under(pattern))
+
+    # Limits
+
+    def _trim(self) -> None:
+        """The newest message goes only by its age: its subscribers get it, however large it is."""
+        rows, (keep, max_bytes, max_age_ms) = self._items._rows, self._cache_limits
+        for _ in range(_TRIMMED_MAX):
+            if not (0 < keep < len(rows) or (0 < max_bytes < rows.size()[1] and len(rows) > 1)):
+                if max_age_ms and rows and self._alarm is None:
+                    self.wake_at(max(self._first_end(), self.now + _AGE_STEP_S))
+                return
+            self._drop_oldest()
+        self.wake_at(self.now)
+
+    def _first_end(self) -> float:
+        """Return when the oldest message is too old."""
+        if not (self._cache_limits.max_age_ms and self._items):
+            return math.inf
+        (_, _, published_at), _ = self._items[next(iter(self._items))]
+        return published_at + self._cache_limits.max_age_ms / 1000
+
+    def _drop_oldest(self) -> None:
+        items, dropped = self._items, self._dropped
+        [position], _ = items._rows.page(0, 1)
+        (subject, _, _), _ = items[position]
+        del items[position], self._by_subject[(pattern := subject + END) + position]
+        if dropped._rows.has(pattern):
+            del dropped[pattern]  # so that it becomes the last
+        dropped[pattern] = position
+        if len(dropped._rows) > _DROPPED_SUBJECTS_MAX:
+            _, self._horizon = dropped.popitem()
+
+    def wake(self) -> None:
+        """Drop the messages that are too old, or beyond a limit that has become narrower."""
+        for _ in range(_TRIMMED_MAX):
+            if self._first_end() > self.now:
+                self._trim()
+                return
+            self._drop_oldest()
+        self.wake_at(self.now)
+
+    def load(self, saved: None) -> None:
+        self._audience.reset()

@@ -1,0 +1,111 @@
+"""`watch_query` and `wait_until`: follow the result of any query, on nodes and clients alike.
+
+They are functions, not methods, so that they take no name from the classes of applications.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
+from typing import Any, ParamSpec, TypeVar, overload
+
+from ..._config import Duration, check_timeout
+from ..._errors import NodeClosedError, ReadTimeoutError, safe_repr
+from ..._runtime._pacing import paced_call
+from ..._wire._outcomes import digest_of
+from .._classes._replicated import Query, QueryCall, Replicated
+from ._waiting import wait_at
+
+__all__ = ["split_query", "wait_until", "watch_query"]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+T = TypeVar("T")
+
+
+def watch_query(query: QueryCall[P, R], /, *args: P.args, **kwargs: P.kwargs) -> AsyncIterator[R]:
+    """Iterate over the results of a query with these arguments: first the present one, then each that differs.
+
+    ```python
+    async for seats in watch_query(hall.free_seats, row=7):
+        await websocket.send_json(seats)
+    ```
+
+    The node runs the query as with `stale=True`, and again after commands of its object. A reader always gets the
+    newest result, and may miss those in between. The iteration raises what the query raises, and ends when the node or
+    client is closed. A wait may be cancelled. Raises TypeError for arguments that the query does not take.
+    """
+    return _QueryWatch[R](query, args, kwargs, b"")
+
+
+@overload
+async def wait_until(query: QueryCall[P, R | None], /, *args: P.args, **kwargs: P.kwargs) -> R: ...
+@overload
+async def wait_until(query: QueryCall[..., R | None], /, *args: Any, timeout: Duration | None, **kwargs: Any) -> R: ...
+async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: Any) -> Any:
+    """Wait until a query with these arguments returns a true value, such as a list with items, and return that.
+
+    ```python
+    messages = await wait_until(room.after, last_number, timeout=20)
+    ```
+
+    The query runs as for `watch_query`, so a value that is true only for a moment may be missed. `timeout`: seconds;
+    None waits for ever. Raises `ReadTimeoutError`, `NodeClosedError`, and what the query raises. May be cancelled.
+    """
+    timeout = check_timeout(timeout)
+    watch, limit = _QueryWatch[Any](query, args, kwargs, None), asyncio.timeout(timeout)
+    # No node answers a client within a timeout of 0.
+    if timeout == 0 and (result := await query(*args, stale=True, **kwargs)):
+        return result
+    try:
+        async with limit:
+            while not (result := await watch.read()):  # a node cannot always tell whether a value is true
+                pass
+            return result
+    except TimeoutError as error:
+        if not limit.expired():
+            raise
+        raise ReadTimeoutError(f"{query.__qualname__} returned no true value for {timeout:.3g} s") from error
+
+
+def split_query(query: object, kind: type[T]) -> tuple[T, str]:
+    """Return the object of a bound query, which must be a `kind`, and the query's name."""
+    target, declared = getattr(query, "__self__", None), getattr(query, "made_by", None)
+    if not isinstance(target, kind) or not isinstance(declared, Query):
+        raise TypeError(
+            f"{safe_repr(query)} is not a query of an object: pass the method itself, then its arguments, as in "
+            "wait_until(room.after, 5). Only objects of aioraft.sync go to the functions of aioraft.sync"
+        )
+    return target, declared.name
+
+
+class _QueryWatch(AsyncIterator[R]):
+    """A class, because a cancelled wait would end a generator."""
+
+    def __init__(self, query: object, args: tuple[Any, ...], kwargs: dict[str, Any], seen: bytes | None) -> None:
+        """`seen` is as for `Results.next`."""
+        self._owner, self._query = split_query(query, Replicated)
+        self._signature = self._owner._schema().queries[self._query]
+        self._arguments = self._signature.encode(args, kwargs)
+        self._seen = seen
+
+    async def __anext__(self) -> R:
+        try:
+            return await self.read()
+        except NodeClosedError:
+            if self._owner._home.open_log is None:
+                raise
+            raise StopAsyncIteration from None
+
+    @paced_call
+    async def read(self) -> R:
+        data = await wait_at(self._owner, self._read_from)
+        self._seen = digest_of(data)  # first, so that the iteration can go on after a value that cannot be read
+        result: R = self._signature.read_answer(data)
+        return result
+
+    def _read_from(self, owner: Replicated) -> Awaitable[bytes]:
+        home = owner._home
+        if home.open_log is None or home.route is None:
+            raise home.refusal(self._signature.what)
+        return home.route.next_result(owner, self._query, self._arguments, self._seen)

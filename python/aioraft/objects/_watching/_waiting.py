@@ -1,0 +1,447 @@
+"""Classes with which an object waits for changes.
+
+`Waiters`: tasks that wait until a command wakes them. `Watch`: iterates over the content of a `Dict`, then over each
+change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import enum
+from collections import Counter, OrderedDict, deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+
+from ..._core import Core
+from ..._errors import NodeClosedError, UnreadableValueError
+from ..._log._remote_wait import RemoteWait
+from ..._runtime._pacing import paced_call
+from ..._wire._entries import epoch_of
+from ..._wire._outcomes import DeclinedError
+
+if TYPE_CHECKING:
+    from .._classes._replicated import Replicated
+    from .._tables._table import Table
+
+__all__ = ["DELETED", "Changes", "Cursor", "RemoteChanges", "Update", "Waiters", "Watch", "current", "wait_at"]
+
+
+class Waiters:
+    """Tasks of this node that wait until a command wakes them. Create it in `__init__`, as a `Local` attribute."""
+
+    __slots__ = ("_owner", "waiting")
+
+    def __init__(self, owner: Replicated) -> None:
+        self._owner = owner
+        self.waiting: OrderedDict[asyncio.Future[None], None] = OrderedDict()
+        """The futures of the tasks, in the order in which they came."""
+
+    @paced_call
+    async def wait(self) -> None:
+        """Wait for `wake`, which wakes tasks in the order in which they came. Then check the object again.
+
+        Raises `NodeClosedError` or `FatalError` when the node ends.
+        """
+        home = self._owner._home
+        if home.open_log is None or home.route is None:
+            raise home.refusal("Waiters.wait")
+        future = home.route.future()
+        self.waiting[future] = None
+        try:
+            await future
+        except asyncio.CancelledError:
+            if not future.cancelled():
+                self.wake(1)  # this task was woken before it was cancelled: wake another one in its place
+            raise
+        finally:
+            self.waiting.pop(future, None)
+
+    def wake(self, count: int | None = None) -> None:
+        """Wake the first `count` tasks, or all. Call this in commands, `Replicated.wake` and `load` only."""
+        remaining = count
+        while self.waiting and remaining != 0:
+            future, _ = self.waiting.popitem(last=False)
+            if not future.done():
+                future.set_result(None)
+                remaining = None if remaining is None else remaining - 1
+
+
+T = TypeVar("T")
+
+
+Awaited = TypeVar("Awaited", bound="Replicated")
+
+
+def current(owner: Awaited) -> Awaited:
+    """Return the object at which to wait for changes of `owner`: another one once its copy of a group has moved."""
+    log, route = owner._home.log, owner._home.route
+    if log is None or route is None or not log.can_move or (route.is_remote and route.is_open):
+        return owner
+    found: Awaited = log.current().own(owner)
+    return found
+
+
+def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:
+    """`Log.wait`, at the `current` object."""
+    log = owner._home.log
+    return wait(owner) if log is None else log.wait(lambda: wait(current(owner)))
+
+
+V = TypeVar("V")
+
+_KEPT: Final = 10_000
+_KEPT_BYTES: Final = 16 * 1024 * 1024
+"""Limits on the changes that are kept for readers: their number, and the bytes of their entries. A reader that is
+further behind starts again with the whole content."""
+
+_SAVED_CHARS: Final = 32 * 1024
+"""Limits the keys of these changes that a snapshot has. It has no former values, which would reach backups."""
+
+_PAGE_KEYS: Final = 2000
+_PAGE_BYTES: Final = 1024 * 1024
+_PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The whole content is read in pages, so that it neither blocks the node's event loop nor exceeds a message."""
+
+
+class _Gone(enum.Enum):
+    GONE = "gone"
+
+
+class _Unknown(enum.Enum):
+    VALUE = "value"
+    """Of a change that a snapshot has named."""
+
+
+DELETED: Final = _Gone.GONE
+"""Marks a deleted key. None would not do, since it may be a value."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Update(Generic[V]):
+    """What one entry of the log has changed, or the whole content. Do not change the values: other readers share
+    the same objects.
+    """
+
+    index: int
+    """The index of the entry: `watch(prefix, after=index)` continues after it, on any node."""
+    items: Mapping[str, V]
+    """Keys that were put, with their values."""
+    gone: frozenset[str]
+    """Keys that were deleted, or have expired."""
+    is_whole: bool
+    """Whether `items` is the whole content, which replaces that of earlier updates."""
+
+    def into(self, mirror: MutableMapping[str, V]) -> None:
+        """Apply the update to a copy of the content."""
+        if self.is_whole:
+            mirror.clear()
+        for key in self.gone:
+            mirror.pop(key, None)
+        mirror.update(self.items)
+
+
+@dataclasses.dataclass(slots=True)
+class Cursor:
+    """How far a reader of the keys with a prefix has come."""
+
+    prefix: str
+    position: int | None
+    """The reader has all changes up to the entry with this index. None: it has nothing."""
+    last_key: str | None = None
+    """While it reads the whole content: the last key of the last page."""
+    page_scale: int = 1
+    """Multiplies the size of pages. It doubles if too much has changed between two pages, so that the reading ends."""
+
+
+class _Readers(Waiters):
+    """The readers that wait for the next change under one prefix."""
+
+    __slots__ = ("quiet_through",)
+
+    def __init__(self, owner: Replicated) -> None:
+        super().__init__(owner)
+        self.quiet_through: int | None = None
+        """Once they are woken: nothing has concerned them up to this index."""
+
+
+class Changes(Generic[V]):
+    """The latest changes of a `Dict`, for its readers on this node."""
+
+    def __init__(self, owner: Replicated, items: Table[str, V]) -> None:
+        self._items = items
+        self._owner = owner
+        self.is_watched = False
+        """Whether changes are recorded, which begins with the first reader."""
+        self.is_shared = False
+        """Whether the other replicas record them too."""
+        self._readers: dict[str, _Readers] = {}
+        """The readers that wait for a change, by their prefixes."""
+        self._lengths = Counter[int]()
+        """How many of these prefixes have each length."""
+        self._recent: deque[tuple[int, str, V | _Gone | _Unknown, int]] = deque()
+        self._bytes = 0
+        self._complete_after = 0  # `_recent` has every change after the entry with this index
+        self._first_seen = 0  # the first index of this log that was seen here
+
+    def add(self, key: str, value: V | _Gone) -> None:
+        """Record the new value of a key, or `DELETED`. Called by commands."""
+        entry = self._owner.entry
+        self._first_seen = self._first_seen or entry.index
+        is_first = not self._recent or self._recent[-1][0] != entry.index
+        size = len(entry.data) if is_first else 0  # one entry can change many keys
+        self._recent.append((entry.index, key, value, size))
+        self._bytes += size
+        while len(self._recent) > _KEPT or self._bytes > _KEPT_BYTES:
+            self._complete_after, _, _, dropped = self._recent.popleft()
+            self._bytes -= dropped
+        if self._readers:
+            for prefix in [key[:length] for length in self._lengths if key[:length] in self._readers]:
+                self._wake(prefix, entry.index - 1)
+
+    def _wake(self, prefix: str, quiet_through: int) -> None:
+        if (readers := self._readers.pop(prefix, None)) is not None:
+            self._lengths[len(prefix)] -= 1
+            if not self._lengths[len(prefix)]:
+                del self._lengths[len(prefix)]
+            readers.quiet_through = quiet_through
+            readers.wake()
+
+    def reset(self) -> None:
+        """Drop the recorded changes after a restore or `clear`. Readers start again with the whole content."""
+        self._recent.clear()
+        self._bytes = 0
+        self._complete_after = self._owner.entry.index
+        for prefix in list(self._readers):
+            self._wake(prefix, 0)
+
+    def watch(self) -> None:
+        if not self.is_watched:
+            self.is_watched = True
+            self._complete_after = self._owner.entry.index
+
+    def share(self) -> None:
+        """A reader may come from another replica."""
+        self.watch()
+        self.is_shared = True
+        self._first_seen = self._first_seen or self._owner.entry.index
+
+    def save(self) -> tuple[int, dict[str, int]]:
+        """Return an index, and the keys that have changed after it, each with its last change, the newest first.
+
+        With these, a node that starts from a snapshot knows which of the readers before it have missed nothing.
+        """
+        changed, chars = dict[str, int](), 0
+        for at, key, _, _ in reversed(self._recent):
+            if key not in changed:
+                if (chars := chars + len(key)) > _SAVED_CHARS:
+                    return at, changed
+                changed[key] = at
+        return self._complete_after or self._first_seen, changed
+
+    def restore(self, complete_after: int, changed: dict[str, int]) -> None:
+        """Take the result of `save`."""
+        self._recent = deque((at, key, _Unknown.VALUE, 0) for key, at in reversed(changed.items()))
+        self._complete_after, self._bytes = complete_after, 0
+
+    @property
+    def has_values(self) -> bool:
+        return bool(self._recent)
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether the node has started."""
+        return self._owner._home.open_log is not None
+
+    @property
+    def _core(self) -> Core | None:
+        route = self._owner._home.route
+        return route.core if route is not None and self.has_begun else None
+
+    async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
+        """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
+        if not self.is_shared and self.has_begun and (route := self._owner._home.route) is not None:
+            self.watch()
+            if (note := route.announce_watch(self._owner)) is not None and cursor.position is None:
+                await asyncio.wait([note])  # so that the reader's first position is one that all replicas can continue
+        while not (found := self.step(cursor))[0]:
+            core = self._core
+            if core is not None and (cursor.position or 0) > self._owner.entry.index:
+                # Either this node lags, or the index is from another history. Any entry can show which.
+                await core.wait_applied(core.applied)
+            else:
+                await self._wait(cursor)
+        return found
+
+    async def _wait(self, cursor: Cursor) -> None:
+        prefix, position = cursor.prefix, max(cursor.position or 0, self._owner.entry.index)
+        if (readers := self._readers.get(prefix)) is None:
+            readers = self._readers[prefix] = _Readers(self._owner)
+            self._lengths[len(prefix)] += 1
+        try:
+            await readers.wait()
+        finally:
+            quiet_through = self._owner.entry.index if readers.quiet_through is None else readers.quiet_through
+            cursor.position = max(position, quiet_through)
+            if quiet_through:
+                self._first_seen = min(self._first_seen or quiet_through, quiet_through)
+            if not readers.waiting and readers.quiet_through is None:
+                self._wake(prefix, quiet_through)
+
+    def step(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
+        """Return the next updates of a reader, and its next `Cursor.last_key`.
+
+        The first page of the whole content is an update with `is_whole`. Each further page follows the changes since
+        the page before, so all of them together give the content as of the last page.
+        """
+        self.watch()
+        index, updates = self._owner.entry.index, self._recorded_after(cursor.position, cursor.prefix)
+        if updates is not None and cursor.last_key is None:
+            return updates, None
+        if (cursor.position or 0) > index:  # the earlier pages are from a node that is ahead
+            updates = None
+        items, last_key = self._page(cursor, None if updates is None else cursor.last_key)
+        return [*(updates or ()), Update(index, items, frozenset(), is_whole=updates is None)], last_key
+
+    def _page(self, cursor: Cursor, after: str | None) -> tuple[dict[str, V], str | None]:
+        """Return the items that follow the key `after`, and the last of their keys unless no more follow."""
+        table, limit = self._items, _PAGE_KEYS * cursor.page_scale
+        keys = table._sorted_keys(cursor.prefix, after, limit + 1)
+        bytes_left = min(_PAGE_BYTES * cursor.page_scale, _PAGE_BYTES_MAX)
+        for count, key in enumerate(keys):
+            bytes_left -= len(key) + len(table._find(key) or b"")
+            if count == limit or (count and bytes_left < 0):
+                return {key: table[key] for key in keys[:count]}, keys[count - 1]
+        return dict(table._under(cursor.prefix)) if after is None else {key: table[key] for key in keys}, None
+
+    def after(self, index: int | None, prefix: str) -> list[Update[V]]:
+        """Return the updates after the entry `index`, or one with the whole content if some of them are no longer
+        known.
+        """
+        if (updates := self._recorded_after(index, prefix)) is not None:
+            return updates
+        return [Update(self._owner.entry.index, dict(self._items._under(prefix)), frozenset(), is_whole=True)]
+
+    def _recorded_after(self, index: int | None, prefix: str) -> list[Update[V]] | None:
+        self._first_seen = self._first_seen or self._owner.entry.index
+        if index is None or index < self._complete_after or self._is_foreign(index):
+            return None
+        entries: dict[int, dict[str, V | _Gone]] = {}
+        for at, key, value, _ in reversed(self._recent):
+            if at <= index:
+                break
+            if key.startswith(prefix):
+                if value is _Unknown.VALUE:
+                    return None
+                entries.setdefault(at, {}).setdefault(key, value)  # the last change of a key in an entry counts
+        return [_update(at, changed) for at, changed in reversed(entries.items())]
+
+    def _is_foreign(self, index: int) -> bool:
+        """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
+        last, core = self._owner.entry.index, self._core
+        applied = last if core is None else max(last, core.applied)
+        if index in (0, last):
+            return False
+        if index > applied:  # this node lags, unless an older backup was restored
+            return last > 0 and epoch_of(index) > epoch_of(applied)
+        # A removed group's indexes are all lower than those of its successor.
+        may_precede_log = self._complete_after == 0 and (last == 0 or index < self._first_seen)
+        return may_precede_log or epoch_of(index) != epoch_of(applied)
+
+
+def _update(index: int, changed: Mapping[str, V | _Gone]) -> Update[V]:
+    items = {key: value for key, value in changed.items() if value is not DELETED}
+    return Update(index, items, frozenset(changed.keys() - items.keys()), is_whole=False)
+
+
+class RemoteChanges(Generic[V]):
+    """Replaces `Changes` for one reader on a client: it reads from the node that the client is connected to."""
+
+    has_begun = True
+
+    def __init__(self, wait: RemoteWait, owner: Replicated) -> None:
+        self._queries = owner._schema().queries
+        self._wait = wait
+
+    def watch(self) -> None:
+        """Do nothing: the node begins to record at the first `read`."""
+
+    async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
+        """As `Changes.read`. At a node of a former release there may be no update."""
+        fields = cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale
+        try:
+            # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
+            arguments = self._queries["_watch_step"].encode(fields, {})
+            updates, last_key = await self._wait.ask("changes", None, "_watch_step", arguments, resumes=True)
+        except DeclinedError:
+            after, last_key = cursor.position if cursor.last_key is None else None, None
+            arguments = self._queries["_changed"].encode((cursor.prefix, after), {})
+            newest, updates = await self._wait.poll("_changed", arguments)
+            cursor.position = max(cursor.position or 0, newest)
+        return updates, last_key
+
+
+class Watch(AsyncIterator[Update[V]]):
+    """The iterator that `Dict.watch` returns. If a wait is cancelled, no update is lost."""
+
+    def __init__(self, owner: Replicated, prefix: str, after: int | None) -> None:
+        """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
+        self._follow(current(owner))
+        self._cursor = Cursor(prefix, after)
+        self._pages: dict[str, V] = {}
+        """The whole content, as far as it has arrived."""
+        self._buffer: deque[Update[V]] = deque()
+
+    def _follow(self, owner: Any) -> None:
+        remote = owner._home.remote_wait(owner)
+        self._owner: Replicated = owner
+        self._home: object = owner._home
+        self._changes: Changes[V] | RemoteChanges[V] = (
+            owner._changes if remote is None else RemoteChanges(remote, owner)
+        )
+        self._changes.watch()
+
+    def __aiter__(self) -> Watch[V]:
+        return self
+
+    async def __anext__(self) -> Update[V]:
+        """Return the next update, waiting for it; the iteration ends when the node is closed.
+
+        After an `UnreadableValueError` it can go on, and the updates lack those keys.
+        """
+        try:
+            while not self._buffer:
+                if self._cursor.last_key is not None:
+                    await asyncio.sleep(0)  # other tasks run between two pages
+                found = await wait_at(self._owner, self._read)
+                if found[0]:
+                    self._take(*found)
+        except UnreadableValueError as error:
+            self._take(*error.rest)
+            raise
+        except NodeClosedError:
+            if not self._changes.has_begun:
+                raise
+            raise StopAsyncIteration from None
+        return self._buffer.popleft()
+
+    async def _read(self, owner: Replicated) -> tuple[list[Update[V]], str | None]:
+        if owner is not self._owner or owner._home is not self._home:
+            self._follow(owner)
+        found = await self._changes.read(self._cursor)
+        return found if (route := owner._home.route) is None else route.as_read(owner, "_watch_step", found)
+
+    def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
+        """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""
+        cursor = self._cursor
+        has_pages, cursor.position, cursor.last_key = cursor.last_key is not None, updates[-1].index, last_key
+        if not has_pages and last_key is None:
+            self._buffer.extend(updates)
+            return
+        if has_pages and updates[0].is_whole:
+            cursor.page_scale = min(2 * cursor.page_scale, _PAGE_BYTES_MAX)
+        for update in updates:
+            update.into(self._pages)
+        if last_key is None:
+            self._buffer.append(Update(cursor.position, self._pages, frozenset(), is_whole=True))
+            self._pages, cursor.page_scale = {}, 1
