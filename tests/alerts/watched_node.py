@@ -49,7 +49,7 @@ class Faulty(aioraft.StateMachine[int]):
         return str(self.total).encode()
 
     def restore(self, data: aioraft.SnapshotData) -> None:
-        self.total = int(bytes(data))  # type: ignore[arg-type]
+        self.total = int(bytes(data))
 
 
 class Broken(Faulty):
@@ -63,8 +63,8 @@ async def main() -> None:
     number, folder = int(sys.argv[1]), sys.argv[4]
     members = {int(id): address for id, address in json.loads(sys.argv[2]).items()}
     volume, machine, mails = Volume(), Faulty(), Queue[float]()
-    shutil.disk_usage = lambda _: volume  # type: ignore[assignment, return-value]
-    _comparison.PERIOD_NS = 1_000_000_000  # type: ignore[misc]
+    shutil.disk_usage = lambda _: volume
+    _comparison.PERIOD_NS = 1_000_000_000
     tls = aioraft.TLS(cert=f"{folder}/{number}.pem", key=f"{folder}/{number}.key", ca=f"{folder}/ca.pem")
     node = aioraft.Node(
         id=number,

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The application's data in the dashboard. Screenshots are left in each test's folder."""
 
 import pytest

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archive `caches-6`: a cache, keys with dates, and reads of ranges, both in a snapshot and in the log after it."""
 
 import datetime

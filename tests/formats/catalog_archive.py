@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The content of the archive `catalog-6`: what four builds and a rollback leave behind."""
 
 import asyncio

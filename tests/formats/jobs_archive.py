@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archive `jobs-6`: jobs with results, errors and ordering keys, both in a snapshot and in the log after it."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archives `lists-6` and `lists-7`: the same calls of lists, on a plain node and under `from_env`.
 
 In format 6, most of them have failed under `from_env`. Each log has a check, with the digests and results of its writer.

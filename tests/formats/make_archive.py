@@ -225,7 +225,7 @@ async def fill_objects(data_dir: pathlib.Path, *, unions: bool) -> dict[str, obj
     items, parcels = Dict[Item](), List[Item | Gift]() if unions else List[Item]()
     async with node_with(data_dir, items=items, parcels=parcels) as running:
         await items.put("in the snapshot", Item("bolt", 7))
-        await parcels.append(Gift("axe", 1) if unions else Item("axe", 1))  # type: ignore[arg-type]
+        await parcels.append(Gift("axe", 1) if unions else Item("axe", 1))
         await running.snapshot()
         await items.put("in the log", Item("nut", 8))
     return {"aioraft": aioraft.__version__}

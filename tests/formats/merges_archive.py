@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archives `merges-6` and `merges-7`: one log, in which each build overwrites the values of each other one.
 
 They expect the stored bytes, and what each build reads. Format 7 also has declarations, and a snapshot among them.

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archive `results-7`: results of jobs and of keys with their shapes, in a snapshot and in the log after it."""
 
 import asyncio

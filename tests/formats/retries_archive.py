@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archives `retries-6` and `retries-7`: the same calls of a queue, whose retries and ids format 7 has changed.
 
 Half of them are in a snapshot. The log has the others, and a check with the digests of its writer.

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archive `topics-6`: a topic that has dropped messages, both in a snapshot and in the log after it."""
 
 import dataclasses

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The content of the archive `typed-5`: models, dataclasses, enums, flags and a migration, on a node that is killed."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The archives `ways-6` and `ways-7`: a `Dict` that has got a query, and a `Map` whose enum has got a member.
 
 Format 6 keeps both outside of the catalog.

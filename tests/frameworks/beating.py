@@ -12,7 +12,7 @@ import aioraft.sync
 from aioraft.objects import List
 
 
-class Calendar(BaseSchedule):  # type: ignore[misc]  # Celery has no types
+class Calendar(BaseSchedule):  # Celery has no types
     """Stands for a crontab, which is due once a minute at most."""
 
     def is_due(self, last_run_at: Any) -> Any:
@@ -32,6 +32,6 @@ app.conf.update(
 beats = aioraft.sync.connect(app.conf.cluster_nodes).object(List[int], "beats")
 
 
-@app.task(name="note")  # type: ignore[untyped-decorator]
+@app.task(name="note")
 def note() -> None:
     beats.append(os.getpid())

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A service with one of the back ends, which has its own node: plugged_site.py KIND PORT"""
 
 import sys

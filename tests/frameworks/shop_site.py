@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A Django project on `aioraft.sync.Node.from_env`, for WSGI and ASGI. A release edits `PRICE` in a copy of this file."""
 
 import logging

@@ -228,9 +228,9 @@ def test_celery_beats_in_one_of_three_processes(
     with contextlib.ExitStack() as stack:
         processes = {one.pid: one for one in (stack.enter_context(running(tmp_path, node, *BEAT)) for _ in range(3))}
         for turn, end in enumerate((signal.SIGKILL, signal.SIGTERM), start=1):
-            wait_until(lambda turn=turn: len(beat_pids()) == turn, "another one beats")  # type: ignore[misc]
+            wait_until(lambda turn=turn: len(beat_pids()) == turn, "another one beats")
             before = beats.size()
-            wait_until(lambda before=before: beats.size() > before + 5, "it goes on")  # type: ignore[misc]
+            wait_until(lambda before=before: beats.size() > before + 5, "it goes on")
             assert len(beat_pids()) == turn, "one at a time"
             leader = processes[beat_pids()[-1]]
             leader.send_signal(end)

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """aiohttp-session, Flask-Limiter and python-socketio in a service of three processes, whose leader is killed."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Where the node of `Node.from_env` runs: each situation under each server."""
 
 import contextlib

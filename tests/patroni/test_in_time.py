@@ -155,12 +155,12 @@ def test_a_late_answer_is_rejected() -> None:
         apply = world._apply
 
         def apply_then_pause(name: str, *args: Any, **options: Any) -> Any:
-            world._apply = apply  # type: ignore[method-assign]
+            world._apply = apply
             answer = apply(name, *args, **options)
             world.now += TTL_S
             return answer
 
-        world._apply = apply_then_pause  # type: ignore[method-assign]
+        world._apply = apply_then_pause
         with pytest.raises(raft.StoreError, match="in time"):
             patroni.store.update_leader(cluster, 5)
 

@@ -26,7 +26,11 @@ __all__ = [
 NEVER_FITS: Final = "; it would not fit into an empty store either"
 QUEUE_FULL: Final = "the queue is full, with"
 
-_MODULES: Final = {"aioraft": "aioraft._errors", "aioraft.raw": "aioraft.raw._errors", "aioraft._replica._contents._lookup": "aioraft._replica._lookup"}
+_MODULES: Final = {
+    "aioraft": "aioraft._errors",
+    "aioraft.raw": "aioraft.raw._errors",
+    "aioraft._replica._contents._lookup": "aioraft._replica._lookup",
+}
 
 
 def module_on_wire(kind: type) -> str:

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The back ends for aiohttp-session, limits and python-socketio. tests/frameworks has them in real services."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule E5: half-way through a deployment, no call of a class with own commands is acknowledged that a serving
 member cannot hold.
 """

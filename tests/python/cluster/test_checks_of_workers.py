@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The node of `Node.from_env` has the checks of a `Cluster` in tests, and only there."""
 
 import sys

@@ -144,7 +144,7 @@ async def test_query_raises_if_the_state_machine_does_not_implement_it(raft_clus
             with pytest.raises(NotImplementedError, match=r"Adder has no query\(\)"):
                 await one.query(b"total")
             with pytest.raises(TypeError, match="must be bytes"):
-                await one.query("total")  # type: ignore[call-overload]
+                await one.query("total")
 
 
 # When a node is gone
@@ -336,10 +336,10 @@ async def test_an_oversized_request_or_result_fails_only_its_own_call(raft_clust
 async def test_invalid_arguments_and_early_calls_fail_without_connecting() -> None:
     for given in ("10.0.0.1", "/run/app.sock", [], [7], None, b"a:1", "unix:", "unix:" + "x" * 200, ["a:1", "b"]):
         with pytest.raises(aioraft.ConfigError, match="must be"):
-            aioraft.connect(given)  # type: ignore[arg-type]
+            aioraft.connect(given)
     for name, value in {"session_ttl": 1, "cluster": "", "config": 5}.items():
         with pytest.raises(aioraft.ConfigError, match=name):
-            aioraft.connect("a:1", **{name: value})  # type: ignore[arg-type]
+            aioraft.connect("a:1", **{name: value})
     client = aioraft.connect(["unix:/run/app.sock", "a:1"])
     assert repr(client) == "<aioraft.Client of 'default': not started>"
     with pytest.raises(aioraft.NodeClosedError, match="is not started"):

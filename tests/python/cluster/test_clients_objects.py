@@ -66,7 +66,7 @@ async def test_commands_that_would_stop_the_nodes_do_not_enter_the_log(cluster: 
     mistaken = {"prices": Dict[str](), "hits": Set[str](), "nothing": Counter(), "jobs": Queue[int]()}
     async with connect(cluster, **mistaken) as client:
         with pytest.raises(TypeError, match=r"Dict.put: Expected `object`, got `str` - at `value`; nothing was sent"):
-            await mistaken["prices"].put("bolt", "cheap")  # type: ignore[attr-defined]
+            await mistaken["prices"].put("bolt", "cheap")
         with pytest.raises(TypeError, match=r"Counter.add: Expected `int`, got `str`"):
             await Set[str].on(client, "hits").add("one")
         with pytest.raises(aioraft.ConfigError, match="do not know all of 'hits', which is a Counter there"):

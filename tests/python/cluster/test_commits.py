@@ -129,4 +129,4 @@ async def test_commits_of_a_cluster() -> None:
         assert seen[0].timestamp <= seen[1].timestamp <= seen[2].timestamp
         for bad in (-1, 1.5, "0", True):
             with pytest.raises(aioraft.ConfigError, match="after="):
-                first.commits(after=bad)  # type: ignore[arg-type]
+                first.commits(after=bad)

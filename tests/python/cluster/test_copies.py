@@ -86,13 +86,13 @@ CASES: list[tuple[Callable[[], Any], Callable[[], Any], Callable[[aioraft.Node[A
     (
         lambda: Objects({"it": Prices()}),
         lambda: Objects({"it": DoubledPrices()}),
-        lambda node: node.objects["it"].put("bolt", 5),  # type: ignore[attr-defined]
+        lambda node: node.objects["it"].put("bolt", 5),
         "it.prices['bolt']",
     ),
     (
         lambda: Objects({"it": Prices()}),
         lambda: Objects({"it": DoubledPrices()}),
-        lambda node: node.objects["it"].note(5),  # type: ignore[attr-defined]
+        lambda node: node.objects["it"].note(5),
         "it.highest",
     ),
     (

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rules E6 to E9: builds with other types and objects run side by side, and after each other."""
 
 import asyncio

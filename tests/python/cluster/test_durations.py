@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Every duration takes a `timedelta`. Once its annotation says so, mypy checks that it is converted."""
 
 import ast

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The warning about a value that will not come back as it was put. In these tests it is an error, unless expected."""
 
 import asyncio

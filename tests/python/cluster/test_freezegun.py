@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Tests of applications that use freezegun. Each is a process, because the order of the imports matters."""
 
 import subprocess

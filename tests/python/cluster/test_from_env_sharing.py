@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`Node.from_env`: defaults, libraries, the methods of a node, failures, and processes that must not run the node."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`Node.from_env`: the loop on which its node runs, and a start that has to wait for better times."""
 
 import asyncio

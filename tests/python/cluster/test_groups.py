@@ -154,13 +154,13 @@ async def test_a_kind_is_registered_once_and_needs_a_factory(raft_cluster: RaftC
     async with raft_cluster(1, Adder) as cluster:
         [node] = cluster.nodes
         with pytest.raises(aioraft.ConfigError, match=r"make = .*it must return the state"):
-            node.groups("rooms", Room())  # type: ignore[arg-type]
+            node.groups("rooms", Room())
         node.groups("rooms", Room)
         with pytest.raises(aioraft.ConfigError, match=r"groups\('rooms'\) was called before"):
             node.groups("rooms", Room)
         for timeout in ("soon", -1, float("nan")):
             with pytest.raises(aioraft.ConfigError, match="timeout"):
-                await node.groups(f"kind {timeout}", Room).open("lobby", timeout=timeout)  # type: ignore[arg-type]
+                await node.groups(f"kind {timeout}", Room).open("lobby", timeout=timeout)
 
 
 class Durable(Kept):

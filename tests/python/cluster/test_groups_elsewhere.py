@@ -212,7 +212,7 @@ async def test_a_client_cannot_use_a_kind_that_no_node_has_registered(raft_clust
             await client.groups("rooms", Room).open("lobby")
         for wrong in ("", "x" * 256, 5):
             with pytest.raises(aioraft.ConfigError, match="the name of a group"):
-                await client.groups("rooms", Room).open(wrong)  # type: ignore[arg-type]
+                await client.groups("rooms", Room).open(wrong)
 
 
 async def test_closing_a_client_ends_its_groups(raft_cluster: RaftCluster) -> None:

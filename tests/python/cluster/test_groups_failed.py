@@ -92,7 +92,7 @@ async def test_a_copy_that_keeps_failing_gets_a_snapshot_whenever_its_log_is_lon
         for _ in range(3):
             installed = failing.metrics().snapshots.installed
             await first.propose_many([b"0"] * 30)
-            await until(lambda before=installed: failing.metrics().snapshots.installed > before, "a snapshot comes")  # type: ignore[misc]
+            await until(lambda before=installed: failing.metrics().snapshots.installed > before, "a snapshot comes")
 
 
 async def test_a_rebuilt_copy_makes_new_claims_and_releases_those_of_the_failed_one(raft_cluster: RaftCluster) -> None:

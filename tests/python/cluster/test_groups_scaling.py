@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Groups while members come, go and hang: drains, readiness, verdicts and revivals."""
 
 import asyncio

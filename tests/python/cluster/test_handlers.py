@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule L7: one table of misbehaving handlers, against all four loops, in asyncio and in `aioraft.sync`."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """What a node lists of its objects, timers and builds, and the series that are made of it."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Jobs that one can follow: ids, results, ordering keys, failed jobs, and handlers that are transactions."""
 
 import asyncio

@@ -121,4 +121,4 @@ async def test_a_repeated_http_request_creates_one_order() -> None:
 async def test_a_key_is_a_string() -> None:
     async with Cluster(1, Adder) as cluster:
         with pytest.raises(TypeError, match=r"key = 17: it must be a string"):
-            await cluster.nodes[0].propose(b"1", key=17)  # type: ignore[call-overload]
+            await cluster.nodes[0].propose(b"1", key=17)

@@ -428,4 +428,4 @@ async def test_listings_and_timeouts_name_the_holder_and_its_note(raft_cluster: 
                 assert election.note.endswith(f", process {os.getpid()}")
                 assert str(election).startswith(f"a client ({election.note!r}) for ")
         with pytest.raises(aioraft.ConfigError, match="note = 7"):
-            one.lock("one", note=7)  # type: ignore[arg-type]
+            one.lock("one", note=7)

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A call that the log repeats gets what is left of its timeout."""
 
 import dataclasses

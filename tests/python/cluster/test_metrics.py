@@ -148,7 +148,7 @@ async def test_elections_leaders_and_peers() -> None:
         follower = await cluster.leader()
         await until(lambda: follower.metrics().elections >= 1, "the new leader's election to be counted")
         for node in others:
-            await until(lambda node=node: node.metrics().leader_changes > changes[node.id], "the change to be counted")  # type: ignore[misc]
+            await until(lambda node=node: node.metrics().leader_changes > changes[node.id], "the change to be counted")
 
 
 @pytest.mark.asyncio

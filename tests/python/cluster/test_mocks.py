@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """What `inspect`, `help` and `unittest.mock` see of the methods of objects."""
 
 import inspect

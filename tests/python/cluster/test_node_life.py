@@ -140,7 +140,7 @@ async def test_an_entry_that_stopped_a_node_is_applied_after_its_restart(tmp_pat
         with pytest.raises(aioraft.FatalError) as caught:
             await node.propose(b"2")
         assert caught.value.outcome is aioraft.Outcome.UNKNOWN
-        assert node.state_machine.total == 1  # type: ignore[attr-defined]
+        assert node.state_machine.total == 1
         for call in (node.read_barrier, node.ready, node.wait_for_leader):
             with pytest.raises(aioraft.FatalError) as caught:
                 await call()

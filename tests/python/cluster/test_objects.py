@@ -34,11 +34,11 @@ class Ledger(aioraft.Replicated):
 
     @aioraft.command
     def nest(self) -> None:
-        self.add(1)  # type: ignore[unused-coroutine]
+        self.add(1)
 
     @aioraft.command
     def mistyped(self) -> int:
-        return "text"  # type: ignore[return-value]
+        return "text"
 
     @aioraft.command
     def blame_the_system(self) -> None:
@@ -203,9 +203,9 @@ def test_an_object_is_found_by_name_and_type_and_needs_a_started_node() -> None:
         with pytest.raises(aioraft.ConfigError, match=says):
             kind.on(node, name)
     with pytest.raises(aioraft.NodeClosedError, match=r"Counter.add: the node of this object is not started yet"):
-        counter.add(1)  # type: ignore[unused-coroutine]
+        counter.add(1)
     with pytest.raises(aioraft.NodeClosedError, match=r"the object belongs to no node yet"):
-        Counter().add(1)  # type: ignore[unused-coroutine]
+        Counter().add(1)
 
 
 @pytest.mark.asyncio
@@ -272,7 +272,7 @@ class Catalogue(aioraft.Replicated):
     @aioraft.command
     def replace(self, parts: dict[str, Part], *, as_table: bool) -> int:
         before = self.parts
-        self.parts = Table() if as_table else {}  # type: ignore[assignment]
+        self.parts = Table() if as_table else {}
         self.parts.update(parts)
         return len(before)
 

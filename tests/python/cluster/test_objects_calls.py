@@ -145,7 +145,7 @@ async def test_timeout_limits_a_call_unless_the_method_has_such_a_parameter() ->
             await hits.add(1, timeout=DEADLINE)
             assert await hits.value(timeout=None, stale=True) > 0
             with pytest.raises(aioraft.ConfigError, match="must be a number of seconds"):
-                await hits.add(timeout="soon")  # type: ignore[arg-type]
+                await hits.add(timeout="soon")
         cluster.partition()
         for one in (cluster.nodes[0], client):
             with pytest.raises(TimeoutError) as passed:
@@ -182,15 +182,15 @@ async def test_a_leadership_that_changes_while_the_node_ends_leaves_no_traceback
 @pytest.mark.parametrize(
     ("make", "says"),
     [
-        (lambda: Objects([Counter()]), "objects = .*: it must be a dict of objects by their names"),  # type: ignore[arg-type]
+        (lambda: Objects([Counter()]), "objects = .*: it must be a dict of objects by their names"),
         (lambda: _node(objects=[Counter()]), "it must be a dict of objects by their names"),
         (lambda: _node(objects=Counter()), "it must be a dict of objects by their names"),
-        (lambda: aioraft.connect("127.0.0.1:1", objects=[Counter()]), "it must be a dict of objects"),  # type: ignore[arg-type]
+        (lambda: aioraft.connect("127.0.0.1:1", objects=[Counter()]), "it must be a dict of objects"),
         (lambda: _node(state_machine=Counter()), r"it is a replicated object, .*objects=\{'its name': Counter\(\)\}"),
-        (lambda: Cluster(3, Counter), r"factory = Counter: .*Cluster\(3, lambda: .*Objects\(\{'its name': Counter\(\)"),  # type: ignore[arg-type]
-        (lambda: Cluster(3, Dict[int]), "factory = Dict: each call makes a replicated object"),  # type: ignore[arg-type]
-        (lambda: Cluster(3, Counter()), "each node needs a state machine of its own"),  # type: ignore[arg-type]
-        (lambda: Simulation(1, 3, Counter, command=[b""]), "factory = Counter: "),  # type: ignore[arg-type]
+        (lambda: Cluster(3, Counter), r"factory = Counter: .*Cluster\(3, lambda: .*Objects\(\{'its name': Counter\(\)"),
+        (lambda: Cluster(3, Dict[int]), "factory = Dict: each call makes a replicated object"),
+        (lambda: Cluster(3, Counter()), "each node needs a state machine of its own"),
+        (lambda: Simulation(1, 3, Counter, command=[b""]), "factory = Counter: "),
     ],
 )
 def test_objects_passed_in_the_wrong_form_are_refused(make: Callable[[], object], says: str) -> None:

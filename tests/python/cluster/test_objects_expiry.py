@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Keys of a `Dict` that go by themselves: `ttl` and `expire`, dates, and caches."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Reading many keys: `get_many`, pages, `scan` and `count`."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The switch of a former release's objects, and its clients. tests/upgrade does this with that release itself."""
 
 import asyncio

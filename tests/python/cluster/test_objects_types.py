@@ -112,7 +112,7 @@ async def test_declared_exceptions_reach_a_client_with_their_attributes() -> Non
 def test_only_exceptions_that_are_results_can_be_declared() -> None:
     for raises, says in ((PermissionError, "fault of one node"), (int, "class of exceptions")):
         with pytest.raises(aioraft.ConfigError, match=says):
-            aioraft.command(raises=raises)(lambda self: None)  # type: ignore[arg-type]
+            aioraft.command(raises=raises)(lambda self: None)
 
 
 def test_threads_get_models_and_declared_exceptions() -> None:
@@ -161,9 +161,9 @@ async def test_a_node_with_other_types_sends_nothing_until_the_former_build_is_g
         for node in cluster.nodes:
             await node.read_barrier()
         first = cluster.nodes[0]
-        await until(lambda: len(first.state_machine._known_commands.nodes) == 3, "all notes")  # type: ignore[attr-defined]
+        await until(lambda: len(first.state_machine._known_commands.nodes) == 3, "all notes")
         new = await cluster.add()
-        await until(lambda: len(new.state_machine._known_commands.nodes) == 4, "its note")  # type: ignore[attr-defined]
+        await until(lambda: len(new.state_machine._known_commands.nodes) == 4, "its note")
         with pytest.raises(aioraft.ProposalTimeoutError, match=r"node 1 and node 2 and node 3: Item.count is gone"):
             await items_on(new, Renamed).put("a", Renamed("bolt", 7), timeout=0.5)
         await first.promote(new.id)

@@ -41,7 +41,7 @@ CALLS: dict[str, Call] = {
     "every": lambda node: exhaust(node.every(1, name="one")),
     "cron": lambda node: exhaust(node.cron("* * * * *", name="one")),
     "propose": lambda node: node.propose(b"1"),
-    "what cannot be proposed": lambda node: node.propose("1"),  # type: ignore[call-overload]
+    "what cannot be proposed": lambda node: node.propose("1"),
     "propose_many": lambda node: node.propose_many([b"1"]),
     "query": lambda node: node.query(b""),
     "read_barrier": lambda node: node.read_barrier(),

@@ -74,7 +74,7 @@ async def test_a_bad_item_refuses_the_whole_list() -> None:
         await node.propose_many([b"1"] * 2000 + [bytes(9 << 20)])
     for count in (3, 2000):
         with pytest.raises(TypeError, match=rf"items\[{count}\] is a str, not bytes.*nothing was proposed"):
-            await node.propose_many([b"1"] * count + ["text"])  # type: ignore[list-item]
+            await node.propose_many([b"1"] * count + ["text"])
     assert core.proposed == []
 
 
@@ -130,4 +130,4 @@ async def test_bytes_bytearray_and_memoryview_are_accepted() -> None:
             with pytest.raises(
                 TypeError, match=rf"a proposal is bytes, a bytearray or a memoryview of bytes, .*{says}"
             ):
-                await node.propose(wrong)  # type: ignore[arg-type]
+                await node.propose(wrong)

@@ -260,7 +260,7 @@ async def test_payloads_are_not_shown(all_logs: pytest.LogCaptureFixture) -> Non
         running = await cluster.leader()
         with pytest.raises(aioraft.ApplyError):
             await running.propose(b"secret")  # not a number, so `apply` raises
-        for call in (running.propose_many(["secret"]), running.query("secret")):  # type: ignore[list-item, call-overload]
+        for call in (running.propose_many(["secret"]), running.query("secret")):
             with pytest.raises(TypeError) as refused:
                 await call
             assert "secret" not in str(refused.value)

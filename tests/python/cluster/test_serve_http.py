@@ -10,7 +10,7 @@ import urllib.parse
 from collections.abc import AsyncIterator
 from typing import Any
 
-import jsonschema  # type: ignore[import-untyped]  # it has no types
+import jsonschema  # it has no types
 import pytest
 import pytest_asyncio
 from aiohttp import ClientSession, web

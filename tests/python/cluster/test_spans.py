@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The spans of the Rust core reach the logger `aioraft.spans`, with their durations."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule L7 for blocking jobs: `current_job().cancelled` tells a thread of every reason to stop."""
 
 import concurrent.futures

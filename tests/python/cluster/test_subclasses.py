@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule E15 for clients, groups and new members: subclasses, and keys of an enum."""
 
 import asyncio

@@ -95,7 +95,7 @@ def test_all_kinds_of_calls(cluster: aioraft.sync.Calls[int]) -> None:
         cluster.propose(b"fail")
     assert isinstance(failed.value.__cause__, ValueError)
     with pytest.raises(TypeError, match="str"):
-        cluster.propose("1")  # type: ignore[call-overload]
+        cluster.propose("1")
 
 
 def test_calls_that_only_nodes_have(node: aioraft.sync.Node[int]) -> None:
@@ -125,7 +125,7 @@ def test_objects(cluster: aioraft.sync.Calls[int]) -> None:
     with pytest.raises(aioraft.ConfigError, match="that is a "):
         cluster.object(Counter, "prices").add()
     with pytest.raises(aioraft.ConfigError, match="it must be a Replicated class"):
-        cluster.object(dict, "prices")  # type: ignore[type-var]
+        cluster.object(dict, "prices")
 
 
 def test_any_number_of_threads(node: aioraft.sync.Node[int]) -> None:

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Whatever takes a node takes one of aioraft.sync, whose event loop runs on another thread than the caller's."""
 
 import asyncio

@@ -99,7 +99,7 @@ def test_every_call_is_applied_once_beside_scrapes_and_collections(is_client: bo
         return results
 
     def scrape() -> None:
-        assert node._per_process.runner().service.metrics().locks.lost == 0  # type: ignore[attr-defined]
+        assert node._per_process.runner().service.metrics().locks.lost == 0
         began = time.thread_time()
         gc.collect(0)  # without the GIL there are no generations: all threads stop while the whole heap is scanned
         time.sleep(0.02 + 4 * (time.thread_time() - began))

@@ -216,7 +216,7 @@ async def test_invalid_arguments_are_refused_at_once(raft_cluster: RaftCluster) 
             with pytest.raises(aioraft.ConfigError, match=said):
                 node.every(**{"interval": 1, "name": "beat", **arguments})
         with pytest.raises(aioraft.ConfigError, match="tz = 'UTC'"):
-            node.cron("* * * * *", name="beat", tz="UTC")  # type: ignore[arg-type]
+            node.cron("* * * * *", name="beat", tz="UTC")
 
 
 # By the wall clock

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`Topic`: every subscriber gets its messages once and in order, or an error (rule U1)."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """In a transaction, each query answers as it does after the commit, or is refused."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """What reading costs a transaction, and what it costs others."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule X6: a write that a transaction's function makes without `t.on` is not multiplied.
 
 Rule X7: such a read loses no update. Both draw a warning.

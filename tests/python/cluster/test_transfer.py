@@ -63,7 +63,7 @@ async def test_a_call_that_cannot_succeed_says_what_to_do(raft_cluster: RaftClus
         with pytest.raises(aioraft.TransferError, match=r"node 9 is not a voting member: name one of \[1, 2, 3\]"):
             await leader.transfer_leader(9)
         with pytest.raises(aioraft.ConfigError, match="to = 'one'"):
-            await leader.transfer_leader("one")  # type: ignore[arg-type] # pyright: ignore[reportArgumentType]
+            await leader.transfer_leader("one")  # pyright: ignore[reportArgumentType]
         with pytest.raises(aioraft.TransferTimeoutError, match="timeout = 0"):
             await leader.transfer_leader(timeout=0)
         assert await leader.transfer_leader(leader.id) == leader.id

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`result=` of `propose` and `query` gives the same value, or the same error, on every way."""
 
 import contextlib

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A watch moves without a gap, a wait for a key runs for that key alone, and ended waits leave nothing."""
 
 import asyncio

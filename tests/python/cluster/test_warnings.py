@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Ordinary use that could lose data, or run a job twice, is warned of."""
 
 import signal

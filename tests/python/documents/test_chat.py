@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """examples/chat.py: browsers get every message once, while processes are killed or frozen."""
 
 import asyncio

@@ -15,7 +15,7 @@ import textwrap
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-import kubernetes_validate  # type: ignore[import-untyped]  # it has no types
+import kubernetes_validate  # it has no types
 import pytest
 import pytest_asyncio
 from aiohttp import ClientConnectorError

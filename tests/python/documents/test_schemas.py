@@ -9,7 +9,7 @@ import importlib.resources
 import json
 from typing import Any
 
-import jsonschema  # type: ignore[import-untyped]  # it has no types
+import jsonschema  # it has no types
 import pytest
 import yaml
 

@@ -22,7 +22,7 @@ UNIT = FOLDER / "aioraft.service"
 
 def service() -> configparser.SectionProxy:
     unit = configparser.ConfigParser(interpolation=None, delimiters="=")
-    unit.optionxform = str  # type: ignore[assignment, method-assign]  # keys keep their case
+    unit.optionxform = str  # keys keep their case
     unit.read(UNIT)
     assert unit.sections() == ["Unit", "Service", "Install"]
     return unit["Service"]

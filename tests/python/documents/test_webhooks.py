@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """examples/webhooks.py delivers each request once and in order, and keeps what it cannot deliver."""
 
 import json

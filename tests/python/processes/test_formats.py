@@ -279,7 +279,7 @@ async def test_stored_keys_keep_their_results_and_fingerprints(tmp_path: pathlib
 async def test_a_stored_export_with_shapes_is_migrated(tmp_path: pathlib.Path) -> None:
     file, _ = unpacked(make_archive.HERE / "shapes-export-3.tar.gz", tmp_path, "export.jsonl")
     new = migrated(record(name=str, amount=int), doubled)
-    items = Dict[new]()  # type: ignore[valid-type]
+    items = Dict[new]()
     async with make_archive.node_with(tmp_path / "data", items=items) as node:
         await asyncio.to_thread(_cli.main, ["import", str(file), "--node", node.address, "--cluster", node.cluster])
         assert await items.items() == {"a": new("bolt", 14)}

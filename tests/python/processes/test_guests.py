@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`from_env` leaves a program its signals, its forks and its threads, and makes no script a member."""
 
 import os

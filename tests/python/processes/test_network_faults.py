@@ -228,7 +228,7 @@ async def test_nodes_of_two_clusters_refuse_each_other(nodes: Nodes) -> None:
     await nodes.both_say(1, 2, 'node 2 belongs to cluster "other", this is cluster "default"')
     await nodes.both_say(1, 2, 'node 1 belongs to cluster "default", this is cluster "other"')
     for node, peer in ((one, 2), (two, 1)):
-        await until(lambda node=node, peer=peer: "check cluster=" in trouble(node, peer), "the status to say so")  # type: ignore[misc]
+        await until(lambda node=node, peer=peer: "check cluster=" in trouble(node, peer), "the status to say so")
 
 
 async def test_nodes_with_different_members_refuse_each_other(nodes: Nodes) -> None:
@@ -313,7 +313,7 @@ async def test_a_rolled_back_directory_is_refused_even_after_the_peers_restart(n
     back = await nodes.start(3)
     for peer in (1, 2):
         await nodes.both_say(peer, 3, sentence)
-        await until(lambda peer=peer: sentence in trouble(back, peer), "its status to say so")  # type: ignore[misc]
+        await until(lambda peer=peer: sentence in trouble(back, peer), "its status to say so")
     await one.propose(b"1")
     assert back.status().commit < one.status().commit
 

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Five nodes and a client go through five releases under load, forwards and back. The scenario `rollbacks` has more."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A worker beside a suspended node, in a cluster with TLS."""
 
 import asyncio

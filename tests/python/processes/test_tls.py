@@ -316,7 +316,7 @@ async def test_fields_are_checked() -> None:
         async with nodes({1: aioraft.TLS(ca="ca.pem")}):
             pass
     with pytest.raises(aioraft.ConfigError, match=r"Config\.tls = 'ca\.pem'"):
-        aioraft.Config(tls="ca.pem")  # type: ignore[arg-type]
+        aioraft.Config(tls="ca.pem")
     with pytest.raises(aioraft.ConfigError, match="insecure = True with tls"):
         aioraft.Config(tls=aioraft.TLS(ca="ca", cert="cert", key="key"), insecure=True)
 

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft.opentelemetry`. Run as a program, this is a worker without an event loop, which prints its spans."""
 
 import asyncio

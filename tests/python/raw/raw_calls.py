@@ -305,9 +305,9 @@ def call_over_lies(seed: int, nodes: int) -> int:
         state = raw.ConfState(voters=some(), learners=some(), voters_outgoing=some())
         change = raw.ConfChangeSingle(change_type=raw.ConfChangeType(rng.randrange(3)), node_id=rng.randrange(6))
         work: list[Callable[[], object]] = [
-            lambda acked=acked: raw.MajorityConfig(some()).committed_index(acked, acked),  # type: ignore[misc]
-            lambda acked=acked: raw.JointConfig(some(), some()).committed_index(acked),  # type: ignore[misc]
-            lambda state=state, one=change: raw.Changer(raw.restore(state)).enter_joint([one], auto_leave=True),  # type: ignore[misc]
+            lambda acked=acked: raw.MajorityConfig(some()).committed_index(acked, acked),
+            lambda acked=acked: raw.JointConfig(some(), some()).committed_index(acked),
+            lambda state=state, one=change: raw.Changer(raw.restore(state)).enter_joint([one], auto_leave=True),
         ]
         try:
             node = raw.RawNode(raw.Config(id=1, max_inflight_msgs=3), Liar(rng))
@@ -316,10 +316,10 @@ def call_over_lies(seed: int, nodes: int) -> int:
         steps: list[Callable[[], object]] = [
             node.campaign,
             node.tick,
-            lambda node=node: node.step(message()),  # type: ignore[misc]
-            lambda node=node: node.propose(b"x"),  # type: ignore[misc]
-            lambda node=node: node.advance(node.ready()),  # type: ignore[misc]
-            lambda node=node: node.raft.log.find_conflict_by_term(rng.choice(NUMBERS), 1),  # type: ignore[misc]
+            lambda node=node: node.step(message()),
+            lambda node=node: node.propose(b"x"),
+            lambda node=node: node.advance(node.ready()),
+            lambda node=node: node.raft.log.find_conflict_by_term(rng.choice(NUMBERS), 1),
             node.raft.log.all_entries,
         ]
         for call in (*work, *rng.choices(steps, k=30)):

@@ -55,7 +55,7 @@ class Cluster:
     def start(self, id: int, memory: raw.MemStorage | None = None, **settings: int) -> raw.RawNode:
         """Start or restart a node from its storage."""
         memory = self.memories.setdefault(id, memory or raw.MemStorage())
-        config = raw.Config(id=id, **{**self.settings, **settings})  # type: ignore[arg-type]
+        config = raw.Config(id=id, **{**self.settings, **settings})
         self.nodes[id] = raw.RawNode(config, self.wrap(memory))
         return self.nodes[id]
 

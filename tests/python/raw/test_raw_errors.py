@@ -168,7 +168,7 @@ def test_a_storage_may_not_compare_a_ready_during_advance() -> None:
 
 def test_a_cycle_of_node_and_storage_is_garbage_collected() -> None:
     storage = Recorder(raw.MemStorage(raw.ConfState(voters=[1])))
-    storage.node = node_with(storage)  # type: ignore[attr-defined]
+    storage.node = node_with(storage)
     gone = weakref.ref(storage)
     del storage
     gc.collect()
@@ -251,7 +251,7 @@ def test_each_refusal_has_its_own_exception() -> None:
     with pytest.raises(raw.RequestSnapshotDroppedError):
         node.request_snapshot()
     with pytest.raises(raw.ConfChangeError):
-        change = raw.ConfChangeV2(changes=[raw.ConfChangeSingle(node_id=id, change_type=1) for id in (1, 2)])  # type: ignore[arg-type]
+        change = raw.ConfChangeV2(changes=[raw.ConfChangeSingle(node_id=id, change_type=1) for id in (1, 2)])
         node.apply_conf_change(change)
     assert issubclass(raw.RawError, Exception)
 

@@ -98,7 +98,7 @@ def test_the_bytes_are_those_of_other_raft_rs_nodes(value: Any, written: str) ->
 def test_values_are_immutable_and_hashable() -> None:
     one = raw.Entry(term=1, index=2, data=b"x")
     with pytest.raises(AttributeError):
-        one.term = 5  # type: ignore[misc]
+        one.term = 5
     other = one.replace(term=5)
     assert (one.term, other.term, other.data) == (1, 5, b"x")
     assert raw.Message(entries=[one]).entries == (one,)
@@ -132,9 +132,9 @@ def test_invalid_protobuf_is_refused(kind: type[raw.Entry] | type[raw.Message], 
 
 
 def test_an_unknown_message_type_is_refused() -> None:
-    assert raw.Message(msg_type=3).msg_type is MessageType.APPEND  # type: ignore[arg-type]
+    assert raw.Message(msg_type=3).msg_type is MessageType.APPEND
     with pytest.raises(ValueError, match="19 is not a valid MessageType"):
-        raw.Message(msg_type=19)  # type: ignore[arg-type]
+        raw.Message(msg_type=19)
 
 
 def test_a_ready_can_be_compared_pickled_and_constructed() -> None:
@@ -247,9 +247,9 @@ def test_an_invalid_argument_is_reported_in_python_terms() -> None:
     node = raw.RawNode(raw.Config(id=1), raw.MemStorage(raw.ConfState(voters=[1])))
     node.campaign()
     with pytest.raises(TypeError, match="expected bytes, not <class 'str'>"):
-        node.propose("text")  # type: ignore[arg-type]
+        node.propose("text")
     with pytest.raises(TypeError, match="ConfChangeV2 is needed, not <class 'bytes'>; `decode`"):
-        node.apply_conf_change(b"")  # type: ignore[arg-type]
+        node.apply_conf_change(b"")
     with pytest.raises(raw.ConfigInvalidError, match=r"Config.id: can't convert negative"):
         raw.Config(id=-1)
 
@@ -291,4 +291,4 @@ def test_a_config_that_cannot_work_says_why() -> None:
         ({"id": 1, "read_only_option": raw.ReadOnlyOption.LEASE_BASED}, "check_quorum"),
     ):
         with pytest.raises(raw.ConfigInvalidError, match=reason):
-            raw.Config(**settings)  # type: ignore[arg-type]
+            raw.Config(**settings)

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Runs the scenarios with many seeds (`make sim-python`), or looks for their planted bugs (`make sim-mutants`)."""
 
 import argparse

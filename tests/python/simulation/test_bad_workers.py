@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rules J3 and L8: a bad worker or a bad job does not ruin the good ones. All times are virtual."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Drains and the ends of new members never cost the majority: `from_env` in virtual time."""
 
 import asyncio

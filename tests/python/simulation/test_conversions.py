@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Values, messages and kept results take one translation; and a new build is tried before it is accepted (rule E8)."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rules E13 and E14: `aioraft.added` and `aioraft.removed` through canaries, deployments and rollbacks."""
 
 import asyncio

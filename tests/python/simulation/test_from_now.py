@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Where `commits()` and `subscribe()` begin without `after` (rule C7), and what that costs the writes."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rules J3 to J5, and L7: retries, a full store, ids, transactions on one job, and the end of lost work."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule E15: an object keeps what it can do, whatever class a deployment gives it."""
 
 import asyncio

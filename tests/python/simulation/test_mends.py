@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule R2: mended commands take effect at one index. `tests/upgrade/test_lists.py` has a real former release."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Restarts whose times are exact, because they are virtual."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A worker uses another member while its own node cannot serve, and then returns."""
 
 import asyncio

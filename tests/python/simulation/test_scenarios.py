@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The scenarios, with fixed seeds. `make sim-python` runs new ones."""
 
 import logging

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Copies that differ are reported although no command follows, and so is a defect that has caused it."""
 
 import asyncio

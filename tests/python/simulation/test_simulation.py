@@ -233,7 +233,7 @@ def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
         def __eq__(self, other: object) -> bool:
             return isinstance(other, Pickled) and self.items == other.items
 
-        __hash__ = None  # type: ignore[assignment]
+        __hash__ = None
 
     assert (run(Pickled).snapshots or 0) > 1
 
@@ -620,7 +620,7 @@ def test_invalid_arguments_are_refused() -> None:
     with pytest.raises(ValueError, match="positive number"):
         Simulation(1, 3, Stock, command=NUMBERS).run(seconds=0)
     with pytest.raises(TypeError, match="a command is bytes"):
-        Simulation(1, 3, Stock, command=lambda rng: "text").run()  # type: ignore[arg-type, return-value]
+        Simulation(1, 3, Stock, command=lambda rng: "text").run()
     with pytest.raises(ValueError, match="1048577 bytes"):
         Simulation(1, 3, Adder, command=[b"1" * ((1 << 20) + 1)]).run()
     with pytest.raises(aioraft.ConfigError, match="belongs to another node"):

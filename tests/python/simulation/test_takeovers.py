@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The workers of one machine, in virtual time: the locks of killed ones, and workers that hang or cannot start."""
 
 import asyncio

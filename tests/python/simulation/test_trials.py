@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule E8 with many values: a node tries its new type in steps, and is not ready before its verdict."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft.deterministic`: a `Table` runs a hook whose code does not show that all replicas get the same result."""
 
 import dataclasses

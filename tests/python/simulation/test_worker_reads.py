@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The worker that runs the node reads that node's copy directly, and gets what any other worker gets."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft.testing.World`, and the fixture `raft_world`."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A `World` strikes at the application's calls, tells of them, and fails an application that does not recover."""
 
 import asyncio

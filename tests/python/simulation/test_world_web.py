@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Web applications in a `World`."""
 
 import asyncio

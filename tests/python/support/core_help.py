@@ -118,7 +118,7 @@ async def started(
 class WithoutReader(asyncio.SelectorEventLoop):
     """A loop like Windows' proactor, which watches no file descriptors."""
 
-    def add_reader(self, *_: Any) -> None:  # type: ignore[override]
+    def add_reader(self, *_: Any) -> None:
         raise NotImplementedError
 
 
@@ -158,7 +158,7 @@ def on_every_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..
 
     given = inspect.signature(test)
     kind = inspect.Parameter("loop_kind", inspect.Parameter.POSITIONAL_OR_KEYWORD)
-    wrapped.__signature__ = given.replace(parameters=[kind, *given.parameters.values()])  # type: ignore[attr-defined]
+    wrapped.__signature__ = given.replace(parameters=[kind, *given.parameters.values()])
     parametrized: Callable[..., None] = pytest.mark.parametrize("loop_kind", LOOPS)(wrapped)
     return parametrized
 

@@ -265,7 +265,7 @@ def end_while_sleeping(kind: str, work: Callable[[Callable[[Any], None]], Awaita
         await work(sleep)
 
     threading.Thread(target=run, args=(kind, main()), daemon=True).start()
-    sys.slow_to_finalize = SlowToFinalize()  # type: ignore[attr-defined]
+    sys.slow_to_finalize = SlowToFinalize()
     assert sleeping.wait(DEADLINE)
     say_done()
 

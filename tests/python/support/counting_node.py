@@ -313,7 +313,7 @@ async def main(
 
 def configured(*, tls: dict[str, str] | None = None, **settings: Any) -> aioraft.Config:
     """Build a `Config` from the settings on the command line."""
-    return aioraft.Config(tls=None if tls is None else aioraft.TLS(**tls), **settings)  # type: ignore[arg-type]
+    return aioraft.Config(tls=None if tls is None else aioraft.TLS(**tls), **settings)
 
 
 def given() -> dict[str, Any]:

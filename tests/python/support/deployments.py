@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A cluster whose nodes are restarted with other builds."""
 
 import contextlib

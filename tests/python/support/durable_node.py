@@ -45,7 +45,7 @@ class Watched(Accounts):
 
 
 class WithWholeSnapshots(Watched):
-    make_durable = aioraft.StateMachine.make_durable  # type: ignore[assignment]
+    make_durable = aioraft.StateMachine.make_durable
 
 
 async def credit(node: aioraft.Node[int], account: str) -> None:

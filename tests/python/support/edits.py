@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Releases of an application whose orders are counters, and the account that shows whether one is lost.
 
 A counter is known by its first name. Orders gain fields and their customers lose some, so no two edits look like a

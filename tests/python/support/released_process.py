@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A node or client of one `Release`, which counts until SIGTERM. It prints each call before and after it is made."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A worker that holds a lock. For each line of its input it counts, and prints the totals and where it is served."""
 
 import asyncio

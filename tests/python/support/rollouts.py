@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A service under `Node.from_env` in a `World`, whose machines get other builds."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A service under `from_env` in virtual time, whose machines a script restarts with other builds."""
 
 import asyncio

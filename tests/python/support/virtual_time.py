@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Runs a test with the marker `virtual` on the simulator's clock, disks and network (src/sim/hosted/loopback.rs)."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Imports the modules on its command line, and forks for each request on standard input (see `warm_starts.py`)."""
 
 import gc

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Starts `python FILE` and `python -m aioraft` as forks of an interpreter that has imported aioraft (`warm_python.py`).
 
 Tests start a thousand such processes, most of which spend more time on imports than on their work. A fork becomes a

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Seeded chains of releases. Each reads what all former ones have stored, and the last also their export and backup."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The command line and the catalog: `switch`, `drop`, `status`, and the export of values with several shapes."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft drain`, while its node moves to another worker."""
 
 import argparse

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """What `aioraft export` writes, `aioraft import` reads, with equal values."""
 
 import datetime

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft import` into types that have changed since the export: it migrates, or refuses."""
 
 import enum

@@ -238,7 +238,7 @@ async def test_redirects_are_limited_and_the_error_names_a_leader_that_refuses(
     assert asked == ["a:1", "b:2", "a:1", "b:2"]
     # A request that may have taken effect is not repeated at another node.
     for kind, status in (("lost", Status.UNKNOWN), ("unknown", Status.UNKNOWN), ("timed-out", Status.TIMED_OUT)):
-        answers |= {"a:1": AdminError("it is unclear", kind), "b:2": 2}  # type: ignore[arg-type]
+        answers |= {"a:1": AdminError("it is unclear", kind), "b:2": 2}
         asked.clear()
         assert _cli.main(["transfer", "--node", "a:1,b:2"]) == status
         assert asked == ["a:1"]

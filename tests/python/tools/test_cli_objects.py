@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft objects`, `show` and `failed`, and the same through the admin application."""
 
 import asyncio

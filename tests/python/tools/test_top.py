@@ -79,7 +79,7 @@ def node_answer(
         group_health=None,
         peers=peers,
     )
-    status.update(more)  # type: ignore[typeddict-item]  # the test's overrides
+    status.update(more)  # the test's overrides
     return NodeAnswer(at, status, Members(leader=leader, incarnation=0, members=[member(it) for it in (1, 2, 3)]))
 
 
@@ -125,7 +125,7 @@ def test_three_healthy_nodes() -> None:
 
 def test_leaderless_and_failed_groups_are_counted() -> None:
     def counts(**more: int) -> CountedGroups:
-        return CountedGroups(**{"known": 7, "copies": 7, "led": 2, "leaderless": 0, "failed": 0, **more})  # type: ignore[typeddict-item]
+        return CountedGroups(**{"known": 7, "copies": 7, "led": 2, "leaderless": 0, "failed": 0, **more})
 
     def three(*groups: CountedGroups | None) -> str:
         return shown(

@@ -477,7 +477,7 @@ async def test_claims_that_wait_for_a_renewal_are_woken_in_small_batches(clock: 
         for index, (_, future) in enumerate(asked, 1):
             _answer(future, 7)
             if index % 100 == 0:  # answers come in slices
-                await iterations.until(lambda count=index: len(claims._awaiting_renewal) == count)  # type: ignore[misc]
+                await iterations.until(lambda count=index: len(claims._awaiting_renewal) == count)
         core.heal()
         await iterations.until(lambda: claims.metrics().held == len(acquiring))
     iterations.check()

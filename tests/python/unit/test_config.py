@@ -22,7 +22,7 @@ COUNTS = [field.name for field in dataclasses.fields(aioraft.Config) if field.na
 def test_defaults_are_valid_and_frozen() -> None:
     config = aioraft.Config()
     with pytest.raises(dataclasses.FrozenInstanceError):
-        config.insecure = True  # type: ignore[misc]
+        config.insecure = True
 
 
 @pytest.mark.parametrize("field", SECONDS)
@@ -36,7 +36,7 @@ def test_seconds_are_checked(field: str, value: Any) -> None:
 @pytest.mark.parametrize("value", [1.5, "1", True, -1, None, 2**60, 10**5000], ids=safe_repr)
 def test_counts_are_checked(field: str, value: Any) -> None:
     if value is None and field in OPTIONAL:
-        assert getattr(aioraft.Config(**{field: value}), field) is None  # type: ignore[arg-type]
+        assert getattr(aioraft.Config(**{field: value}), field) is None
         return
     with pytest.raises(aioraft.ConfigError, match=rf"Config\.{field} = .*whole number"):
         aioraft.Config(**{field: value})
@@ -48,17 +48,17 @@ def test_call_timeouts_and_snapshot_thresholds_may_be_none_but_not_close_timeout
     with pytest.raises(aioraft.ConfigError, match=r"snapshot_bytes = 1: .* or None"):
         aioraft.Config(snapshot_bytes=1)
     with pytest.raises(aioraft.ConfigError, match=r"close_timeout = None"):
-        aioraft.Config(close_timeout=None)  # type: ignore[arg-type]
+        aioraft.Config(close_timeout=None)
 
 
 def test_insecure_must_be_a_bool() -> None:
     with pytest.raises(aioraft.ConfigError, match="insecure = 1"):
-        aioraft.Config(insecure=1)  # type: ignore[arg-type]
+        aioraft.Config(insecure=1)
 
 
 def test_releasing_locks_on_exit_is_on_or_off() -> None:
     with pytest.raises(aioraft.ConfigError, match=r"release_locks_on_exit = 'no': .*True or False"):
-        aioraft.Config(release_locks_on_exit="no")  # type: ignore[arg-type]
+        aioraft.Config(release_locks_on_exit="no")
 
 
 def test_admin_from_is_localhost_or_anywhere() -> None:
@@ -66,7 +66,7 @@ def test_admin_from_is_localhost_or_anywhere() -> None:
     assert aioraft.Config(admin_from="anywhere").admin_from == "anywhere"
     for value in ("loopback", "", None, True):
         with pytest.raises(aioraft.ConfigError, match=r"Config\.admin_from = .*'localhost' or 'anywhere'"):
-            aioraft.Config(admin_from=value)  # type: ignore[arg-type]
+            aioraft.Config(admin_from=value)
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ def test_admin_from_is_localhost_or_anywhere() -> None:
 def test_a_value_that_looks_like_milliseconds_causes_a_warning(field: str, value: float, seconds: str) -> None:
     asked = rf"^Config\.{field} = {value} means {value} seconds: write {seconds} if milliseconds were meant$"
     with pytest.warns(UserWarning, match=asked) as found:
-        assert getattr(aioraft.Config(**{field: value}), field) == value  # type: ignore[arg-type]
+        assert getattr(aioraft.Config(**{field: value}), field) == value
     assert found[0].filename == __file__
 
 
@@ -123,7 +123,7 @@ def test_an_election_takes_several_lost_heartbeats() -> None:
 @pytest.mark.parametrize("limit", ["max_pending_bytes", "max_uncommitted_bytes"])
 def test_byte_limits_must_allow_the_longest_command(limit: str) -> None:
     with pytest.raises(aioraft.ConfigError, match=rf"Config\.{limit} = 4096 .* at least 8388608"):
-        aioraft.Config(**{limit: 4096})  # type: ignore[arg-type]
+        aioraft.Config(**{limit: 4096})
 
 
 def test_the_settings_for_long_distances_are_valid() -> None:

@@ -66,7 +66,7 @@ async def test_a_refused_call_proposes_nothing() -> None:
     for call, kind in (
         (lambda: core.propose(text, None), TypeError),
         (lambda: core.propose_many([b"1", text], None), TypeError),
-        (lambda: core.propose_many(7, None), TypeError),  # type: ignore[arg-type]
+        (lambda: core.propose_many(7, None), TypeError),
         (lambda: core.propose_many(broken(), None), LookupError),
         (lambda: core.propose(bytes(9 << 20), None), aioraft.ProposalTooLargeError),
         (lambda: core.propose_many([b"1", bytes(9 << 20)], None), aioraft.ProposalTooLargeError),
@@ -584,7 +584,7 @@ async def test_results_and_exceptions_are_freed() -> None:
         tokens.append(weakref.ref(token))
         if entry.data == b"raise":
             error = ValueError("no")
-            error.token = token  # type: ignore[attr-defined]
+            error.token = token
             raise error
         return token
 

@@ -431,7 +431,7 @@ def test_no_entry_is_skipped_if_ctrl_c_comes_between_two_slices() -> None:
     class Interrupted(WithoutReader):
         interrupts = False
 
-        def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:  # type: ignore[override]
+        def call_soon(self, callback: Any, *args: Any, context: Any = None) -> asyncio.Handle:
             handle = super().call_soon(callback, *args, context=context)
             if self.interrupts and getattr(callback, "__name__", "") == "_drain":
                 self.interrupts = False

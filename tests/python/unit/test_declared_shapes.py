@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`aioraft.added` and `aioraft.removed` for single values, in each kind of class and in each place of a type."""
 
 import collections

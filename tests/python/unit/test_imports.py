@@ -78,10 +78,15 @@ def test_dir_and_star_import_work_before_any_name_is_used() -> None:
     shown = "import aioraft; assert set(aioraft.__all__) < set(dir(aioraft)); from aioraft import *; Node"
     loaded_by(shown)
     with pytest.raises(AttributeError, match="module 'aioraft' has no attribute 'Nod'"):
-        _ = aioraft.Nod  # type: ignore[attr-defined]
+        _ = aioraft.Nod
     with pytest.raises(ImportError, match="cannot import name 'Nod'"):
-        from aioraft import Nod  # type: ignore[attr-defined]  # noqa: F401
+        from aioraft import Nod  # noqa: F401
 
 
 def test_a_former_pickle_of_the_class_table_is_read() -> None:
     assert pickle.loads(b"caioraft.objects._values\nTable\n.") is aioraft.objects.Table
+
+
+def test_pickles_of_the_last_release_find_the_classes_of_results():
+    for module, name in ("_jobs", "Job"), ("_messages", "Message"), ("_waiting", "Update"), ("_table", "Table"):
+        assert pickle.loads(f"caioraft.objects.{module}\n{name}\n.".encode()) is getattr(aioraft.objects, name)

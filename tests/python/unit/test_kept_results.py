@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The results of jobs, as another build reads them."""
 
 import datetime

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rules E6 and E7 for single values: what a reader gets, and what an overwrite keeps."""
 
 import datetime

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """No secret is shown to operators, wherever it is in a value, and whichever build has stored it."""
 
 from typing import NamedTuple

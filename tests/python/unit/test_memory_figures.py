@@ -247,7 +247,7 @@ def test_a_snapshot_of_large_values_copies_few_at_a_time() -> None:
     machine, value = Objects({"it": Dict[bytes]()}), bytes(MIB // 2)
     for number in range(20):
         machine.apply(aioraft.Entry(1 + number, 1, Dict[bytes].put.encode("it", str(number), value), kind=4))
-    chunks: Any = list(machine.snapshot())  # type: ignore[arg-type]
+    chunks: Any = list(machine.snapshot())
     assert max(map(len, chunks)) < 2 * MIB
     Objects({"it": (restored := Dict[bytes]())}).restore(iter(chunks))
     assert list(restored._items.items()) == [(str(number), value) for number in range(20)]

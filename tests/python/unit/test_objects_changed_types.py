@@ -126,7 +126,7 @@ INCOMPATIBLE: dict[str, tuple[Any, Any, Any, str]] = {
     "clock": (Item, BOLT, record(name=str, count=int, at=(int, lambda: int(time.time()))), r"Item.at is new"),
     "retyped": (Item, BOLT, record(name=str, count=str), r"Item.count was int and is str now.*\(Item, version=2\)"),
     "narrowed": (Item, BOLT, record(name=uuid.UUID, count=int), r"Item.name was str and is UUID now"),
-    "nested": (list[Item | None], [BOLT], list[record(name=str, n=(int, 0)) | None], r"Item.count is gone"),  # type: ignore[misc]
+    "nested": (list[Item | None], [BOLT], list[record(name=str, n=(int, 0)) | None], r"Item.count is gone"),
     "builtin": (int, 7, str, r"Dict._items was int and is str now: name the new type"),
     "renumbered": (Size, Size.L, functional(enum.Enum, "Size", "S M L"), r"Size.L would be read as Size.M"),
     "renumbered flag": (Right, ~Right(0), functional(enum.Flag, "Right", "READ ADMIN WRITE"), r"read as Right.ADMIN"),
@@ -150,7 +150,7 @@ def test_another_change_is_refused_with_the_type_the_field_and_the_remedy(change
     old, value, new, says = INCOMPATIBLE[change]
     stored = holding(old, value)
     with pytest.raises(REFUSED, match=says):
-        stored.restart(Dict[new], source)  # type: ignore[valid-type]
+        stored.restart(Dict[new], source)
     read_as(old, stored, source)  # the former build still starts
 
 
@@ -174,7 +174,7 @@ def test_a_type_of_which_nothing_is_stored_can_change_freely() -> None:
     stored = holding(Item, BOLT)
     stored.call("clear")
     new = record(name=str, amount=int)
-    stored.restart(Dict[new], "snapshot")  # type: ignore[valid-type]
+    stored.restart(Dict[new], "snapshot")
     assert stored.call("setdefault", "a", new("nut", 1)) == new("nut", 1)
 
 
@@ -248,13 +248,13 @@ def conversions() -> dict[str, tuple[Any, Any, Any, Any]]:
     labelled = pydantic.create_model("Item", name=(str, ...), count=(label, pydantic.Field(min_length=1)))
     box = record("Box", item=Item)
     return {
-        "inner and outer": (list[box], [box(BOLT)], list[outer], [outer(inner("bolt", 14))]),  # type: ignore[valid-type]
+        "inner and outer": (list[box], [box(BOLT)], list[outer], [outer(inner("bolt", 14))]),
         "from a builtin type": (str, "bolt", text, text("bolt")),
         "to a model": (Item, BOLT, model, model(name="bolt", id=uuid.UUID(int=7))),
         "in a union": (Item | Stop, BOLT, inner | Stop, inner("bolt", 14)),
         "a renamed member": (Start | Stop, Stop(1), Start | halt, halt(1)),
         "to another member": (Start | Stop, Stop(1), Start | leaving | pause, pause(1)),
-        "an enum": (dict[Size, int], {Size.L: 1}, dict[size, int], {size.L: 1}),  # type: ignore[valid-type]
+        "an enum": (dict[Size, int], {Size.L: 1}, dict[size, int], {size.L: 1}),
         "Annotated": (int | None, 7, label | None, "7"),
         "Annotated in a model": (Item, BOLT, labelled, labelled(name="bolt", count="7")),
         "NewType": (float, 0.25, cents, 25),
@@ -281,7 +281,7 @@ def test_the_items_of_a_queue_and_the_keys_of_a_map_are_converted(source: str) -
     for key in (new("bolt", 14), wider("bolt", 7)):
         names = Stored(Map[Item, str])
         names.call("update", {BOLT: "found"})
-        assert names.restart(Map.__class_getitem__((type(key), str)), source).call("pop", key) == "found"  # type: ignore[attr-defined]
+        assert names.restart(Map.__class_getitem__((type(key), str)), source).call("pop", key) == "found"
 
 
 @sources
@@ -348,7 +348,7 @@ def test_the_first_release_refuses_only_snapshots_with_migrations() -> None:
 
     stored = holding(Item, BOLT)
     assert kinds(stored) == ["rows"]
-    assert kinds(stored.restart(Dict[migrated(record(name=str), lambda old: old)], "log")) == ["rows", "migrated"]  # type: ignore[misc]
+    assert kinds(stored.restart(Dict[migrated(record(name=str), lambda old: old)], "log")) == ["rows", "migrated"]
 
 
 def test_a_migration_is_checked_where_it_is_declared() -> None:

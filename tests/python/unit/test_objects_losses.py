@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Rule E5: which values a build holds back for another one, judged by the notes in the log."""
 
 import enum

@@ -226,7 +226,7 @@ def test_a_wrong_argument_is_refused_with_its_place() -> None:
     with pytest.raises(TypeError, match=r"Expected `int`, got `str` - at `order.lines\[0\].count`; nothing was sent"):
         Desk.add.encode("it", wrong)
     with pytest.raises(TypeError, match=r"Expected `Start \| Stop`, got `int` - at `item`"):
-        Queue[Start | Stop].put.encode("it", 5)  # type: ignore[arg-type]
+        Queue[Start | Stop].put.encode("it", 5)
 
 
 def test_models_can_be_nested_as_deeply_as_other_values() -> None:

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """aioraft.objects: values of random types come back as they were put, also from a snapshot, or are refused."""
 
 import dataclasses

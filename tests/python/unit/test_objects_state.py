@@ -93,7 +93,7 @@ def test_what_a_caller_does_with_a_result_changes_no_state() -> None:
     replicas = alone(Store)
     result = replicas.apply(Store.add.encode("it", Item("bolt", [])))
     result.places.append(Place(1, "a"))
-    assert replicas.machines[0].targets["it"].by_name["bolt"].places == []  # type: ignore[attr-defined]
+    assert replicas.machines[0].targets["it"].by_name["bolt"].places == []
 
 
 def test_a_snapshot_does_not_see_later_commands() -> None:
@@ -134,7 +134,7 @@ class Wrong(aioraft.Replicated):
     items: dict[str, int]
 
     def __init__(self) -> None:
-        self.items = {"a": "b"}  # type: ignore[dict-item]
+        self.items = {"a": "b"}
 
 
 class Filled(aioraft.Replicated):
@@ -146,7 +146,7 @@ class Filled(aioraft.Replicated):
 
 class Loading(aioraft.Replicated):
     @aioraft.command
-    def load(self) -> None: ...  # type: ignore[override]
+    def load(self) -> None: ...
 
 
 class Variadic(aioraft.Replicated):
@@ -195,7 +195,7 @@ class Careless(aioraft.Replicated):
 
     @aioraft.command
     def spoil(self) -> None:
-        self.value = "text"  # type: ignore[assignment]
+        self.value = "text"
 
 
 def test_a_command_cannot_add_or_delete_attributes() -> None:
@@ -352,7 +352,7 @@ class Chunked(Adder):
         return iter([b"1", b"23"])
 
     def restore(self, data: Any) -> None:
-        self.total = [data] if isinstance(data, bytes) else list(data)  # type: ignore[assignment]
+        self.total = [data] if isinstance(data, bytes) else list(data)
 
 
 class Whole(Chunked):
@@ -448,7 +448,7 @@ def test_an_unused_object_is_in_no_snapshot() -> None:
     older = Objects({"it": Store()})
     older.restore(iter(snapshot(used.machines[0])))
     used.apply(Careless.spoil.encode("new"))
-    used.machines[0].targets["new"].value = 4  # type: ignore[attr-defined]
+    used.machines[0].targets["new"].value = 4
     with pytest.raises(aioraft.ConfigError, match="holds the object 'new', which this node was not given"):
         older.restore(iter(snapshot(used.machines[0])))
 

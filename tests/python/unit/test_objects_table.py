@@ -143,7 +143,7 @@ def test_a_value_is_changed_by_assignment_only() -> None:
     assert table["a"] == [1]
     assert repr(table) == "Table({'a': [1]})"
     with pytest.raises(TypeError, match="a key of a Table is a str or an int, not float"):
-        table[1.5] = []  # type: ignore[index]
+        table[1.5] = []
 
 
 def test_parts_are_small() -> None:

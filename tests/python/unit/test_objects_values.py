@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """aioraft.objects: what is put is what is read, or it is refused."""
 
 import dataclasses

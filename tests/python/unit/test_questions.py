@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """aioraft._wire._questions: they keep the bytes of released nodes, and are checked against their types."""
 
 import pytest

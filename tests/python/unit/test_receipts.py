@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """`Receipts` against a dict, through snapshots of this format and of format 5."""
 
 import random

@@ -99,7 +99,7 @@ def test_durable_applied_must_return_none_or_index_and_term() -> None:
 
 def test_a_state_machine_needs_apply() -> None:
     with pytest.raises(TypeError, match="apply"):
-        aioraft.StateMachine()  # type: ignore[abstract]
+        aioraft.StateMachine()
 
 
 def test_has_batch_detects_an_override_of_apply_batch() -> None:

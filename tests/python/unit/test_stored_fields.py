@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A migration sees all that is stored, whatever other releases do to the inner types."""
 
 import dataclasses

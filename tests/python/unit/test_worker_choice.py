@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The rule that chooses the node's process, and what it goes by."""
 
 import sys

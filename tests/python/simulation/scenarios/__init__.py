@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Applications that run in `aioraft.testing.World`. Each module has `run(seed)`, which uses only the public API, and
 `BUGS`: patches of aioraft that `run` must find, each with a pattern for its error.
 """

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Jobs on a bad day: a service that is away, a share that always fails, a job that never ends, a narrow next queue, and
 a store that is full at times. Only the bad jobs are set aside, and afterwards all others flow through both queues.
 """

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """The bank of `make chaos`, in a group whose copies move: its transactions are strictly serializable."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A `Dict` becomes a cache, and its keys have dates: all copies drop the same ones, and no date is forgotten."""
 
 import datetime

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Five machines are scaled down to three while their workers are recycled. A drained machine gets no vote again, so the
 others can write after its end, however sudden. One drain is cancelled, and that vote returns.
 """

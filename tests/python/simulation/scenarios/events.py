@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Each subject's messages are numbered by transactions. Subscribers get every number once, or an error that is due."""
 
 import asyncio

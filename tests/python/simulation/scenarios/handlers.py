@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Consumers, shards and a timer whose handlers raise, exit, hang and ignore their cancellation: every job gets done,
 each shard ends up with one runner, and the timer goes on.
 """

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Jobs with ordering keys, whose handlers are transactions, and which fail, stall and are cancelled: each has its effect
 once or, if it was cancelled or set aside, never; and the effects of one key are in the order of their jobs.
 """

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """All processes fill a state beyond its limit: it stays near that, refusals are true, and deleting makes room again."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Copies of groups move while machines come and go: a lock has one holder, and a watch misses nothing."""
 
 import asyncio

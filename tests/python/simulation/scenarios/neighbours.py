@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Workers are busy, blocked and recycled, with and without the node. The others keep their locks and their speed."""
 
 import asyncio

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Members that stay away are forgotten, and join anew: their calls, watches and consumers go on."""
 
 import asyncio

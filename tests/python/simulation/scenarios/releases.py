@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Own classes get a new field, and then a migration: no acknowledged field is lost, and the copies become
 equal although the log is idle after the last restart.
 """

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """A random chain of edits is deployed and rolled back: no node stops, no call is refused, and no field is lost."""
 
 import random

@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Workers take their machine's node over from each other: a call with a key counts once, however often it is made.
 
 Some are scripts, and each has one of two releases. The node settles in a server with the release that was loaded last.

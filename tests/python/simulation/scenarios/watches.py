@@ -1,4 +1,3 @@
-# mypy: ignore-errors
 """Slow clients watch a counter while their nodes fail: each gets every number, and a watched query the last one."""
 
 import asyncio
