@@ -6,15 +6,12 @@ import asyncio
 import functools
 import itertools
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._core import Core
 from .._errors import (
     ApplyError,
-    FatalError,
-    NodeClosedError,
-    Outcome,
     OutcomeUnknownError,
     ReadTimeoutError,
     UnknownFieldError,
@@ -29,12 +26,15 @@ from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, hol
 from ._fences import Holding, fence_of
 from ._lines import Lines
 from ._room import propose_slices, wait_for_room
-from ._route import Call, Outgoing, Plain, Request, Route, Version
+from ._route import Call, Compound, Plain, Request, Route, Version
 from ._starts import STARTING, HeldWrites, Start
 
 __all__ = ["Log"]
 
 T = TypeVar("T")
+
+_NO_FENCE: Final = 0, 0, 0
+"""The fence of a `Compound` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
 
 
 class Log:
@@ -120,13 +120,23 @@ class Log:
             core, budget = route.core or route.started_core(), route.budget
             if route.clock is not None:
                 began = route.clock()
-            outgoing, declined = route.prepare(request), None
+            kind, key, fence, declined = OBJECT, None, None, None
+            if isinstance(request, tuple):
+                outgoing = route.prepare(request)
+            elif isinstance(request, Compound):
+                outgoing, fence = route.prepare(request), _NO_FENCE
+            else:
+                outgoing, kind = (request.data, None, 0, False), APPLICATION
+                if request.key is not None:
+                    deadline = Deadline(seconds, began)
+                    key = encode_key(check_key(request.key), await route.key_lifetime(deadline))
+                    seconds = deadline.seconds()
             while True:
                 if outgoing is None:
                     deadline = deadline or Deadline(seconds, began)
-                    outgoing = await _negotiate(route, request, declined, deadline)
+                    outgoing = await route.negotiate(cast("Call | Compound", request), declined, deadline)
                     seconds = deadline.seconds()
-                data, kind, key, is_unchecked, fence, size_bytes, version = outgoing
+                data, version, size_bytes, is_unchecked = outgoing
                 if STARTING and self.held_writes.must_wait(self, request):
                     data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it
                     deadline = deadline or Deadline(seconds, began)
@@ -136,7 +146,7 @@ class Log:
                     deadline = deadline or Deadline(seconds, began)
                     if core.full:
                         await wait_for_room(core, seconds)
-                    size_bytes = await route.reserve(request, data, version, deadline)
+                    size_bytes = 0 if isinstance(request, Plain) else await route.reserve(request, outgoing, deadline)
                     seconds = deadline.seconds()
                 if holding is not None:
                     fence = fence_of(holding, self.id, core)
@@ -146,7 +156,7 @@ class Log:
                     result = await core.propose_in_task(data, seconds, kind, key, is_unchecked, fence)
                     break
                 except DeclinedError:
-                    outgoing, declined = None, outgoing
+                    outgoing, declined = None, data
                 except ApplyError as error:
                     if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
                         raise error.__cause__ from None
@@ -277,14 +287,3 @@ class Log:
         listed = [*map(holder_from_core, await self.wait(lambda: self.claims().core.locks(LISTED_MAX, name)))]
         # The list may have a newer holder. With the earlier tokens, its end would not count as a change.
         return (*(it.token for it in listed), *(token for _, token in holders[LISTED_MAX:])), listed
-
-
-async def _negotiate(route: Route, request: Request, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
-    try:
-        if not isinstance(request, Plain):
-            return await route.negotiate(request, declined, deadline)
-        key = None if request.key is None else encode_key(check_key(request.key), await route.key_lifetime(deadline))
-        return request.data, APPLICATION, key, False, None, 0, None
-    except (FatalError, NodeClosedError) as error:  # it has not been proposed yet
-        error.outcome = Outcome.NOT_COMMITTED
-        raise

@@ -7,34 +7,31 @@ from __future__ import annotations
 
 import abc
 import asyncio
+import contextlib
 import copy
 import dataclasses
 import functools
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 from .. import _core
 from .._background._loops import Loops
 from .._config import Config
 from .._core import Core
-from .._errors import ApplyError, ConfigError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
+from .._errors import ApplyError, ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._pacing import Deadline
 from .._wire._contents import Page
-from .._wire._entries import APPLICATION, Data
+from .._wire._entries import Data
 from .._wire._moved import CopyMovedError
 from .._wire._questions import Browse, ReadTogether
 from .._wire._transactions import (
-    AS_PARCEL,
-    RECEIPTS,
     Ask,
     Commit,
     Guarded,
     Read,
     Reading,
-    Receipt,
-    decoder_of,
     steps_of,
     with_steps,
 )
@@ -43,7 +40,6 @@ from ._fences import LogId
 
 __all__ = [
     "CHECK_AGAIN_S",
-    "NO_FENCE",
     "Answering",
     "Call",
     "Compound",
@@ -53,6 +49,7 @@ __all__ = [
     "Route",
     "Target",
     "Version",
+    "before_sending",
     "not_sent_error",
     "pause_for_admission",
 ]
@@ -62,9 +59,6 @@ CHECK_AGAIN_S: Final = 0.5
 
 
 _FIRST_PAUSE_S: Final = 0.005
-
-NO_FENCE: Final = 0, 0, 0
-"""The fence of a `Compound` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
 
 T = TypeVar("T")
 
@@ -82,10 +76,6 @@ class Plain:
 
     data: Data
     key: str | None
-
-    def prepare(self) -> Outgoing | None:
-        """A key needs its lifetime, which a client has to ask for."""
-        return (self.data, APPLICATION, None, False, None, 0, None) if self.key is None else None
 
 
 @dataclasses.dataclass(slots=True)
@@ -108,10 +98,9 @@ class Compound:
 
 Request: TypeAlias = Call | Plain | Compound
 
-Outgoing: TypeAlias = tuple[Any, int, bytes | None, bool, tuple[int, int, int] | None, int | None, Version]
-"""An encoded request: `data`, `kind`, `key`, `unchecked` and `fence` of `Core.propose_in_task`; the bytes that it
-counts for while it is in flight, or None if it must wait for them; and the version of a `Call`. A plain tuple, because
-each command makes one."""
+Outgoing: TypeAlias = tuple[Any, Version, int | None, bool]
+"""The data of an entry; the version of a `Call`; the bytes that it counts for while it is in flight, or None if it must
+wait for them; and whether the host has yet to check it. A plain tuple, because each command makes one."""
 
 
 class Answering(Protocol):
@@ -194,14 +183,14 @@ class Route(abc.ABC):
     # The steps of `Log.send`
 
     @abc.abstractmethod
-    def prepare(self, request: Request) -> Outgoing | None:
+    def prepare(self, request: Call | Compound) -> Outgoing | None:
         """Encode a request. Return None if that needs `negotiate`."""
 
     @abc.abstractmethod
-    async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         """Wait until all serving members can apply a request in some version, and encode it in that."""
 
-    async def reserve(self, request: Request, data: bytes, version: Version, deadline: Deadline) -> int:
+    async def reserve(self, request: Call | Compound, outgoing: Outgoing, deadline: Deadline) -> int:
         """Wait until the voters have memory for a request, and return the bytes that it counts for."""
         return 0
 
@@ -297,16 +286,24 @@ class Route(abc.ABC):
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         """See `Reader.was_applied`."""
 
-    async def find_receipt(self, digest: str, mark: bytes, deadline: Deadline) -> Receipt | None:
-        """Return what the first call with a key has left. This read is linearizable."""
-        reading = await self.read(None, (), [Ask(RECEIPTS, AS_PARCEL, digest, mark, ())], deadline)
-        receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
-        return receipt
-
 
 def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
     """Return the error for a command whose deadline passed before it could be sent."""
     return ProposalTimeoutError(f"{what} was not sent: {reason}")
+
+
+@contextlib.contextmanager
+def before_sending(what: str, why: Callable[[], str | None] = lambda: None) -> Generator[None]:
+    """Surround a wait of a command that is not proposed yet, so that its errors say so. `why` explains a timeout."""
+    try:
+        yield
+    except ProposalTimeoutError:  # a wait inside of this one has explained it
+        raise
+    except TimeoutError as error:
+        raise not_sent_error(what, why() or str(error)) from error
+    except (FatalError, NodeClosedError) as error:
+        error.outcome = Outcome.NOT_COMMITTED
+        raise
 
 
 async def pause_for_admission(what: str, reason: str, last_s: float, deadline: Deadline) -> float:

@@ -6,17 +6,16 @@
 | `_process` | how much of the tightest limit is left: for the state, and for a moment |
 | `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
 
-`objects._growth` estimates what a command needs. `objects._gate` connects a log's objects with the `Budget`.
+`Growth` estimates what a command needs. `_replica._gate` connects a log's objects with the `Budget`.
 """
 
-from ._budget import ROW_BYTES, Budget, Clearance, Need, Size
+from ._budget import ROW_BYTES, Budget, Need, Size
 from ._process import UNCHECKED_BYTES, check_spare, fit_to_memory, is_half_used
 
 __all__ = [
     "ROW_BYTES",
     "UNCHECKED_BYTES",
     "Budget",
-    "Clearance",
     "Need",
     "Size",
     "check_spare",

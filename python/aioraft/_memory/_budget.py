@@ -13,7 +13,6 @@ import asyncio
 import collections
 import contextlib
 import dataclasses
-import enum
 import logging
 import math
 import weakref
@@ -30,7 +29,7 @@ if TYPE_CHECKING:
     from .._config import Config
     from .._core import Core
 
-__all__ = ["ROW_BYTES", "Budget", "Clearance", "Need", "Size"]
+__all__ = ["ROW_BYTES", "Budget", "Need", "Size"]
 
 _ROW_OBJECTS_BYTES: Final = 128
 """A table's row, and its place in the index of the keys."""
@@ -96,12 +95,6 @@ class Need(NamedTuple):
     can_wait: bool = False
     """Whether it waits for the commands in flight, if they may take the memory."""
     ends_job: bool = False
-
-
-class Clearance(enum.Enum):
-    GO = "go"
-    WAIT = "wait"
-    """There may be room once the commands in flight are applied, or the peers have reported again."""
 
 
 class Counted(Protocol):
@@ -181,13 +174,14 @@ class Budget:
 
     # Commands
 
-    def judge(self, what: str, need: Need, voters: Callable[[], Container[int]]) -> Clearance:
+    def judge(self, what: str, need: Need, voters: Callable[[], Container[int]]) -> bool:
         """Return whether a command may be proposed now. Raises `MemoryLimitError` if a voter has no room for it.
 
+        With False, there may be room once the commands in flight are applied, or the peers have reported again.
         `voters` returns the voters of the command's log. It is called only if some member lacks room.
         """
         self.renew(measures=need.growth_bytes + need.transient_bytes > UNCHECKED_BYTES)
-        verdict, counted = Clearance.GO, None
+        may_go, counted = True, None
         for node_id, member in self._members.items():
             excess = self._excess(node_id, member, need)
             refusal = excess[1] if excess else self._shortage(node_id, member, need)
@@ -201,8 +195,8 @@ class Budget:
                 error = MemoryLimitError(f"{what} was refused: {refusal}{hints}")
                 error._limit = "memory" if excess is None else excess[0]
                 raise error
-            verdict = Clearance.WAIT
-        return verdict
+            may_go = False
+        return may_go
 
     def count_refusal(self, error: MemoryLimitError) -> None:
         self.refusals[error._limit] += 1

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from .._errors import MemoryLimitError, ProposalTimeoutError
-from .._memory import Clearance, Need, Size
+from .._errors import MemoryLimitError
+from .._log._route import before_sending
+from .._memory import Need, Size
 from ..objects._classes._growth import ENTRY_COPIES, SMALL_BYTES
 from ._site import CopySite
 
@@ -16,7 +17,12 @@ if TYPE_CHECKING:
     from ..objects._classes._methods import Method
     from ..objects._classes._replicated import Replicated
 
-__all__ = ["Gate"]
+__all__ = ["NO_ROOM_YET", "Gate"]
+
+NO_ROOM_YET: Final = (
+    "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "
+    "majority of the members is up"
+)
 
 _RETRY_S: Final = 0.005
 """How often the first waiting call checks for room."""
@@ -52,7 +58,8 @@ class Gate:
 
     def admit_now(self, method: Method, data: bytes) -> int | None:
         """As `check`, for a command of this node, which must not overtake those that wait."""
-        return None if self.budget.turn.locked() and method.growth.rows else self.check(method, data)
+        must_queue = self.budget.turn.locked() and method.growth.rows
+        return None if must_queue else self.check(method.signature.what, [(method, data)])
 
     async def admit(self, method: Method, data: bytes, seconds: float | None) -> int:
         """Wait until a command of this node may be proposed. Return the bytes that it counts for while it is in flight.
@@ -60,40 +67,60 @@ class Gate:
         """
         if (size_bytes := self.admit_now(method, data)) is not None:
             return size_bytes
-        try:
+        with before_sending(what := method.signature.what, lambda: NO_ROOM_YET):
             async with asyncio.timeout(seconds), self.budget.turn:
                 self.budget.allowance_bytes = 0
-                while (size_bytes := self.check(method, data)) is None:
+                while (size_bytes := self.check(what, [(method, data)])) is None:
                     self._site.check_running()
                     await asyncio.sleep(_RETRY_S)
-        except TimeoutError as error:
-            raise ProposalTimeoutError(
-                f"{method.signature.what} was not sent: earlier commands that are not applied yet may take the memory "
-                "that is left; send less at once, and check that a majority of the members is up"
-            ) from error
         return size_bytes
 
-    def check(self, method: Method, data: bytes, *, is_trial: bool = False) -> int | None:
-        """Return the bytes that a command counts for while it is in flight, or None if it has to wait. Raises
-        `MemoryLimitError` if a voter has no room for it.
+    def check(
+        self,
+        what: str,
+        commands: list[tuple[Method, bytes]],
+        extra_bytes: int = 0,
+        *,
+        is_trial: bool = False,
+        is_final: bool = True,
+    ) -> int | None:
+        """Return the bytes that an entry counts for while it is in flight, or None if it has to wait. It adds
+        `extra_bytes` besides its commands. Raises `MemoryLimitError`, which the metrics count if it `is_final`.
 
-        A trial only shows that it can be decoded: it is a step, and the other steps of its entry may make room.
+        A trial only shows that a command can be decoded: it is a step, and the other steps of its entry may make room.
         """
+        budget, size_bytes = self.budget, extra_bytes
         try:
-            return self._check(method, data, is_trial=is_trial)
+            if is_trial:
+                for method, data in commands:
+                    if len(data) > SMALL_BYTES:
+                        need = method.growth.need(method.target, data[len(method.head) :])
+                        budget.judge(what, need._replace(growth_bytes=0, can_wait=False), self._voters)
+                return 0
+            for method, data in commands:
+                if len(data) <= method.short_bytes:
+                    size_bytes += method.short_growth_bytes
+                elif method.short_bytes and len(data) <= SMALL_BYTES and len(commands) == 1:
+                    size_bytes += method.growth.most_bytes(len(data))
+                else:
+                    return self._judge(what, commands, extra_bytes)
+            is_allowed = not size_bytes or budget.taken_bytes + size_bytes <= budget.allowance_bytes
+            return size_bytes if is_allowed else self._judge(what, commands, extra_bytes)
         except MemoryLimitError as error:
-            self.budget.count_refusal(error)
+            if is_final:
+                budget.count_refusal(error)
             raise
 
-    def check_all(self, method: Method, commands: list[bytes], *, is_trial: bool) -> list[int] | None:
-        """Return what `check` returns for each command, if all of them may be proposed now."""
+    def check_each(self, method: Method, entries: list[bytes], *, is_trial: bool) -> list[int] | None:
+        """Return what `check` returns for each entry, if all of them may be proposed now."""
         budget, sizes = self.budget, list[int]()
-        has_room = budget.taken_bytes + len(commands) * method.short_growth_bytes <= budget.allowance_bytes
-        if has_room and max(map(len, commands)) <= method.short_bytes:
-            return [0 if is_trial else method.short_growth_bytes] * len(commands)
+        has_room = budget.taken_bytes + len(entries) * method.short_growth_bytes <= budget.allowance_bytes
+        if has_room and max(map(len, entries)) <= method.short_bytes:
+            return [0 if is_trial else method.short_growth_bytes] * len(entries)
         try:
-            for data in commands:
-                if (size_bytes := self._check(method, data, is_trial=is_trial)) is None:
+            for data in entries:
+                size_bytes = self.check(method.signature.what, [(method, data)], is_trial=is_trial, is_final=False)
+                if size_bytes is None:
                     return None
                 sizes.append(size_bytes)
                 budget.taken_bytes += size_bytes
@@ -103,51 +130,23 @@ class Gate:
             budget.taken_bytes -= sum(sizes)
         return sizes
 
-    def check_together(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
-        """As `check`, for the commands of one entry, which adds `extra_bytes` itself."""
-        budget, size_bytes = self.budget, extra_bytes
-        for method, data in commands:
-            if len(data) > method.short_bytes:
-                break
-            size_bytes += method.short_growth_bytes
-        else:
-            if not size_bytes or budget.taken_bytes + size_bytes <= budget.allowance_bytes:
-                return size_bytes
-        try:
-            return self._judge(what, commands, extra_bytes)
-        except MemoryLimitError as error:
-            budget.count_refusal(error)
-            raise
-
-    def _check(self, method: Method, data: bytes, *, is_trial: bool) -> int | None:
-        if is_trial:
-            if len(data) > SMALL_BYTES:
-                need = method.growth.need(method.target, data[len(method.head) :])
-                self.budget.judge(method.signature.what, need._replace(growth_bytes=0, can_wait=False), self._voters)
-            return 0
-        if len(data) <= SMALL_BYTES and method.growth.has_fixed_rows:
-            size_bytes = method.growth.most_bytes(len(data))
-            if not size_bytes or self.budget.taken_bytes + size_bytes <= self.budget.allowance_bytes:
-                return size_bytes
-        return self._judge(method.signature.what, [(method, data)], 0)
-
     def _judge(self, what: str, commands: list[tuple[Method, bytes]], extra_bytes: int) -> int | None:
         calls = [(method, data[len(method.head) :]) for method, data in commands]
         entry_bytes = sum(len(arguments) for _, arguments in calls)
         growth, transient, values, waits, _ = zip(*(it.growth.need(it.target, data) for it, data in calls), strict=True)
         need = Need(sum(growth) + extra_bytes, sum(transient), max(values), can_wait=any(waits) or extra_bytes > 0)
         try:
-            verdict = self.budget.judge(what, need, self._voters)
+            may_go = self.budget.judge(what, need, self._voters)
         except MemoryLimitError:
             if not any(method.growth.unless or method.growth.ends for method, _ in calls):
                 raise
             need = need._replace(growth_bytes=0, can_wait=entry_bytes > SMALL_BYTES)
-            verdict = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
+            may_go = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
             added_bytes = extra_bytes + sum(it for it, call in zip(growth, calls, strict=True) if _adds(*call))
             if added_bytes > (freed_bytes := _bytes_of_ended_jobs(calls)):
                 need = need._replace(growth_bytes=added_bytes - freed_bytes, can_wait=True, ends_job=freed_bytes > 0)
-                verdict = self.budget.judge(what, need, self._voters)
-        if verdict is Clearance.WAIT:
+                may_go = self.budget.judge(what, need, self._voters)
+        if not may_go:
             return None
         return need.growth_bytes + ENTRY_COPIES * entry_bytes if need.can_wait else 0
 

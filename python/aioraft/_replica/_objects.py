@@ -275,7 +275,7 @@ class Objects(StateMachine[Any]):
         return self.answers.answer(question, self.agreement)
 
     def admits_commands(self, commands: list[bytes]) -> bool:
-        return self.agreement is not None and self.answers.admits_all(commands, self.agreement)
+        return self.agreement is not None and self.answers.admission.admits_all(commands)
 
     def snapshot(self) -> SnapshotData:
         """Return the state of all objects, and of the application's state machine."""

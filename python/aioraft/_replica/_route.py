@@ -8,11 +8,10 @@ from typing import Any, Literal, TypeVar, cast
 
 from .._config import Config
 from .._errors import ConfigError, ReadTimeoutError
-from .._log._route import NO_FENCE, Call, Compound, Outgoing, Plain, Request, Route, pause_for_admission
+from .._log._route import Call, Compound, Outgoing, Route, pause_for_admission
 from .._runtime._pacing import Deadline
 from .._state_machine import StateMachine
 from .._wire._contents import Page
-from .._wire._entries import OBJECT
 from .._wire._moved import CopyMovedError
 from .._wire._questions import Browse, RunQuery
 from .._wire._transactions import Ask, Read, Reading, entry_of
@@ -61,44 +60,32 @@ class LocalRoute(Route):
 
     # The steps of `Log.send`
 
-    def prepare(self, request: Request) -> Outgoing | None:
-        if isinstance(request, tuple):
-            target, name, args, kwargs = request
-            method, budget = self._agreed.get((target._name, name)), self.budget
-            if method is None or budget is None:
-                return None
-            data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
-            if method.drops_offsets:
-                data = method.as_sent(data)
-            # The usual case of `Gate.check`, inlined.
-            if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
-                return data, OBJECT, None, False, None, size_bytes, method
-            judged_bytes = None if self.started_core().full else self._agreement.gate.admit_now(method, data)
-            return data, OBJECT, None, False, None, judged_bytes, method
-        if isinstance(request, Plain):
-            return request.prepare()
-        verdict = self._answers.admission.check_own(request.content)
-        return (
-            entry_of(request.as_sent()),
-            OBJECT,
-            None,
-            False,
-            NO_FENCE,
-            None if isinstance(verdict, str) else verdict,
-            None,
-        )
+    def prepare(self, request: Call | Compound) -> Outgoing | None:
+        if not isinstance(request, tuple):
+            verdict = self._answers.admission.check_record(request.content)
+            return entry_of(request.as_sent()), None, None if isinstance(verdict, str) else verdict, False
+        target, name, args, kwargs = request
+        method, budget = self._agreed.get((target._name, name)), self.budget
+        if method is None or budget is None:
+            return None
+        data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
+        if method.drops_offsets:
+            data = method.as_sent(data)
+        # The usual case of `Gate.check`, inlined.
+        if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
+            return data, method, size_bytes, False
+        return data, method, None if self.started_core().full else self._agreement.gate.admit_now(method, data), False
 
-    async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
-        return method.as_sent(data), OBJECT, None, False, None, None, method
+        return method.as_sent(data), method, None, False
 
-    async def reserve(self, request: Request, data: bytes, version: Method, deadline: Deadline) -> int:
+    async def reserve(self, request: Call | Compound, outgoing: Outgoing, deadline: Deadline) -> int:
         if isinstance(request, tuple):
-            return await self._agreement.gate.admit(version, data, deadline.seconds())
-        if isinstance(request, Plain):
-            return 0
-        pause_s = 0.0
-        while isinstance(verdict := self._answers.admission.check_own(request.content), str):
+            data, method, _, _ = outgoing
+            return await self._agreement.gate.admit(method, data, deadline.seconds())
+        pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
+        while isinstance(verdict := self._answers.admission.check_record(request.content), str):
             self.running_core()
             pause_s = await pause_for_admission(request.what, verdict, pause_s, deadline)
         return verdict

@@ -6,7 +6,8 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from .._codec._hints import msgspec
-from .._errors import FatalError, NodeClosedError, Outcome, ProposalTimeoutError, ReadTimeoutError, RemoteError
+from .._errors import RemoteError
+from .._log._route import before_sending
 from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
 from .._wire._questions import LifetimeOfKeys, encode_question
@@ -36,14 +37,10 @@ class KeyLifetime:
         if now >= self._valid_until:
             try:
                 question = encode_question(LifetimeOfKeys())
-                _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
+                with before_sending("a call with a key"):
+                    _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
                 self.of_node_s = msgspec().msgpack.decode(answer)
             except (ValueError, ImportError, RemoteError):  # a node of an earlier release may lack msgspec
                 self.of_node_s = None
-            except ReadTimeoutError as error:
-                raise ProposalTimeoutError(f"a call with a key was not sent: {error}") from error
-            except (FatalError, NodeClosedError) as error:
-                error.outcome = Outcome.NOT_COMMITTED
-                raise
             self._valid_until = now + _VALID_S
         return max(self._own_s, self.of_node_s or 0.0)

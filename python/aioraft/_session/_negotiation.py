@@ -6,14 +6,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, TypeAlias
 
 from .._codec._offsets import ZONED
 from .._codec._values import builtin
 from .._core import Core
-from .._errors import ConfigError, FatalError, NodeClosedError, NotCommittedError, Outcome, ReadTimeoutError
+from .._errors import ConfigError, NotCommittedError, ReadTimeoutError
 from .._former.errors import from_node
-from .._log._route import CHECK_AGAIN_S, not_sent_error
+from .._log._route import CHECK_AGAIN_S, before_sending, not_sent_error
 from .._runtime._pacing import Deadline
 from .._wire._catalog import STAMP_MIN
 from .._wire._entries import OBJECT
@@ -41,6 +41,8 @@ _TURNS: Final = 8
 _CHECKED_S: Final = 1.0
 """Short, because the host may restart with a former release."""
 
+_Builds: TypeAlias = dict[Method, list[tuple[Described, list[int]]]]
+
 
 class Negotiation:
     def __init__(self, core: Core) -> None:
@@ -61,24 +63,25 @@ class Negotiation:
         These are replaced by what must be sent: see `Method.as_sent`.
         """
         newest, batcher = next(iter(calls)), self._trial if is_trial else self._admission
-        try:
-            data = newest.head + calls[newest]
-            if not self.doubts_offsets(newest, data) and await batcher.admits(data, deadline.seconds()):
-                return newest
-            await self.wait_until_held(calls.items(), deadline)
-            calls |= {it: it.as_sent(it.head + arguments)[len(it.head) :] for it, arguments in calls.items()}
-            kind = TryCall if is_trial and newest.generation >= STAMP_MIN else AdmitCall
-            return await self._wait_for_admission(kind, calls, deadline)
-        except ReadTimeoutError as error:
-            raise not_sent_error(newest.signature.what, str(error)) from error
+        data = newest.head + calls[newest]
+        if not self.doubts_offsets(newest, data) and await batcher.admits(data, deadline.seconds()):
+            return newest
+        await self.wait_until_held(calls.items(), deadline)
+        calls |= {it: it.as_sent(it.head + arguments)[len(it.head) :] for it, arguments in calls.items()}
+        kind = TryCall if is_trial and newest.generation >= STAMP_MIN else AdmitCall
+        return await self._wait_for_admission(kind, calls, deadline)
 
     async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
         """Wait until every serving member can hold the arguments of these calls (rule E5). Raises TypeError if all of
         them would drop a field. The node cannot judge that: it does not know the defaults of this client's types.
         """
-        known: dict[Method, list[tuple[Described, list[int]]]] = {}
+        known: _Builds = {}
         for method, arguments in calls:
-            poll, reason, what = Poll(self._core, CHECK_AGAIN_S), None, method.signature.what
+            await self._wait_until_held(method, arguments, known, deadline)
+
+    async def _wait_until_held(self, method: Method, arguments: bytes, known: _Builds, deadline: Deadline) -> None:
+        poll, reason = Poll(self._core, CHECK_AGAIN_S), None
+        with before_sending(method.signature.what, lambda: reason):
             while method not in known or (reason := why_not_held(method, arguments, known[method])) is not None:
                 try:
                     if reason is not None:
@@ -87,11 +90,6 @@ class Negotiation:
                 except ConfigError:  # the node runs a former release
                     method.drops_offsets, known[method] = method.may_use_offsets, []
                     break
-                except TimeoutError as error:
-                    raise not_sent_error(what, reason or str(error)) from error
-                except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
-                    error.outcome = Outcome.NOT_COMMITTED
-                    raise
                 known[method] = builtin(answer)
                 has_former = any(not stored_types(it).has_all_arguments for it, _ in known[method])
                 method.drops_offsets = method.may_use_offsets and has_former
@@ -131,15 +129,11 @@ class Negotiation:
                     continue
                 except NotCommittedError as error:
                     raise from_node(error) from None
-                except ReadTimeoutError as error:
-                    # In a busy cluster the question is repeated all the time, so one is often open at the deadline.
-                    reason = self._explain_wait(newest.version, lacking) if lacking else str(error)
-                    raise not_sent_error(newest.signature.what, reason) from error
                 except TimeoutError as error:
+                    # In a busy cluster the question is repeated all the time, so one is often open at the deadline.
+                    if isinstance(error, ReadTimeoutError) and not lacking:
+                        raise
                     raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
-                except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
-                    error.outcome = Outcome.NOT_COMMITTED
-                    raise
                 version, nodes = decoder_of(Admitted)(encoded)
                 if version:
                     return by_version[version]
@@ -148,16 +142,10 @@ class Negotiation:
                 raise refused[0]
             lacking = missing[0]
             if not lacking and not has_turn:
-                return await self._wait_in_turn(kind, calls, deadline)
-
-    async def _wait_in_turn(
-        self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline
-    ) -> Method:
-        try:
+                break
+        with before_sending(newest.signature.what, lambda: self._explain_wait(0, [])):
             async with asyncio.timeout(deadline.seconds()):
                 await self._turns.acquire()
-        except TimeoutError as error:
-            raise not_sent_error(next(iter(calls)).signature.what, self._explain_wait(0, [])) from error
         try:
             return await self._wait_for_admission(kind, calls, deadline, has_turn=True)
         finally:

@@ -23,7 +23,6 @@ from .._errors import (
     ConfigError,
     NotCommittedError,
     ProposalTooLargeError,
-    ReadTimeoutError,
     RemoteError,
     UnreadableValueError,
 )
@@ -31,15 +30,13 @@ from .._former.errors import from_node, says_no_transactions
 from .._log._log import Log
 from .._log._remote_wait import RemoteWait
 from .._log._route import (
-    NO_FENCE,
     Answering,
     Call,
     Compound,
     Outgoing,
-    Plain,
     Request,
     Route,
-    not_sent_error,
+    before_sending,
     pause_for_admission,
 )
 from .._runtime._pacing import Deadline
@@ -135,7 +132,7 @@ class RemoteRoute(Route):
 
     # The steps of `Log.send`
 
-    def prepare(self, request: Request) -> Outgoing | None:
+    def prepare(self, request: Call | Compound) -> Outgoing | None:
         if isinstance(request, tuple):
             target, name, args, kwargs = request
             method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
@@ -146,36 +143,32 @@ class RemoteRoute(Route):
                 return None
             if method.may_use_offsets and self._negotiation.doubts_offsets(method, arguments):
                 return None
-            return method.head + arguments, OBJECT, None, True, None, 0, method
-        if isinstance(request, Plain):
-            return request.prepare()
+            return method.head + arguments, method, 0, True
         content = request.content
         if isinstance(content, Guarded) and content.fingerprint is not None and self._lifetime.of_node_s is None:
             return None
         if any(map(self._negotiation.doubts_offsets, request.methods, steps_of(content))):
             return None
-        return entry_of(content), OBJECT, None, True, NO_FENCE, 0, None
+        return entry_of(content), None, 0, True
 
-    async def negotiate(self, request: Call | Compound, declined: Outgoing | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         if isinstance(request, Compound):
-            return await self._admit_record(request, deadline), OBJECT, None, False, NO_FENCE, 0, None
-        arguments = None if declined is None else split_header(declined[0])[1]
+            return await self._admit_record(request, deadline), None, 0, False
+        arguments = None if declined is None else split_header(declined)[1]
         call = self.own(request[0]), *request[1:]
         if declined is None and self._generations.queued.is_holding:
             signature = self._look_up(*call[:2])[0].signature
             arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
             await self._wait_for_introductions(signature.what, deadline)
             if not self._negotiation.doubts_offsets(method := self._look_up(*call[:2])[0], arguments):
-                return method.head + arguments, OBJECT, None, True, None, 0, method
+                return method.head + arguments, method, 0, True
         method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
-        return method.head + arguments, OBJECT, None, False, None, 0, method
+        return method.head + arguments, method, 0, False
 
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
-        try:
+        with before_sending(what, lambda: "no node has answered in time"):
             async with asyncio.timeout(deadline.seconds()):
                 await self._generations.queued.wait()
-        except TimeoutError as error:
-            raise not_sent_error(what, "no node has answered in time") from error
 
     async def _choose(
         self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
@@ -183,16 +176,13 @@ class RemoteRoute(Route):
         while True:
             calls = self._in_all_versions(call, arguments)
             self._check_size({it: it.head + data for it, data in calls.items()})
-            try:
-                method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
-            except ConfigError as error:
+            newest, arguments = next(iter(calls)), None
+            with before_sending(newest.signature.what):
                 try:
-                    await self.follow_generation(call[0], next(iter(calls)).generation, error, deadline)
-                except ReadTimeoutError as late:
-                    raise not_sent_error(next(iter(calls)).signature.what, str(late)) from late
-                arguments = None
-            else:
-                return method, calls[method]
+                    method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
+                    return method, calls[method]
+                except ConfigError as error:
+                    await self.follow_generation(call[0], newest.generation, error, deadline)
 
     def _in_all_versions(self, call: Call, arguments: bytes | None) -> dict[Method, bytes]:
         """Return the arguments for each version, newest first. Those of the newest may be encoded already."""
@@ -231,11 +221,9 @@ class RemoteRoute(Route):
         arguments = [split_header(step)[1] for step in steps_of(record.content)]
         await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
         question, pause_s = AdmitRecord(entry_of(record.as_sent())), 0.0
-        try:
+        with before_sending(record.what):
             while (reason := await self.ask(question, str | None, deadline.seconds(), stale=False)) is not None:
                 pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
-        except ReadTimeoutError as error:
-            raise not_sent_error(record.what, str(error)) from error
         return question.entry
 
     def decode(self, request: Request, version: Method | None, result: Any) -> Any:

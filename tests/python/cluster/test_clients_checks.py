@@ -10,7 +10,7 @@ import pathlib
 import pytest
 
 import aioraft
-from aioraft._replica._serving._answers import Answers
+from aioraft._replica._serving._admission import Admission
 from aioraft.objects import Counter, Objects, Set
 from aioraft.testing import Cluster
 from processes import DEADLINE_S
@@ -40,7 +40,7 @@ async def test_s4_a_repeated_command_that_is_not_admitted_gets_its_first_result(
         adding = asyncio.ensure_future(hits.add(timeout=DEADLINE_S))
         await until(lambda: leader.status().last_index > before, "it is proposed")
         relay.cut()
-        monkeypatch.setattr(Answers, "admits_all", lambda *_, **__: False)
+        monkeypatch.setattr(Admission, "admits_all", lambda *_, **__: False)
         relay.heal()
         assert (await adding, await last.value()) == (1, 1)
 

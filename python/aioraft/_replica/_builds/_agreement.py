@@ -17,10 +17,9 @@ from ..._errors import (
     AppliedWithoutResultError,
     FatalError,
     NodeClosedError,
-    Outcome,
     ProposalTooLargeError,
 )
-from ..._log._route import CHECK_AGAIN_S, not_sent_error
+from ..._log._route import CHECK_AGAIN_S, before_sending
 from ..._memory import Size
 from ..._runtime import runtime
 from ..._runtime._chores import Chores
@@ -40,8 +39,6 @@ from ._registrar import Registrar
 from ._waiting_commands import WaitingCommands
 
 if TYPE_CHECKING:
-    from collections.abc import Container
-
     from ...objects._classes._replicated import Replicated
 
 __all__ = ["Agreement"]
@@ -121,7 +118,7 @@ class Agreement:
         arguments = newest.signature.encode(args, kwargs)
         lacking: list[int] = []
         loss: tuple[list[int], str] | None = None
-        try:
+        with before_sending(newest.signature.what, lambda: loss[1] if loss else self._explain_wait(newest, lacking)):
             async with asyncio.timeout(seconds):
                 while True:
                     newest, *earlier = self._lookup.newest_first(target, name)  # it may have entered the catalog
@@ -140,23 +137,24 @@ class Agreement:
                         # also change without an entry, when a connection is lost.
                         async with asyncio.timeout(CHECK_AGAIN_S):
                             await self._core.wait_applied(self._core.applied)
-        except TimeoutError as error:
-            reason = self.explain_wait(newest, lacking) if loss is None else loss[1]
-            raise not_sent_error(newest.signature.what, reason) from error
-        except (FatalError, NodeClosedError) as error:  # the command has not been proposed yet
-            error.outcome = Outcome.NOT_COMMITTED
-            raise
+
+    def delay(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
+        """Return for which members an encoded command has to wait, and why. Operators see that too."""
+        lacking = self.lacking(method)
+        if delay := (lacking, self._explain_wait(method, lacking)) if lacking else self.loss(method, data):
+            self.note_wait(method, *delay)
+        return delay
 
     def note_wait(self, method: Method, lacking: list[int], reason: str | None = None) -> None:
-        """Show to operators that a call has to wait. Without a `reason`, it is that of `explain_wait`."""
-        self.waiting.note(method, lambda: reason or self.explain_wait(method, lacking))
+        """Show to operators that a call has to wait. Without a `reason`, it is that of `_explain_wait`."""
+        self.waiting.note(method, lambda: reason or self._explain_wait(method, lacking))
 
     def build_of(self, node: int) -> dict[str, str] | None:
         """Return a digest for each object in a member's note. A group keeps the outdated notes of its former hosts."""
         known = self._known_commands
         return known.digests(node) if node in known.nodes and node in self.members() else None
 
-    def explain_wait(self, method: Method, lacking: list[int]) -> str:
+    def _explain_wait(self, method: Method, lacking: list[int]) -> str:
         """Return why a command waits for the members in `lacking`. A problem of the whole cluster takes precedence."""
         status = self.site.status()
         if status.leader is None:

@@ -25,7 +25,17 @@ from ..._runtime._pacing import Deadline, paced_call, pause_after_failures
 from ..._wire._catalog import STAMP_MIN
 from ..._wire._outcomes import error_of
 from ..._wire._questions import OTHER_GENERATION
-from ..._wire._transactions import RESULT_BYTES_MAX, Guarded, Receipt, RequestKey, digest_key
+from ..._wire._transactions import (
+    AS_PARCEL,
+    RECEIPTS,
+    RESULT_BYTES_MAX,
+    Ask,
+    Guarded,
+    Receipt,
+    RequestKey,
+    decoder_of,
+    digest_key,
+)
 from ._raised import revive
 from ._signature import Signature
 
@@ -142,8 +152,10 @@ class _GuardedCall:
         log, (target, command, _, _) = self.log, self.call
         signature = max(target._schema().commands[command].items())[1]
         mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
+        ask = Ask(RECEIPTS, AS_PARCEL, key.digest, mark, ())
         try:
-            receipt = await log.on_route(lambda route: route.find_receipt(key.digest, mark, self.deadline))
+            reading = await log.on_route(lambda route: route.read(None, (), [ask], self.deadline))
+            receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
             if receipt and receipt.result and is_marked(receipt.result):
                 receipt = receipt._replace(result=signature.from_receipt(receipt.result))
             elif receipt and receipt.result and signature.returns_values:
