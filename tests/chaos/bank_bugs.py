@@ -11,14 +11,14 @@ from unittest import mock
 
 from aioraft._log import _log
 from aioraft._replica._transactions._ledger import Ledger
-from aioraft._transactions._transaction import Transaction
+from aioraft._transactions._attempt import Attempt
 from aioraft._wire._transactions import KEY, PREFIX, RANGE, Commit
 from aioraft.objects._tables._history import History
 
 VARIABLE = "CHAOS_BREAKS"
 """Names the bug. A node needs it before it replays its log."""
 
-_apply_steps, _result = Ledger._apply_steps, Transaction._result
+_apply_steps, _result = Ledger._apply_steps, Attempt._result
 
 
 def _apply_half(ledger: Ledger, commit: Commit, entry: Any) -> Any:
@@ -26,18 +26,18 @@ def _apply_half(ledger: Ledger, commit: Commit, entry: Any) -> Any:
     return _apply_steps(ledger, commit._replace(steps=commit.steps[:2]) if len(commit.steps) == 4 else commit, entry)
 
 
-async def _read_only_listed_keys(t: Transaction, call: Any, signature: Any) -> Any:
+async def _read_only_listed_keys(t: Attempt, call: Any, signature: Any) -> Any:
     """A read by prefix depends only on the keys that it has found."""
     result = await _result(t, call, signature)
-    for read in [read for read in t._reads if read[1] in (PREFIX, RANGE) and call.method == "items"]:
-        del t._reads[read]
-        t._reads.update({(call.target._name, KEY, key): key for key in result})
+    for read in [read for read in t.reads if read[1] in (PREFIX, RANGE) and call.method == "items"]:
+        del t.reads[read]
+        t.reads.update({(call.target._name, KEY, key): key for key in result})
     return result
 
 
 BUGS: dict[str, Any] = {
     "missed-conflict": mock.patch.object(History, "has_changed", lambda *_: False),
-    "phantom": mock.patch.object(Transaction, "_result", _read_only_listed_keys),
+    "phantom": mock.patch.object(Attempt, "_result", _read_only_listed_keys),
     "half-transaction": mock.patch.object(Ledger, "_apply_steps", _apply_half),
     # The grant is still checked when the call begins, but not at its entry.
     "early-fence": mock.patch.object(_log, "fence_of", lambda *_: (0, 0, 0)),

@@ -407,14 +407,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         self, function: Callable[..., Any], key: Keyed | None, timeout: Timeout, holding: Holding | None
     ) -> Run:
         self._log.running_core()
-        return Run(
-            self._log,
-            function,
-            key,
-            holding,
-            resolve_timeout(timeout, self._config.propose_timeout),
-            self._loops.transactions,
-        )
+        return Run(self._log, function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
 
     async def drop_object(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> bool:
         """Delete a ready-made object with all its data, on every node; return whether there was one.

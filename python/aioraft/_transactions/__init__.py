@@ -3,7 +3,8 @@
 A transaction's function runs on the caller. Each run is an *attempt*. It collects *reads*, which say what it has
 looked at, and *steps*: encoded commands of ready-made objects. One entry carries both.
 
-`_transaction` collects them, and `_run` commits and repeats attempts. `_using` gives a single command a key or a fence.
+`_attempt` collects them, behind the public class in `_transaction`. `_run` commits and repeats attempts.
+`_using` gives a single command a key or a fence.
 `_handlers` lets a transaction end a job. The node's side is in `_replica`, and the entries are in `_wire`.
 
 `_scopes` says what each method of a ready-made object reads, and `_own_steps` which steps a read takes along.

@@ -11,14 +11,13 @@ from .._config import Timeout, resolve_timeout
 from .._errors import ReadTimeoutError, ReentrantCallError
 from .._log._log import Log
 from .._log._route import Call
-from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline, pause_after_failures
 from .._runtime._usage import warn_of_usage
 from .._wire._transactions import READS_MAX, WHOLE, Read
 from ..objects._classes._replicated import Replicated
 from ..objects._declarations import ready_made_base
+from ._attempt import Attempt, Conflict, subject_of
 from ._scopes import may_change, ready_made_methods
-from ._transaction import Conflict, Transaction, subject_of
 
 __all__ = ["DirectCalls"]
 
@@ -37,31 +36,25 @@ class _Seen(NamedTuple):
 
 
 class DirectCalls:
-    """Those of one attempt. Its function runs inside of `with`. Once it has ended, its tasks are like any others."""
+    """Those of one attempt. Once its function has ended, its tasks are like any others."""
 
-    def __init__(self, attempt: Transaction, earlier: DirectCalls | None) -> None:
-        self._attempt = attempt
-        self.outer: DirectCalls | None = attempt._outer if isinstance(attempt._outer, DirectCalls) else None
+    def __init__(self, attempt: Attempt, earlier: DirectCalls | None) -> None:
+        self.attempt = attempt
+        self.outer: DirectCalls | None = attempt.outer if isinstance(attempt.outer, DirectCalls) else None
         self.writes: list[_Write] = []
         self.reads: dict[Read, _Seen] = {}
         self._warned: set[str] = set() if earlier is None else earlier._warned
         self._spoiled: list[tuple[Read, Any]] = [] if earlier is None else earlier._spoiled_now()
         """The reads that direct writes of earlier attempts may have changed."""
-
-    def __enter__(self) -> None:
-        self._token = DIRECT_CALLS.set(self)
-
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is not GeneratorExit:  # an abandoned coroutine is closed in another context
-            DIRECT_CALLS.reset(self._token)
+        attempt.direct_writes = 0 if earlier is None else earlier.attempt.direct_writes
 
     def _running(self) -> list[DirectCalls]:
         """Return itself and those around it, as far as their functions still run."""
         outer = [] if self.outer is None else self.outer._running()
-        return outer if self._attempt._has_ended else [self, *outer]
+        return outer if self.attempt.has_ended else [self, *outer]
 
     def _running_in(self, log: Log | None) -> list[DirectCalls]:
-        return [it for it in self._running() if log is not None and it._attempt._log.id == log.id]
+        return [it for it in self._running() if log is not None and it.attempt.log.id == log.id]
 
     # Warnings
 
@@ -91,7 +84,7 @@ class DirectCalls:
         signature = next(iter(target._schema().commands[command].values()))
         write = target, command, subject_of(signature, args, kwargs)
         in_log = self._running_in(target._home.log)
-        reads = [read for it in in_log for read in (*it._attempt._reads.items(), *it._attempt._reads_under_way())]
+        reads = [read for it in in_log for read in it.attempt.reads_so_far()]
         if _changed_by(write, reads) or any(_changed_by(write, it._spoiled) for it in running):
             raise ReentrantCallError(
                 f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
@@ -102,16 +95,17 @@ class DirectCalls:
             self.warn_of_write(target, command)
         for it in running:
             it.writes.append(write)
+            it.attempt.direct_writes += 1
         for it in in_log:
-            it._attempt._forget_fetched()  # it would lack this write
+            it.attempt.forget_fetched()  # it would lack this write
             for read, _ in _changed_by(write, ((read, seen.subject) for read, seen in it.reads.items())):
                 del it.reads[read]  # each attempt would conflict with its own write
 
     def _spoiled_now(self) -> list[tuple[Read, Any]]:
         """Do not repeat a write that may have caused the conflict: one through another client, or beside a read."""
-        attempt = self._attempt
-        in_group = [it for it in self.writes if (log := it[0]._home.log) and log.id.group == attempt._log.id.group]
-        return self._spoiled + [read for write in in_group for read in _changed_by(write, attempt._reads.items())]
+        attempt = self.attempt
+        in_group = [it for it in self.writes if (log := it[0]._home.log) and log.id.group == attempt.log.id.group]
+        return self._spoiled + [read for write in in_group for read in _changed_by(write, attempt.reads.items())]
 
     # Reads
 
@@ -135,22 +129,22 @@ class DirectCalls:
         """The answer to a query names neither its index nor what it depends on. So a transaction asks first."""
         target, query, args, kwargs = call
         deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
-        probe = Transaction(log, deadline, [])
+        probe = Attempt(log, deadline, [])
         try:
-            await getattr(probe.on(target), query)(*args, **kwargs)
-            reads: dict[Read, Any] = probe._reads
+            await probe.call(target, query, args, kwargs, wants_result=True)
+            reads: dict[Read, Any] = probe.reads
         except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
             if isinstance(error.__cause__, ReadTimeoutError):
                 await pause_after_failures()
                 raise error.__cause__ from None
             reads = {(target._name, WHOLE, None): None}
-        self._note(log, probe._index or log.core().applied, reads)
+        self._note(log, probe.index or log.core().applied, reads)
         return await log.query(call, deadline.seconds(), stale)
 
-    def note_nested(self, inner: Transaction) -> None:
+    def note_nested(self, inner: Attempt) -> None:
         """What a transaction inside of the function has only read is a direct read too."""
-        written = _written_by(inner, inner._reads)
-        self._note(inner._log, inner._index or 0, {it: key for it, key in inner._reads.items() if it not in written})
+        written = _written_by(inner, inner.reads)
+        self._note(inner.log, inner.index or 0, {it: key for it, key in inner.reads.items() if it not in written})
 
     def _note(self, log: Log, index: int, reads: dict[Read, Any]) -> None:
         for it in self._running_in(log):
@@ -161,29 +155,15 @@ class DirectCalls:
     def forget_unwritten(self) -> None:
         """Keep only the reads that the steps so far may change."""
         if self.reads:
-            written = _written_by(self._attempt, {read: seen.subject for read, seen in self.reads.items()})
+            written = _written_by(self.attempt, {read: seen.subject for read, seen in self.reads.items()})
             self.reads = {read: seen for read, seen in self.reads.items() if read in written}
 
     async def protect_reads(self) -> None:
-        """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`.
-
-        A commit has one index for all reads. Any index is safe up to which the earlier reads are unchanged.
-        """
+        """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`."""
         self.forget_unwritten()
-        attempt = self._attempt
-        by_index = {} if attempt._index is None else {attempt._index: [*attempt._reads]}
-        has_room = len(attempt._reads) + len(self.reads) <= READS_MAX
-        for exact, (since, subject) in self.reads.items():
-            read = exact if has_room else (exact[0], WHOLE, None)
-            by_index.setdefault(since, []).append(read)
-            attempt._note_read(read, subject)
-        newest = max(by_index, default=0)
-        for index in sorted(by_index):
-            attempt._index = index
-            if index < newest:
-                reading = await attempt._send(dict.fromkeys(by_index[index]), [])
-                if reading is None or reading[0] < newest:
-                    break  # the replicas find the conflict, and favour the next attempt (rule X4)
+        has_room = len(self.attempt.reads) + len(self.reads) <= READS_MAX
+        reads = [(read if has_room else (read[0], WHOLE, None), *seen) for read, seen in self.reads.items()]
+        await self.attempt.add_reads(reads)
 
 
 def _is_internal(target: Replicated, method: str) -> bool:
@@ -194,9 +174,9 @@ def _changed_by(write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[
     return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
 
 
-def _written_by(attempt: Transaction, reads: dict[Read, Any]) -> set[Read]:
+def _written_by(attempt: Attempt, reads: dict[Read, Any]) -> set[Read]:
     written: set[Read] = set()
-    for name, steps in attempt._steps_of.items():
+    for name, steps in attempt.steps_of.items():
         own = [it for it in reads.items() if it[0][0] == name]
         writes = [(steps.target, *it) for it in zip(steps.commands, steps.subjects, strict=True)]
         key_count = sum(operator.length_hint(keys, 1) if command == "update" else 1 for _, command, keys in writes)

@@ -62,8 +62,7 @@ def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run
         raise HandlerError(f"transactional({describe_type(function)}): it must take the transaction, and the item")
     if count > 1 and inspect.isfunction(function) and function.__code__.co_varnames[:1] in (("self",), ("cls",)):
         raise HandlerError("transactional cannot decorate a method: pass the bound method, transactional(self.f)")
-    log = job.queue._home.log
-    return Run(log, function, None, None, None, log.id.home.transactions)
+    return Run(job.queue._home.log, function, None, None, None)
 
 
 _takes = functools.lru_cache(256)(takes_arguments)
@@ -75,4 +74,4 @@ async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
     if job.is_kept:  # this reads nothing, and fails the transaction if the lease is over
         await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
     elif not await t.on(job.queue).done(job.lease):
-        raise NotCommittedError("the lease of the job has ended; nothing was written")
+        raise NotCommittedError(f"the lease of the job has ended; {t._attempt.denial()}")

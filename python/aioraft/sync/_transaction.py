@@ -10,8 +10,9 @@ from typing import Any, ParamSpec, TypeVar, cast
 from .._errors import ConfigError, RaftError, describe_type
 from .._runtime._tracing import tracing
 from .._transactions import _transaction
-from .._transactions._run import Run, is_conflict
-from .._transactions._transaction import Conflict, split_command
+from .._transactions._attempt import Conflict
+from .._transactions._run import Run
+from .._transactions._transaction import split_command
 from ..objects._classes._blocking import BlockingCommandCall
 from ..objects._tables._scan import Scan
 from ._wrapping import Proxy, Runner
@@ -76,17 +77,13 @@ def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple
     try:
         with tracing.tracer.transaction(run.function):
             while (attempt := runner.thread.call(run.begin)) is not None:
-                try:
-                    with run.direct:
-                        result = function(Transaction(runner, attempt), *args)
-                except BaseException as error:
-                    if not is_conflict(attempt, error):
-                        raise
-                    continue
+                result = None
+                with run:
+                    result = function(Transaction(runner, attempt), *args)
                 if inspect.iscoroutine(result):
                     result.close()
                     raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
-                if runner.thread.call(run.commit, attempt, result):
+                if runner.thread.call(run.commit, result):
                     return result
             return run.first_result
     except RaftError as error:

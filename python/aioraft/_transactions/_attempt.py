@@ -1,0 +1,480 @@
+"""`Attempt`: collects the reads and the steps of one run of a transaction's function."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+from collections import deque
+from collections.abc import Awaitable, Collection, Coroutine, Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+
+from .._errors import (
+    ConfigError,
+    NotCommittedError,
+    ProposalTimeoutError,
+    ProposalTooLargeError,
+    ReadTimeoutError,
+    UnreadableValueError,
+)
+from .._log._log import Log
+from .._log._route import Route, not_sent_error
+from .._runtime._inside import DIRECT_CALLS
+from .._runtime._tracing import tracing
+from .._wire._catalog import STAMP_MIN
+from .._wire._ranges import Ranges
+from .._wire._transactions import (
+    AS_PARCEL,
+    KEY,
+    KEYS,
+    NEW_DRAFT_BYTES,
+    PREFIX,
+    RANGE,
+    READS_MAX,
+    RECEIPTS,
+    STEPS_MAX,
+    WHOLE,
+    Answer,
+    Ask,
+    Read,
+    Reading,
+    Receipt,
+    decoder_of,
+    has_draft,
+    own_command_error,
+    reads_objects,
+)
+from ..objects._classes._methods import Method
+from ..objects._classes._raised import revive
+from ..objects._classes._replicated import Replicated
+from ..objects._classes._signature import Signature
+from ..objects._classes._traced import as_submit
+from ..objects._declarations import ready_made_base
+from ..objects._queues._queue import Queue
+from ..objects._queues._state import new_lease
+from ._marks import STRANGER, Marks
+from ._own_steps import OwnSteps
+from ._scopes import ready_made_methods, scope_of
+
+if TYPE_CHECKING:
+    from .._runtime._pacing import Deadline
+
+__all__ = ["Attempt", "Conflict", "Wanted", "subject_of"]
+
+_ASK_BYTES: Final = 300
+"""What an `Ask` takes in a question besides its data, at most."""
+
+_FIRST_READ_PAUSES_S: Final = 0.05, 0.1, 0.2, 0.4
+"""After an election, a node shows no state with overdue keys."""
+
+_FEW_READS: Final = 16
+"""So many reads are sent with each further one, which may save a round trip."""
+
+
+class Wanted(NamedTuple):
+    """A call whose result a transaction reads."""
+
+    target: Replicated
+    method: str
+    subject: Any
+    """Its first argument."""
+    data: bytes
+    is_query: bool
+
+
+class Conflict(BaseException):
+    """Ends an attempt whose next read would not fit its earlier ones. `except Exception` lets it pass."""
+
+
+class Attempt:
+    """`Transaction` adds the calls of the function, `DirectCalls` the reads beside them, and `Run` commits it."""
+
+    def __init__(self, log: Log, deadline: Deadline, expected: list[Wanted]) -> None:
+        """`expected` is read together with the first read, and so from the same state."""
+        self.log = log
+        self.route = log.current()
+        """That of its reads. Another copy may lag behind them, so a change is a conflict."""
+        self.route.check_transactions()
+        self._deadline = deadline
+        self._task_id = id(asyncio.current_task(deadline.loop))
+        self._expected = deque(expected)
+        """Calls that will probably follow. The next question asks for them too."""
+        self._fetched: dict[tuple[Any, ...], Answer] = {}
+        self.asked: list[Wanted] = []
+        self._is_behind = False
+        """Whether something that it has read is known to have changed."""
+        self._may_draft = True
+        self.unanswered: Wanted | None = None
+        self.index: int | None = None
+        """All reads show the state after this entry."""
+        self.reads: dict[Read, Any] = {}
+        """Each read, and the first argument of its call."""
+        self.steps: list[bytes] = []
+        self.methods: list[Method] = []
+        self.steps_of: dict[str, OwnSteps] = {}
+        self.step_bytes = 0
+        self.calls = 0
+        """How many calls were made, and have not ended."""
+        self._order = asyncio.Lock()
+        self.has_conflict = False
+        self.has_ended = False
+        self.outer = DIRECT_CALLS.get()
+        """Set if this transaction was begun inside of another one's function."""
+        self._unfinished: list[tuple[Replicated, str, tuple[Any, ...], dict[str, Any]]] = []
+        """The calls through `on` since the last moment at which none was under way."""
+        self._gathered = 0
+        """How many of these are expected already."""
+        self.direct_writes = 0
+        """How many writes the function has made without `t.on`, also in the earlier attempts."""
+
+    def call(
+        self, target: Replicated, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], *, wants_result: bool
+    ) -> Coroutine[Any, Any, Any]:
+        """The call counts from now on, also if it is never awaited."""
+        if method in (first_puts := target._schema().first_puts).arguments:
+            first_puts.check(method, args, kwargs)
+        if wants_result:
+            if not self.calls:
+                self._unfinished, self._gathered = [], 0
+            self._unfinished.append((target, method, args, kwargs))
+        self.calls += 1
+        return self._call(target, method, wants_result, args, kwargs)
+
+    def forget_fetched(self) -> None:
+        self._expected, self._fetched = deque[Wanted](), {}
+
+    def reads_so_far(self) -> Iterator[tuple[Read, Any]]:
+        """Also those that are under way."""
+        yield from self.reads.items()
+        for target, method, args, kwargs in self._unfinished if self.calls else ():
+            schema = target._schema()
+            signature = schema.queries.get(method) or next(iter(schema.commands[method].values()))
+            if signature.hint is not type(None) and signature.result_at is None:
+                yield (target._name, scope_of(target, method), None), subject_of(signature, args, kwargs)
+
+    async def _call(
+        self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        try:
+            await self._order.acquire()  # concurrent calls, as from `gather`, take effect one after the other
+            try:
+                if self.has_conflict:
+                    raise Conflict
+                if self.has_ended:
+                    raise ConfigError("this transaction has ended: use it only inside of its function")
+                signature = target._schema().queries.get(method)
+                if signature is None:
+                    signature = next(iter(target._schema().commands[method].values()))
+                    if signature.steps is None:
+                        return await self._command(target, method, wants_result, args, kwargs)
+                    caller = _Caller(self, target, method, signature)
+                    result = await signature.steps(caller, signature, signature.bind(args, kwargs))
+                    return result if wants_result else None
+                if _is_get_many(target, method):
+                    return await self._get_many(target, signature, args, kwargs)
+                return await self._query(target, method, args, kwargs)
+            finally:
+                self._order.release()
+        finally:
+            self.calls -= 1
+
+    def _query(self, target: Replicated, query: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
+        signature = target._schema().queries[query]
+        subject = subject_of(signature, args, kwargs)
+        return self._result(Wanted(target, query, subject, signature.encode(args, kwargs), True), signature)
+
+    async def _get_many(self, target: Replicated, signature: Signature, args: Any, kwargs: Any) -> dict[Any, Any]:
+        found, calls = dict[Any, Any](), _as_wanted(target, "get_many", args, kwargs)
+        self._expected += calls
+        for call in calls:
+            found |= await self._result(call, signature)
+        return found
+
+    async def _command(
+        self, target: Replicated, command: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        if command not in ready_made_methods(target.__class__):
+            raise own_command_error(f"{type(target).__name__}.{command}")
+        if self.outer is not None:
+            self.outer.before_command((target, command, args, kwargs), is_nested=True)
+        if command == "take" and ready_made_base(target.__class__) is Queue:
+            command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
+        method: Method | None = self.route.agreed(target, command)
+        if method is None:
+            left_s = self._deadline.seconds()
+            try:
+                method = await self.log.agree((target, command, args, kwargs), self._deadline)
+            except ProposalTimeoutError:
+                self._raise_if_late(left_s)
+                raise
+        if tracing.is_on and (submit := as_submit((target, command, args, kwargs), self.log)) is not None:
+            return await self._command(target, submit[1], False, *submit[2:])
+        data = method.head + method.signature.encode(args, kwargs)
+        if len(self.steps) == STEPS_MAX:
+            raise self._too_large_error(f"more than {STEPS_MAX} commands", "use update() or extend()")
+        if self.step_bytes + len(data) > (limit := self.log.config.max_entry_bytes):
+            raise self._too_large_error(f"more bytes than Config.max_entry_bytes = {limit}", "raise that on every node")
+        result, subject = None, subject_of(method.signature, args, kwargs)
+        if wants_result and (at := method.signature.result_at) is not None:
+            result = method.signature.decode(data[len(method.head) :])[at]
+        elif wants_result and method.signature.hint is not type(None):
+            signature = target._schema().commands[command][method.declared_version]
+            try:
+                result = await self._result(Wanted(target, command, subject, data, False), signature)
+            except BaseException:
+                self._forget_drafts()
+                raise
+        self.steps.append(data)
+        self.methods.append(method)
+        if target._name not in self.steps_of:
+            self.steps_of[target._name] = OwnSteps(target)
+        self.steps_of[target._name].add(command, subject, data)
+        self.step_bytes += len(data)
+        return result
+
+    async def _result(self, call: Wanted, signature: Signature) -> Any:
+        if (reason := self._why_unreadable(call)) is not None:
+            raise ConfigError(f"{signature.what} {reason}")
+        if not (key := self._key_of(call))[-1] and call.method != "_scan_page":  # its pages need not fit into memory
+            self.asked.append(call)
+        read, result, error = self._fetched.get(key) or await self._fetch(call)
+        self._note_read(read, call.subject)
+        if error is not None:
+            raise revive(error, signature.raises) if call.is_query and not key[-1] else self.failed_step_error(error)
+        try:
+            return signature.read(result)
+        except UnreadableValueError as unreadable:
+            unreadable.outcome = None  # its command does not become a step
+            raise
+        except ValueError as wrong:
+            raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
+
+    def _why_unreadable(self, call: Wanted) -> str | None:
+        """A call sees the transaction's own writes, or is refused."""
+        if (steps := self.steps_of.get(call.target._name)) is None:
+            return None
+        if call.method not in ready_made_methods(call.target.__class__):
+            return (
+                "is a query of your own, which cannot see this transaction's writes to its object: call it before them"
+            )
+        if steps.has_published:
+            return (
+                "cannot see this transaction's messages, which get their positions at the commit: call it, and read "
+                "the state that belongs to it, before the writes"
+            )
+        return None
+
+    def _key_of(self, call: Wanted) -> tuple[Any, ...]:
+        """Equal keys have equal answers. The last part counts the steps on which the answer depends."""
+        steps = self.steps_of.get(call.target._name)
+        return id(call.target), call.method, call.data, steps.count_for(call.method, call.subject) if steps else 0
+
+    def _note_read(self, read: Read | None, subject: Any) -> None:
+        if read is not None:
+            if len(self.reads) == READS_MAX and read not in self.reads:
+                raise self._too_large_error(f"more than {READS_MAX} reads", "read many keys at once, by their prefix")
+            self.reads[read] = subject
+
+    async def _fetch(self, call: Wanted) -> Answer:
+        """Ask for a call, and in the same question for those that are expected."""
+        self.unanswered = call
+        if self.route.is_remote and id(asyncio.current_task(self._deadline.loop)) != self._task_id:
+            await asyncio.sleep(0)  # tasks that were gathered with this one make their calls
+        others = self._take_expected(call) if call.is_query or call.target._name not in self.steps_of else {}
+        while True:
+            asks = [*map(self._ask_for, (call, *others.values()))]
+            try:
+                answer, *more = await self.read(asks)
+            except (ConfigError, TypeError) as refusal:
+                self._forget_drafts()
+                if others:  # the fault may be theirs
+                    self._expected += others.values()
+                    others.clear()
+                elif has_draft(asks[0]):
+                    self._may_draft = len(asks[0].earlier[0]) != NEW_DRAFT_BYTES
+                elif isinstance(refusal, ConfigError):
+                    await self.route.follow_generation(call.target, asks[0].generation, refusal, self._deadline)
+                else:
+                    raise
+            else:
+                self.unanswered = None
+                if others:
+                    self._fetched.update(zip(others, more, strict=True))
+                return answer
+
+    def _take_expected(self, first: Wanted) -> dict[tuple[Any, ...], Wanted]:
+        """Return as many as fit into a question beside `first`."""
+        if self.calls > 1:
+            for target, method, args, kwargs in self._unfinished[self._gathered :]:
+                with contextlib.suppress(TypeError):  # its own call says so
+                    self._expected += _as_wanted(target, method, args, kwargs)
+            self._gathered = len(self._unfinished)
+        found: dict[tuple[Any, ...], Wanted] = {}
+        room_bytes = self.log.config.max_entry_bytes
+        while self._expected and (room_bytes := room_bytes - _ASK_BYTES - len(self._expected[0].data)) > 0:
+            key = self._key_of(call := self._expected.popleft())
+            is_cheap = not key[-1] or (call.is_query and self._may_draft)
+            if is_cheap and not self._why_unreadable(call) and key not in self._fetched and key != self._key_of(first):
+                found[key] = call
+        return found
+
+    def _ask_for(self, call: Wanted) -> Ask:
+        target, method, subject, data, is_query = call
+        earlier: tuple[bytes, ...] = ()
+        if (steps := self.steps_of.get(target._name)) is not None:
+            earlier = steps.earlier(method, subject, None if is_query else data, may_draft=self._may_draft)
+        return Ask(target._name, self.route.generation(target), method if is_query else None, data, earlier)
+
+    def _forget_drafts(self) -> None:
+        for steps in self.steps_of.values():
+            steps.forget_draft()
+
+    async def read(self, asks: list[Ask]) -> list[Answer]:
+        """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
+        if asks and self._is_behind:  # with these as its reads, the node cannot advance the index
+            reading = await self._send({(ask.name, WHOLE, None): None for ask in asks}, asks)
+            reading = reading if reading is not None and reading[0] == self.index else None
+        elif not asks or len(self.reads) <= _FEW_READS:
+            reading = await self._send(self.reads, asks)
+            for pause_s in _FIRST_READ_PAUSES_S:
+                if reading is not None or reads_objects(self.reads):
+                    break
+                await asyncio.sleep(pause_s)
+                reading = await self._send(self.reads, asks)
+        elif (reading := await self._send(None, asks)) is None and not any(map(has_draft, asks)):
+            reading = await self._send(self.reads, asks)
+            self._is_behind = reading is not None and reading[0] == self.index
+        if reading is None:
+            self.has_conflict = True
+            raise Conflict
+        if reading[0] != self.index:
+            if self.index is not None:
+                self._forget_drafts()
+            self.index = reading[0]
+            self._fetched.clear()
+        return reading[1]
+
+    async def _send(self, reads: Collection[Read] | None, asks: list[Ask]) -> Reading:
+        left_s = self._deadline.seconds()
+        try:
+            return await self.log.on_route(lambda route: self._read_from(route, reads, asks))
+        except ReadTimeoutError as error:
+            self._raise_if_late(left_s)
+            raise not_sent_error("the transaction", str(error)) from error
+
+    def _read_from(self, route: Route, reads: Collection[Read] | None, asks: list[Ask]) -> Awaitable[Reading]:
+        if route is not self.route and self.index is not None:
+            self.has_conflict = True
+            raise Conflict
+        self.route = route
+        return route.read(self.index, reads, asks, self._deadline)
+
+    async def add_reads(self, others: list[tuple[Read, int, object]]) -> None:
+        """Add reads of other states, each with its index and subject. Raises `Conflict`.
+
+        A commit has one index for all reads. Any index is safe up to which the earlier reads are unchanged.
+        """
+        by_index = {} if self.index is None else {self.index: [*self.reads]}
+        for read, since, subject in others:
+            by_index.setdefault(since, []).append(read)
+            self._note_read(read, subject)
+        newest = max(by_index, default=0)
+        for index in sorted(by_index):
+            self.index = index
+            if index < newest:
+                reading = await self._send(dict.fromkeys(by_index[index]), [])
+                if reading is None or reading[0] < newest:
+                    break  # the replicas find the conflict, and favour the next attempt (rule X4)
+
+    async def find_receipt(self, digest: str, marks: Marks) -> Receipt | None:
+        """This is a read like any other, so the function never sees the effects of its own first call."""
+        decode = decoder_of(Receipt | None)
+        [(read, found, _)] = await self.read([Ask(RECEIPTS, AS_PARCEL, digest, marks.asked, ())])
+        receipt: Receipt | None = decode(found)
+        if receipt is None:
+            self._note_read(read, None)
+        elif receipt.error is not None and marks.by_calls:
+            asks = [Ask(RECEIPTS, AS_PARCEL, digest, it, ()) for it in (STRANGER, *marks.by_calls)]
+            answers = await Attempt(self.log, self._deadline, []).read(asks)
+            for_stranger, by_first, by_second = (decode(it) or receipt for _, it, _ in answers)
+            return by_second if for_stranger.error is not None and by_second.error is None else by_first
+        return receipt
+
+    def denial(self, verb: str = "written") -> str:
+        """For an error. It must not deny the writes that the function has made beside the transaction."""
+        return f"the transaction was not {verb}" if self.direct_writes else f"nothing was {verb}"
+
+    def failed_step_error(self, cause: BaseException) -> NotCommittedError | UnreadableValueError:
+        if isinstance(cause, NotCommittedError | UnreadableValueError):
+            return cause
+        error = NotCommittedError(f"a command of the transaction raised {cause!r}; {self.denial()}")
+        error.__cause__ = cause
+        return error
+
+    def _too_large_error(self, what: str, remedy: str) -> ProposalTooLargeError:
+        return ProposalTooLargeError(f"the transaction has {what}: split it, or {remedy}; {self.denial('sent')}")
+
+    def _raise_if_late(self, left_s: float | None) -> None:
+        """The error of a call that had no time left would name a timeout of 0, which the user has not given."""
+        if left_s == 0 and self._deadline.timeout:
+            raise ProposalTimeoutError(
+                f"the transaction has not ended within {self._deadline.timeout:g} s; {self.denial()}: let its "
+                "function end sooner, or raise the timeout"
+            ) from None
+
+    def read_with(self, part: Read) -> Read:
+        """Return the read that covers the part which a verdict names."""
+        if part in self.reads or part[1] != KEY:
+            return part
+        wide = [it for it in self.reads if it[0] == part[0] and it[1] in (PREFIX, RANGE, KEYS)]
+        return Ranges(wide).covering(part[2]) or part
+
+    def may_change(self, read: Read) -> bool:
+        """Guess whether this transaction changes what it has read."""
+        (name, scope, _), key = read, self.reads.get(read)
+        subjects: list[Any] = [*self.steps_of[name].subjects] if name in self.steps_of else []
+        subjects += [it for bulk in subjects if type(bulk) is list for it in cast("list[object]", bulk)]
+        if scope in (PREFIX, RANGE, KEYS):
+            return any(type(it) is str and it.startswith(key or "") for it in subjects)
+        return key in subjects if scope == KEY else bool(subjects)
+
+
+@dataclasses.dataclass
+class _Caller:
+    """See `Caller`."""
+
+    attempt: Attempt
+    target: Replicated
+    name: str
+    signature: Signature
+
+    def is_kept(self) -> bool:
+        return self.attempt.route.generation(self.target) >= STAMP_MIN
+
+    def query(self, name: str, *args: Any) -> Awaitable[Any]:
+        return self.attempt._query(self.target, name, args, {})
+
+    def command(self, name: str, *args: Any) -> Awaitable[Any]:
+        return self.attempt._command(self.target, name, False, args, {})
+
+    def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
+        named = dict(zip(self.signature.hints, args, strict=True))
+        return self.attempt._command(self.target, self.name, True, (), named)
+
+
+def subject_of(signature: Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    return args[0] if args else kwargs.get(next(iter(signature.hints), ""))
+
+
+def _is_get_many(target: Replicated, method: str) -> bool:
+    return method == "get_many" and method in ready_made_methods(target.__class__)
+
+
+def _as_wanted(target: Replicated, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[Wanted]:
+    """Return the reads that a query makes; none for a command. Raises TypeError."""
+    if (signature := target._schema().queries.get(method)) is None:
+        return []
+    data = signature.encode(args, kwargs)
+    if not _is_get_many(target, method):
+        return [Wanted(target, method, subject_of(signature, args, kwargs), data, True)]
+    return [Wanted(target, method, key, signature.encode(([key],), {}), True) for key in signature.decode(data)[0]]
