@@ -12,7 +12,7 @@ from ..._config import Duration
 from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
 from ..._wire._catalog import NEEDS_CATALOG, NO_LIMITS, Limits
-from ..._wire._expiry import KEEP, date_in
+from ..._wire._expiry import Date, ttl_from_wire
 from ..._wire._levels import since_level
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
@@ -30,7 +30,7 @@ __all__ = ["Caretaker", "Dict"]
 
 if TYPE_CHECKING:
     Ttl: TypeAlias = Duration | datetime.datetime | Literal["keep"] | None
-else:  # what a command gets: see `ttl_on_wire`
+else:  # what a command gets: see `ttl_from_wire`
     Ttl = float | None
 
 
@@ -49,7 +49,7 @@ _NO_CARETAKER: Final = Caretaker()
 
 
 def _adds_no_expiry(target: Dict[Any], key: str, ttl: float | None) -> bool:
-    return ttl in (None, KEEP) or key in target._ends or key in target._end_dates
+    return ttl is None or ttl_from_wire(ttl) == "keep" or key in target._ends or key in target._end_dates
 
 
 def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
@@ -370,23 +370,26 @@ class Dict(Collection[V]):
             self._set_key_expiry(key, ttl)
         self._store(key, value)
 
-    def _set_key_expiry(self, key: str, ttl: Any) -> None:
-        date = None if ttl is None or ttl > 0 else date_in(ttl)
-        if date is not None or ttl == KEEP:
-            if self._items._kept is None:  # a member may run a former release
-                raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
-            self._note_use('ttl="keep"' if date is None else "a date as ttl")
-        if ttl == KEEP:
-            return
-        if ttl is None or date is not None:
+    def _set_key_expiry(self, key: str, on_wire: Any) -> None:
+        ttl = on_wire and ttl_from_wire(on_wire)
+        if ttl is None:
             self._deadlines.drop(key)
+        elif ttl == "keep":
+            return self._use_catalog('ttl="keep"')
+        elif isinstance(ttl, Date):
+            self._use_catalog("a date as ttl")
+            self._deadlines.drop(key)
+            self._end_dates[key] = ttl.wall_time
+            return self._caretaker.request(self)
         else:
             self._deadlines.set(key, ttl)
-        if date is not None:
-            self._end_dates[key] = date
-            self._caretaker.request(self)
-        elif self._end_dates._rows.has(key):
+        if self._end_dates._rows.has(key):
             del self._end_dates[key]
+
+    def _use_catalog(self, use: str) -> None:
+        if self._items._kept is None:  # a member may run a former release
+            raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
+        self._note_use(use)
 
     def _store(self, key: str, value: V) -> None:
         self._items[key] = value
