@@ -198,7 +198,7 @@ class Client(Calls[Any]):
     @property
     def objects(self) -> Mapping[str, Replicated]:
         """The replicated objects that were used so far, by their names."""
-        return self._session.targets
+        return self._session.objects
 
     def groups(self, kind: str, make: Callable[[], S]) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`.

@@ -170,7 +170,8 @@ class Claim:
 
     def __init__(self, claims: Claims, what: str, number: int, ttl: float, note: str) -> None:
         """`what` names the lock in messages, and `note` its holder; `ttl` is in seconds."""
-        self._claims = claims
+        self.claims = claims
+        """Those of the node, copy or session that has made this one."""
         self.what = what
         self.note = note
         self.number = number
@@ -201,11 +202,6 @@ class Claim:
         self._watching: asyncio.Future[None] | None = None
 
     @property
-    def claims(self) -> Claims:
-        """The claims of the node, copy or session that has made this one."""
-        return self._claims
-
-    @property
     def is_lost(self) -> bool:
         """Whether the claim was lost before its release. May be read from any thread, and is correct even while the
         event loop is blocked.
@@ -230,20 +226,20 @@ class Claim:
 
     def _count_lost(self) -> None:
         self._is_lost = True
-        self.cause = self._claims.describe_stall(self.ttl)
+        self.cause = self.claims.describe_stall(self.ttl)
         if not self.is_idle:
-            self._claims.count_lost(self.what, self.cause)
+            self.claims.count_lost(self.what, self.cause)
 
     def give_up(self) -> None:
         """Release the claim, and mark it as lost without counting the loss."""
         self._is_lost = True
-        self._claims.drop(self)
+        self.claims.drop(self)
 
     def watch(self) -> None:
         """Watch the claim in the cluster's table until it is released. May be called again."""
         if self._watching is None and self.is_active:
             with contextlib.suppress(RaftError):  # the node has ended, which `Claims` handles
-                self._watching = self._claims.table.wait_lost(self.number)
+                self._watching = self.claims.table.wait_lost(self.number)
                 self._watching.add_done_callback(self._on_watch_done)
 
     def _on_watch_done(self, watching: asyncio.Future[None]) -> None:
@@ -256,7 +252,7 @@ class Claim:
         Cancelling stops the waiting, not the release.
         """
         seconds_left = 0.0 if self.is_lost else self.seconds_left()
-        releasing = self._claims.drop(self)
+        releasing = self.claims.drop(self)
         if releasing is not None and seconds_left > 0:
             with contextlib.suppress(TimeoutError, RaftError):
                 async with asyncio.timeout(seconds_left):
@@ -345,7 +341,7 @@ class Claims:
         """Called when the cluster has accepted a claim, before any work under it."""
         self._leftovers = leftovers
         self._totals = totals or LockCounts()
-        self._core = core
+        self.core = core
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
         self.loop = asyncio.get_running_loop()
@@ -373,10 +369,6 @@ class Claims:
         """The expected delay of this event loop's timers. On a busy machine it can be several seconds."""
         self._late_s = 0.0  # by how much the last check was late
         self._watch_node()
-
-    @property
-    def core(self) -> Core:
-        return self._core
 
     @property
     def has_claims(self) -> bool:
@@ -432,11 +424,11 @@ class Claims:
 
     async def _timeout_reason(self, name: str) -> str:
         """Return why a lock was not acquired, as part of an error message: its holders, if they are known in time."""
-        if self._core.leadership[2] is None:
+        if self.core.leadership[2] is None:
             return f": {NO_LEADER}"
         try:
             async with asyncio.timeout(_HOLDERS_TIMEOUT_S):
-                held = [str(holder_from_core(row)) for row in await self._core.locks(_HOLDERS_SHOWN_MAX, name)]
+                held = [str(holder_from_core(row)) for row in await self.core.locks(_HOLDERS_SHOWN_MAX, name)]
         except (TimeoutError, RaftError):
             return ", and no node has reported its holder"
         return f": held by {' and '.join(held)}" if held else ""
@@ -498,7 +490,7 @@ class Claims:
 
         The task is not cancelled, since that would interrupt the closing.
         """
-        if self._core.stopped is not None:  # raises if called from the wrong thread, before anything changes
+        if self.core.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return []
         own = [claim for claim in self._claims.values() if claim.body is not None and claim.body.is_current_task]
         for claim in own:
@@ -507,7 +499,7 @@ class Claims:
 
     async def close(self, seconds: float) -> None:
         """Mark all locks as lost, and wait until their bodies have ended, for `seconds` at most."""
-        if self._core.stopped is not None:  # raises if called from the wrong thread, before anything changes
+        if self.core.stopped is not None:  # raises if called from the wrong thread, before anything changes
             return
         self._is_closing = True
         _closed[self] = None
@@ -520,7 +512,7 @@ class Claims:
 
     def keep_until_expiry(self) -> None:
         """Keep a closing client's locks until they expire, if their bodies still run. Closing would free them."""
-        if self._claims and self._core.stopped is None:
+        if self._claims and self.core.stopped is None:
             self.table.keep_session()
 
     def metrics(self) -> LockMetrics:
@@ -529,7 +521,7 @@ class Claims:
 
     def clock_ahead_ns(self) -> int:
         """Return how far this machine's wall clock is ahead of the cluster's: see `Status.clock_ahead_ns`."""
-        ahead_ns: int = self._core.status()["clock_ahead_ns"]
+        ahead_ns: int = self.core.status()["clock_ahead_ns"]
         return ahead_ns
 
     def describe_stall(self, ttl: float) -> str:
@@ -549,7 +541,7 @@ class Claims:
         if not self._is_closing:
             self._lost += 1
             self._totals.lost += 1
-            fields = {"node": self._core.status()["id"], "lock": what}
+            fields = {"node": self.core.status()["id"], "lock": what}
             _log.warning("%s is lost, and the body under it is cancelled%s", what, cause, extra={"aioraft": fields})
 
     # Commands for the cluster's table
@@ -715,7 +707,7 @@ class Claims:
         """
         if change is None or _is_applied(change):
             with contextlib.suppress(RaftError):
-                self._core.wait_leadership(self._core.leadership[0]).add_done_callback(self._watch_node)
+                self.core.wait_leadership(self.core.leadership[0]).add_done_callback(self._watch_node)
                 return
         self._has_node_ended = True
         self._finish_if_idle()

@@ -12,7 +12,7 @@ import copy
 import dataclasses
 import functools
 import math
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Sequence
 from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 from .. import _core
@@ -64,7 +64,8 @@ T = TypeVar("T")
 
 Target: TypeAlias = Any
 Version: TypeAlias = Any
-"""A replicated object, and a `Method` of it. A log passes both on to its route, and does not look inside."""
+"""A replicated object, and a `Method` of it. An object calls its log, whose route encodes by that object's class:
+so this layer, which only passes both on, cannot name their types. The routes do."""
 
 Call: TypeAlias = tuple[Target, str, tuple[Any, ...], dict[str, Any]]
 """An object, the name of a command or query, and the arguments."""
@@ -111,6 +112,8 @@ class Answering(Protocol):
 
 
 class Route(abc.ABC):
+    objects: dict[str, Target]
+
     def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
         """`name` is for errors. `beside` is another route of the same node or client, if there is one."""
         self.name = name
@@ -206,10 +209,6 @@ class Route(abc.ABC):
         return self.config.key_lifetime
 
     # Objects and queries
-
-    @property
-    @abc.abstractmethod
-    def objects(self) -> Mapping[str, Target]: ...
 
     def find(self, kind: Any, name: str) -> Target | None:
         """Return the object called `name`, if there is one; `kind.on` checks its class."""

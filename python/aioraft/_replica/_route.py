@@ -40,7 +40,7 @@ class LocalRoute(Route):
         self.machine = machine
         self.replay: ReplayCheck | None = None
         """Set if the state is checked after a restart. It must not be shown before."""
-        self._targets = machine.declared if isinstance(machine, Objects) else {}
+        self.objects: dict[str, Replicated] = machine.declared if isinstance(machine, Objects) else {}
         self._agreed: Mapping[tuple[str, str], Method] = {}
         self._is_outdated = False
         if isinstance(machine, Objects):
@@ -93,21 +93,17 @@ class LocalRoute(Route):
     # Objects and queries
 
     @property
-    def objects(self) -> Mapping[str, Replicated]:
-        return self._targets
-
-    @property
     def state_machine(self) -> StateMachine[Any]:
         """That of the application, if it has one."""
         machine = self.machine
         return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
     def own(self, target: Replicated) -> Replicated:
-        return self._targets[target._name]
+        return self.objects[target._name]
 
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         given, name, args, kwargs = call
-        target, lookup = self._targets[given._name], self._lookup
+        target, lookup = self.objects[given._name], self._lookup
         arguments = target._schema().queries[name].encode(args, kwargs)
         if not stale or (self.replay is not None and not self.replay.is_passed):
             await self._wait_until_readable(stale, seconds)
@@ -183,7 +179,7 @@ class LocalRoute(Route):
             raise objects.refusal("a transaction")
 
     def generation(self, target: Replicated) -> int:
-        return self._lookup.generation(self._targets[target._name])
+        return self._lookup.generation(self.objects[target._name])
 
     async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
         if self.generation(target) == sent:

@@ -112,7 +112,7 @@ class Upkeep(Caretaker):
         if target._name not in self._dated or scope == WHOLE or query not in ready_made_methods(target.__class__):
             return signature
 
-        def run(state: Any, *args: Any) -> Any:
+        def run(state: Replicated, *args: Any) -> Any:
             if not self.hides_keys():
                 return signature.function(state, *args)
             dates, now = target._end_dates, _wall_time()

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
 from typing import Any, Final, Literal, Never
 
 from .._codec._values import encoder
@@ -91,7 +91,7 @@ class RemoteRoute(Route):
     def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
         super().__init__(name, config, beside, group)
         self.is_remote = True
-        self.targets: dict[str, Replicated] = {}
+        self.objects: dict[str, Replicated] = {}
         self.log_here: Log | None = None
         """That of the node behind this client's socket, while it runs on this event loop."""
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
@@ -245,12 +245,8 @@ class RemoteRoute(Route):
 
     # Objects and queries
 
-    @property
-    def objects(self) -> Mapping[str, Replicated]:
-        return self.targets
-
     def own(self, target: Replicated) -> Replicated:
-        return target if target._home.route is self else self.targets[target._name]
+        return target if target._home.route is self else self.objects[target._name]
 
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         target, name, args, kwargs = call

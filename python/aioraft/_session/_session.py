@@ -115,7 +115,7 @@ class Session(RemoteRoute):
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
         cls: Any = typing.get_origin(kind) or kind
-        first = self.targets.get(name)
+        first = self.objects.get(name)
         if first is not None:
             declared = parameters(getattr(first, "__orig_class__", None) or type(first))
             asked = parameters(kind).items()
@@ -142,8 +142,8 @@ class Session(RemoteRoute):
 
     def inherit(self, former: Session) -> None:
         """Take over all objects of a client that has ended, or has never started."""
-        self.targets, self._given, self._found = former.targets, former._given, former._found
-        for target in (*self.targets.values(), *self._found.values()):
+        self.objects, self._given, self._found = former.objects, former._given, former._found
+        for target in (*self.objects.values(), *self._found.values()):
             target._adopt_by(self._home_of_given, target._name)
 
     def _adopt(self, name: str, target: Replicated, home: _SessionHome) -> None:
@@ -154,7 +154,7 @@ class Session(RemoteRoute):
             check_target(name, target)
             hide_state(target)
         target._adopt_by(home, name)
-        self.targets.setdefault(name, target)
+        self.objects.setdefault(name, target)
 
 
 class ResultDecoder:

@@ -14,6 +14,7 @@ from .._codec._conversion import Conversion, first_version_of
 from .._codec._migrations import TypeChanged
 from .._codec._shapes import Shape, shape_of
 from .._codec._values import decoder, encoder
+from ..objects._classes._replicated import Schema
 from ..objects._classes._stored_types import types_of
 from ..objects._collections._ready_made import Map, Set
 from ..objects._tables._history import shortened
@@ -49,7 +50,7 @@ def converter_of(target: Any) -> Callable[[Any], Any] | None:
 
 
 @functools.cache
-def _shape_unless_plain(schema: Any) -> Shape | None:
+def _shape_unless_plain(schema: Schema) -> Shape | None:
     bases = schema.cls.__mro__
     if Map not in bases and Set not in bases:
         return None

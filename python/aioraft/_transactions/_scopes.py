@@ -104,7 +104,7 @@ def has_one_key(method: str, subject: object) -> bool:
     return type(subject) in (str, int) and method not in _BY_PREFIX
 
 
-def may_change(target: Any, command: str, subject: Any, scope: int, key: Any) -> bool:
+def may_change(target: Replicated, command: str, subject: Any, scope: int, key: Any) -> bool:
     """Whether a command with the first argument `subject` may change a read whose call had the first argument `key`."""
     base, scope = ready_made_base(target.__class__), PREFIX if scope in (RANGE, KEYS) else scope
     if scope not in (KEY, PREFIX) or command == "clear" or command not in ready_made_methods(target.__class__):
