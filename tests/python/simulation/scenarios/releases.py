@@ -14,7 +14,9 @@ from . import Outcomes, config_of, despite_faults, node_or_client
 BUGS = {
     "field-dropped-by-an-old-build": (mock.patch("aioraft.objects._builds.losses", lambda *_: ()), "differ|email"),
     "migrated-copies-not-compared": (
-        mock.patch("aioraft._replica._comparison.StateComparison.request", lambda *_: None),
+        mock.patch.multiple(
+            "aioraft._replica._comparison.StateComparison", request=lambda _: None, compare_when_quiet=lambda _: None
+        ),
         "opening.* differs",
     ),
 }
