@@ -6,6 +6,7 @@ import collections
 import contextlib
 import gc
 import inspect
+import os
 import pathlib
 import random
 import signal
@@ -71,7 +72,7 @@ def disks(shim: pathlib.Path, tmp_path: pathlib.Path, monkeypatch: pytest.Monkey
 @pytest.fixture
 def no_timed_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes take no snapshot seconds after a change. With `close_timeout=0` they take none when they close either."""
-    monkeypatch.setattr("aioraft._replica._replay._CHECKPOINT_PAUSE_S", 3600.0)
+    monkeypatch.setattr("aioraft._replica._checks._replay._CHECKPOINT_PAUSE_S", 3600.0)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -79,6 +80,9 @@ def pytest_configure(config: pytest.Config) -> None:
         config.addinivalue_line("markers", f"{marker}: {meaning}")
     if not NIGHTLY and config.option.raft_seed is None:
         config.option.raft_seed = 5
+    # For `aioraft.UsageWarning` in the programs that tests start. Python reads this before it can import that class.
+    of_others = "The configuration option", "It is recommended to use web."  # pytest-asyncio, aiohttp-session
+    os.environ["PYTHONWARNINGS"] = ",".join(["error::UserWarning", *(f"default:{it}" for it in of_others)])
     # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:

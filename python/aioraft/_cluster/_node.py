@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Never, Required, TypeVar, Unpack, overloa
 
 from .._config import (
     Config,
+    Duration,
     check_cluster,
     check_data_dir,
     check_id,
@@ -28,8 +29,9 @@ from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, Remov
 from .._log._route import Route
 from .._memory import Budget, fit_to_memory
 from .._replica._blueprint import Blueprint
+from .._replica._checks._replay import CheckSchedule
+from .._replica._lost_changes import find_lost_changes
 from .._replica._objects import Objects
-from .._replica._replay import CheckSchedule
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
@@ -155,7 +157,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         voters: int | None = None,
         zone: str | None = None,
         priority: int | None = None,
-        forget_after: float | None = None,
+        forget_after: Duration | None = None,
         cluster: str = "default",
         config: Config | None = None,
     ) -> None:
@@ -343,6 +345,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._inventory = Inventory(self._groups)
         self._groups.inherit(former)
         self._checks = None
+        if former.before_start is not None:
+            self._add_test_checks()
+
+    def _add_test_checks(self) -> None:
+        """Turn on, before the start, the checks that cost too much for production."""
+        find_lost_changes(self._state_machine)
+        self._groups.before_start = find_lost_changes
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
@@ -413,7 +422,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 self._groups.continue_handles(handles)
                 return self._core
 
-    async def ready(self, *, timeout: float | None = None) -> None:
+    async def ready(self, *, timeout: Duration | None = None) -> None:
         """Wait until there is a leader and this node has applied all that was committed before this call.
 
         Until it has returned once, it also waits for the copies of groups that are assigned to this node, except those

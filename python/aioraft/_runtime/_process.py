@@ -40,7 +40,7 @@ class Runtime(threading.local):
     running_loop = staticmethod(running_loop)
     lock_file = staticmethod(files.lock)
     random: random.Random = random.SystemRandom()  # leaves the application's seeded sequence alone
-    has_threads = True
+    has_threads = has_sockets = True
     _host: Final = socket.gethostname()
 
     def steady(self) -> float:
@@ -63,6 +63,11 @@ class Runtime(threading.local):
     def serves(self) -> bool:
         """Whether this process accepts connections, and is no shell: the kernel of a notebook listens too."""
         return not hasattr(sys, "ps1") and serving.listens()
+
+    def is_under_test(self) -> bool:
+        """Whether pytest runs a test in this process, or Django's test runner, which gives its mail an outbox."""
+        is_pytest = "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in os.environ
+        return is_pytest or hasattr(sys.modules.get("django.core.mail"), "outbox")
 
     def exit(self, status: int) -> None:
         """End this process at once, from any thread."""
@@ -140,6 +145,9 @@ class Runtime(threading.local):
 
     def note_failure(self, what: str, error: BaseException) -> None:
         """Hear of an exception of the application that reaches no caller."""
+
+    def note_ended_task(self, name: str, error: BaseException | None) -> None:
+        """Record that a web application goes on without one of its `tasks`."""
 
     def given_memory(self) -> tuple[int, int] | None:
         """Return the limit and the use of memory in bytes, unless the operating system decides them."""

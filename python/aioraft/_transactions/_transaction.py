@@ -42,14 +42,14 @@ from .._wire._transactions import (
     own_command_error,
     reads_objects,
 )
+from ..objects._classes._methods import Method
+from ..objects._classes._raised import revive
+from ..objects._classes._replicated import Command, CommandCall, Replicated, members_of
+from ..objects._classes._signature import Signature
+from ..objects._classes._traced import as_submit
 from ..objects._declarations import ready_made_base
-from ..objects._methods import Method
-from ..objects._queue import Queue
-from ..objects._queue_state import new_lease
-from ..objects._raised import revive
-from ..objects._replicated import Command, CommandCall, Replicated
-from ..objects._signature import Signature
-from ..objects._traced import as_submit
+from ..objects._queues._queue import Queue
+from ..objects._queues._state import new_lease
 from ._own_steps import OwnSteps
 from ._scopes import ready_made_methods, scope_of
 
@@ -146,6 +146,7 @@ class Transaction:
         """
         target, name = split_command(command)
         self._check_target(target)
+        target._schema().first_puts.check(name, args, kwargs)
         self._calls += 1
         return self._call(target, name, False, args, kwargs)
 
@@ -460,6 +461,7 @@ def _make_view_class(kind: Any) -> type:
     def method(name: str) -> Callable[..., Any]:
         def call(view: _View, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
             transaction, target = view._bound_to
+            target._schema().first_puts.check(name, args, kwargs)
             if not transaction._calls:
                 transaction._unfinished.clear()
                 transaction._gathered = 0
@@ -469,7 +471,7 @@ def _make_view_class(kind: Any) -> type:
 
         return call
 
-    names = [name for name in dir(kind) if hasattr(getattr(kind, name, None), "made_by")]
+    names = [name for name, it in members_of(kind).items() if hasattr(it, "made_by")]
     scan = getattr(ready_made_base(kind), "scan", None)  # it only calls a query
     others = {"scan": scan} if scan is not None and kind.scan is scan else {}
     return type(kind.__name__, (_View,), {"__slots__": (), **others, **{name: method(name) for name in names}})

@@ -6,7 +6,15 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
-from ..._config import DEFAULT_TIMEOUT, Timeout, check_cluster, check_id, check_timeout, resolve_timeout
+from ..._config import (
+    DEFAULT_TIMEOUT,
+    Duration,
+    Timeout,
+    check_cluster,
+    check_id,
+    check_timeout,
+    resolve_timeout,
+)
 from ..._errors import (
     ConfigError,
     MembershipTimeoutError,
@@ -75,7 +83,7 @@ class Worker(Client, ChangesMembers):
         if not self._closing and (self._running is not None or self._keeper is not None):
             raise ConfigError(
                 f"{self._display_name} has been started already: start it once, or use `async with` alone. "
-                "For `raft_world`, make it inside `main`"
+                'For `raft_world`, name the application, as app="service:app", or make it inside `main`'
             )
         found, declaration, deadline = self._declaration.environment(), self._declaration, Deadline(_START_S)
         data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster
@@ -148,7 +156,7 @@ class Worker(Client, ChangesMembers):
         if leave and (node := self._node) is not None:
             node._leaves = True
 
-    async def ready(self, *, timeout: float | None = None) -> None:
+    async def ready(self, *, timeout: Duration | None = None) -> None:
         """As `Node.ready`, for the machine's node. Until it has returned once, it raises what `start` would have
         raised after a longer wait, such as the refusal of a new type.
         """
@@ -213,7 +221,7 @@ class Worker(Client, ChangesMembers):
             return node.members()
         return {id: MemberInfo(**fields) for id, fields in self._notice().members}
 
-    async def snapshot(self, *, timeout: float | None = None) -> int:
+    async def snapshot(self, *, timeout: Duration | None = None) -> int:
         """As `Node.snapshot`, for the machine's node."""
         try:
             return await self._operate(int, check_timeout(timeout), "snapshot")

@@ -9,14 +9,16 @@ import inspect
 import os
 import tempfile
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ..._background._supervisor import takes_arguments
 from ..._cluster._node import Node
+from ..._config import Duration, as_seconds
 from ..._errors import RemovedError, describe_type
 from ..._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock
+from ._application import App, Application, own_modules
 from ._borders import simulated
 from ._call_faults import CALL_FAULTS
 from ._calls import Calls
@@ -24,6 +26,8 @@ from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S, ViolationError, settle, stop_all, waiting_place
+from ._visits import Visitor, Visits, advice_for
+from ._web_client import WebClient
 
 __all__ = ["World", "WorldReport"]
 
@@ -67,6 +71,8 @@ class World:
     - `main`: a coroutine function that makes its objects, starts its node, and works until it is cancelled. It may take
       its `Process`. If a call's error ends it, such as a timeout, it is started again. Other exceptions fail the test,
       and so does a process that keeps failing after the faults.
+    - `app`: in place of `main`, a web application of aiohttp or ASGI, or its factory, as `"module:attribute"` or
+      `"folder/module:attribute"`. Each process imports its own copy. It may also be a function that does the import.
     - `processes`: how many machines found the cluster. Each runs `main`.
     - `workers`: how many processes run on each machine. They share a node through `Node.from_env`.
     - `clients`: further machines, without a node. There, `Node.from_env` only connects.
@@ -79,7 +85,8 @@ class World:
         self,
         seed: int,
         *,
-        main: Main,
+        main: Main | None = None,
+        app: App | None = None,
         processes: int = 3,
         workers: int = 1,
         clients: int = 0,
@@ -94,7 +101,13 @@ class World:
         for name, count, least in counts:
             if type(count) is not int or not least <= count <= _COUNT_MAX:
                 raise ValueError(f"{name} = {count!r}: it must be a whole number from {least} to {_COUNT_MAX}")
-        _check_function("main", main, "its Process")
+        if not (main is None if app is not None else takes_arguments(main, 0) or takes_arguments(main, 1)):
+            raise TypeError(
+                'give either a web application, as app="service:app", or main=, a coroutine function that takes its '
+                "Process, or nothing"
+            )
+        self._applications: dict[App, Application] | None = None if app is None else {}
+        main = self._build("main", main) if app is None else self._build("app", app)
         self.seed = seed
         """The seed, which decides what happens."""
         self.machines: list[Machine] = []
@@ -109,13 +122,16 @@ class World:
     def run(
         self,
         *,
-        seconds: float = 60.0,
-        deploy: Sequence[Main] = (),
+        seconds: Duration = 60.0,
+        visitor: Visitor | None = None,
+        deploy: Sequence[Main | App] = (),
         check: Callable[[Node[Any]], object] | Callable[[], object] | None = None,
         faults: Collection[str] | None = None,
     ) -> WorldReport:
         """Cause faults for this many virtual seconds, let the cluster recover, and check it. Raises `SimulationError`.
 
+        - `visitor`: for an `app`, a coroutine function that takes a `WebClient`, and sends the requests of one visit.
+          Three tasks call it again and again. After the faults, answers with a status from 500 on must cease.
         - `deploy`: builds that replace `main` meanwhile, in this order, on one machine after the other. One that is
           followed by its predecessor may be rolled back half-way.
         - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
@@ -123,34 +139,43 @@ class World:
         - `faults`: the kinds from which the seed chooses; by default all.
         """
         __tracebackhide__ = True
+        seconds = as_seconds(seconds)
         if not 0 < seconds < 1e8:
             raise ValueError(f"seconds = {seconds}: it must be a positive number below 1e8")
         known = [*FAULTS, *CALL_FAULTS]
         if not (kinds := set(known if faults is None else faults)).issubset(known):
             raise ValueError(f"faults = {faults!r}: it must list some of {', '.join(map(repr, known))}")
-        for build in deploy:
-            _check_function("a build in deploy", build, "its Process")
+        if isinstance(deploy, str):
+            raise TypeError(f"deploy = {deploy!r}: it must be a list of builds")
+        builds = [self._build("a build in deploy", it) for it in deploy]
+        if not (takes_arguments(visitor, 1) if self._applications else visitor is None):
+            raise TypeError(
+                'app= and visitor= need each other, as in `async def visitor(client): await client.get("/")`'
+            )
         if check is not None:
             _check_function("check", check, "a Node")
 
         async def script() -> None:
             day = BadDay(self._site.scheduler, self.machines, self.machines[self._founders + self._clients :])
+            visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
             self._calls.faults.begin(self.seed, seconds, kinds)
-            await day.run(seconds, kinds & FAULTS.keys(), deploy)
+            await day.run(seconds, kinds & FAULTS.keys(), builds)
             self._faults = day.counts + self._calls.faults.counts
+            if visits is not None:
+                await visits.finish()
             await self.settle()
             if check is not None:
                 await self._check(check)
 
         return self._play(script, 1e9 - 1)
 
-    def play(self, script: Callable[[], Awaitable[object]], *, timeout: float = 3600.0) -> WorldReport:
+    def play(self, script: Callable[[], Awaitable[object]], *, timeout: Duration = 3600.0) -> WorldReport:
         """Run a coroutine function that causes the faults itself, through `machines`. Raises `SimulationError`.
 
         It has a machine of its own, on which it may use `aioraft.connect`, and `timeout` virtual seconds.
         """
         __tracebackhide__ = True
-        return self._play(script, timeout)
+        return self._play(script, as_seconds(timeout))
 
     def isolate(self, *machines: Machine) -> contextlib.AbstractContextManager[None]:
         """For a script: cut these machines off from the others, inside a `with`."""
@@ -159,6 +184,20 @@ class World:
     async def settle(self) -> None:
         """For a script: wait until the nodes run, `Process.rounds` have ended, and all copies are equal."""
         await settle(self._site, self.machines)
+
+    @property
+    def client(self) -> WebClient:
+        """For a script or a `check`: sends requests to the `app`."""
+        if not self._applications:
+            raise RuntimeError('this world has no web application: name one, as app="service:app"')
+        return WebClient(self._site.scheduler, self.machines)
+
+    def _build(self, argument: str, given: Any) -> Main:
+        """An application that is named twice is one build, so that its second deployment is a rollback."""
+        if self._applications is None:
+            _check_function(argument, given, "its Process")
+            return cast("Main", given)
+        return self._applications.setdefault(given, Application(argument, given))
 
     @property
     def _site(self) -> Site:
@@ -177,7 +216,12 @@ class World:
                 _judge_result(name, await machine.call(check), f" on {machine}")
             return None
 
-        await _within(name, run, 5 * LIMIT_S)
+        try:
+            await _within(name, run, 5 * LIMIT_S)
+        except ViolationError as error:
+            if self._applications:
+                error.args = error.args[0], error.args[1] + advice_for(error.__cause__)
+            raise
 
     async def _direct(self, script: Callable[[], Awaitable[object]], timeout: float) -> None:
         for machine in self.machines[: self._founders + self._clients]:
@@ -200,6 +244,9 @@ class World:
             roles = [False] * self._founders + [True] * self._clients + [False] * self._spares
             self.machines = [Machine(site, self._main, is_client=is_client) for is_client in roles]
             site.seeds = [it.address for it in self.machines[: self._founders]]
+            if self._applications:
+                modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
+                scheduler.on_enter = modules.enter
             self._calls = Calls(site)
             with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
                 scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
