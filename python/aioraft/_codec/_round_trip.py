@@ -94,6 +94,8 @@ def _attributes(part: _Part, shape: Shape | None) -> Iterator[_Part]:
     shapes = {it.name: shape.parts[it.key] for it in shape.fields} if shape is not None else {}
     for name in (fields := field_names(kind)):
         put, back = getattr(part.put, name, _MISSING), getattr(part.back, name, _MISSING)
+        if back is _MISSING and part.back.__class__ in kind.__mro__[1:]:
+            continue  # the call refuses the further fields of a subclass, and names their cure
         yield _Part(put, back, shapes.get(name), f"{kind.__name__}.{name}", part.is_stored)
     others = _state_of(part.back)
     for name, put in _state_of(part.put).items():

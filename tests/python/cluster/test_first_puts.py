@@ -60,6 +60,11 @@ class Row:
         self.id, self.session = 1, object()
 
 
+@dataclasses.dataclass
+class NamedRow(Row):
+    name: str
+
+
 class Rules(TypedDict):
     first: Rule
 
@@ -103,6 +108,7 @@ def put(kind, *values):
     ("kind", "values", "words"),
     [
         (Dict, [1, Decimal(25)], r"Decimal will come back as str.*Dict\[Any\]"),
+        (Dict, [{"name": "ann"}, {"name": "bolt", "price": Decimal(25)}], "Decimal will come back as str"),
         (Prices, [(1, 2)], "tuple will come back as list"),
         (Map, [{}, {"a": object()}, {"secret": [Color.RED]}], r"Color.*Map\[Any, Any\]"),
         (Dict, [Reading(1)], "Reading will come back as dict"),
@@ -196,6 +202,14 @@ async def test_it_names_the_line_of_a_call_that_runs_in_a_task(tmp_path):
             await asyncio.gather(prices.put("a", Decimal(25)), prices.put("b", Decimal(25)))
         assert [(it.filename, it.lineno) for it in caught] == [(__file__, sys._getframe().f_lineno - 1)]
         assert await prices.get("a") == "25"
+
+
+def test_a_subclass_with_further_fields_gets_only_its_refusal(tmp_path):
+    with (
+        aioraft.sync.Node.from_env(objects={"rows": Dict[Row]()}, data_dir=tmp_path) as node,
+        pytest.raises(TypeError, match=r"Row \| NamedRow"),
+    ):
+        node.object(Dict[Row], "rows").put("a", NamedRow(1, "ann"))
 
 
 def test_it_names_the_line_of_a_blocking_call(tmp_path):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import typing
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from ..._codec._hints import fill_in, hints_of, parameters, style_of
 from ..._codec._round_trip import CONTAINERS, Change, change_of
@@ -18,13 +19,15 @@ __all__ = ["FirstPuts"]
 
 _Check: TypeAlias = Callable[[Any], None]
 
+_ITEMS_MAX: Final = 24
+
 
 class FirstPuts:
     """Those of one class of objects, with its type parameters."""
 
     def __init__(self, kind: Any, commands: Mapping[str, Mapping[int, Signature]]) -> None:
         self._known, self._untyped = parameters(kind), _untyped_class(kind)
-        self._tried: dict[tuple[str, bool], set[type]] = {}
+        self._tried: dict[tuple[str, bool], set[object]] = {}
         """For each declared type of keys or values, the classes that have been tried as it."""
         self.arguments = {name: found for name, it in commands.items() if (found := self._arguments_of(it[max(it)]))}
         """The arguments that could change, for the commands that have any."""
@@ -59,6 +62,9 @@ class FirstPuts:
         def check(value: Any) -> None:
             if (kind := value.__class__) in tried or (kind in CONTAINERS and not value):
                 return
+            sort = _classes_in(value) if untyped is not None and kind in (dict, list) else kind
+            if sort in tried:
+                return
             try:
                 sample = {value: None} if is_key and hint is Any else value  # as a key, a tuple stays a tuple
                 change = change_of(sample, hint, is_declared=untyped is None)
@@ -68,9 +74,15 @@ class FirstPuts:
                 change = None  # builtin types that only the call's validators can convert
             if change is not None:
                 warn_of_usage(f"{what}: {change.text}. {_cure(change, untyped)}")
-            tried.add(kind)  # only now: as an error, the warning refuses each such call
+            tried.add(sort)  # only now: as an error, the warning refuses each such call
 
         return check
+
+
+def _classes_in(container: Any) -> object:
+    """Without a declared type, one dict says nothing about the next, which may be for another object."""
+    items = itertools.chain.from_iterable(container.items()) if container.__class__ is dict else container
+    return container.__class__, frozenset(map(type, itertools.islice(items, _ITEMS_MAX)))
 
 
 def _check_items(checks: list[_Check | None], items: Any) -> None:
