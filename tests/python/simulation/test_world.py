@@ -246,6 +246,42 @@ def test_an_assertion_fails_the_test_although_the_process_survives_it(place, err
         run_briefly(main)
 
 
+@pytest.mark.parametrize(("is_declared", "words"), [(True, "without t.on"), (False, "no node")])
+def test_a_slip_in_the_handler_of_a_job_fails_the_test(is_declared, words):
+    async def main():
+        @aioraft.transactional
+        async def count(t, _):
+            await hits.add()
+
+        jobs, hits = Queue[int](), Counter()
+        async with aioraft.Node.from_env(objects={"jobs": jobs, "hits": hits if is_declared else Counter()}):
+            await jobs.put(1)
+            await jobs.consume(count)
+
+    with pytest.raises(SimulationError, match=f"used correctly\n.*{words}"):
+        run_briefly(main)
+
+
+@pytest.mark.parametrize("is_in_group", [False, True])
+def test_the_check_waits_for_an_abandoned_job_and_for_its_retry(is_in_group):
+    attempts = []
+
+    async def handle(item):
+        attempts.append(item)
+        if len(attempts) == 1:
+            raise TimeoutError
+
+    async def main():
+        async with aioraft.Node.from_env(objects={"jobs": (jobs := Queue[int]())}) as node:
+            if is_in_group:
+                jobs = (await node.groups("shops", Queue[int]).open("a")).state
+            await jobs.put(1)
+            await jobs.get(lease=15)
+            await jobs.consume(handle, retry_after=5)
+
+    run_briefly(main, check=lambda: attempts == [1, 1])
+
+
 @pytest.mark.parametrize("check", [lambda: False, lambda _: False, lambda: asyncio.sleep(0, False), lambda _: (yield)])
 def test_a_check_that_returns_false_or_does_not_run_fails(check):
     with pytest.raises(SimulationError, match=r"has returned (False|a generator)"):

@@ -15,12 +15,13 @@ import weakref
 import anyio.from_thread
 import pytest
 from aiohttp import web
-from fastapi import FastAPI, Request, Response
+from fastapi import BackgroundTasks, FastAPI, Request, Response
 from fastapi.staticfiles import StaticFiles
 
 import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
+from aioraft.objects import Counter
 from aioraft.testing import SimulationError, World
 from documents import files
 
@@ -283,6 +284,19 @@ def test_a_service_that_does_not_work_fails(serve, outcome, words):
 
     with pytest.raises(SimulationError, match=words):
         visit(serve(handle))
+
+
+def test_an_object_without_a_node_fails_also_after_the_answer():
+    async def count(later: BackgroundTasks):
+        later.add_task(Counter().add)
+
+    def make():
+        app = FastAPI(lifespan=aioraft.asgi.lifespan(aioraft.Node.from_env()))
+        app.get("/seats")(count)
+        return app
+
+    with pytest.raises(SimulationError, match=r"no handler fails\n.*no node"):
+        visit(make)
 
 
 @pytest.mark.nightly

@@ -56,7 +56,8 @@ class Application:
     async def __call__(self, process: Process) -> None:
         def judge(error: BaseException) -> None:
             for it in leaves(error):
-                if not isinstance(it, (RaftError, TimeoutError, *process._site.restarts_after)):
+                is_outage = not it._lacks_object if isinstance(it, RaftError) else isinstance(it, TimeoutError)
+                if not is_outage and not isinstance(it, process._site.restarts_after):
                     process._scheduler.fail("no handler fails", f"a handler in {process} has raised {it!r}", it)
 
         app = self.load()

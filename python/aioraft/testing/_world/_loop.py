@@ -15,7 +15,7 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Any, Final, NoReturn, Protocol, cast
 
-from ..._errors import RaftError
+from ..._errors import RaftError, UsageWarning
 
 __all__ = ["NEVER", "THREAD_MAX_S", "Loop", "leaves"]
 
@@ -123,11 +123,14 @@ class Loop(asyncio.BaseEventLoop):
         return _Task(next(self._world.numbers), coroutine, loop=self)
 
     def judge_failure(self, what: str, error: BaseException) -> None:
-        """A failed assertion fails the test, even if the process would survive it."""
+        """A failed assertion or a slip fails the test, even if the process would survive it."""
         pytest = sys.modules.get("pytest")
         kinds = (AssertionError, pytest.fail.Exception) if pytest else (AssertionError,)
-        if (failed := next((it for it in leaves(error) if isinstance(it, kinds)), None)) is not None:
-            self._world.fail("every assertion holds", f"{what} in {self.name} has raised {failed!r}", failed)
+        for it in leaves(error):
+            is_slip = isinstance(it, UsageWarning) or (isinstance(it, RaftError) and it._lacks_object)
+            if is_slip or isinstance(it, kinds):
+                check = "aioraft is used correctly" if is_slip else "every assertion holds"
+                self._world.fail(check, f"{what} in {self.name} has raised {it!r}", it)
 
     def sleep(self, seconds: float) -> None:
         """Stand in for `time.sleep`. On a thread, that only delays the result."""

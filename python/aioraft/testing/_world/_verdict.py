@@ -11,9 +11,10 @@ from ..._replica._checks._comparison import Digests
 from ..._replica._compared_machine import digests_of
 from ..._replica._objects import Objects
 from ..._replica._replica import Replica
+from ...objects._queues._state import QueueState
 from ._machines import Machine, Process, Site
 
-__all__ = ["LIMIT_S", "ViolationError", "settle", "stop_all", "waiting_place"]
+__all__ = ["LIMIT_S", "ViolationError", "settle", "stop_all", "wait_for_jobs", "waiting_place"]
 
 LIMIT_S: Final = 120.0
 """How long each step of the recovery may take."""
@@ -48,6 +49,19 @@ async def settle(site: Site, machines: Sequence[Machine]) -> None:
     await _until(
         "the copies are equal", lambda: itertools.chain(_missing_nodes(machines), _differences(machines, equal))
     )
+
+
+async def wait_for_jobs(machines: Sequence[Machine]) -> None:
+    """The job of a dead worker comes back only after its lease. A queue that stays busy is no mistake."""
+    for _ in range(round(LIMIT_S / _CALM_S)):
+        if not any(_has_begun_jobs(copy) for copies in _copies(machines).values() for copy in copies):
+            return
+        await asyncio.sleep(_CALM_S)
+
+
+def _has_begun_jobs(copy: Replica) -> bool:
+    targets = copy.machine.targets.values() if isinstance(copy.machine, Objects) else ()
+    return any(isinstance(it, QueueState) and (it._leases or it._returns) for it in targets)
 
 
 async def stop_all(machines: Sequence[Machine]) -> None:
@@ -124,15 +138,19 @@ def _unfinished_rounds(machines: Sequence[Machine]) -> Iterator[str]:
                 yield f"a round of {process} waits at{waiting_place(rounds.worker)}"
 
 
-def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
-    """`equal` collects the logs that were equal at some moment. Busy ones need not all be so at the same one."""
+def _copies(machines: Sequence[Machine]) -> dict[str, list[Replica]]:
     logs: dict[str, list[Replica]] = {}
     for node in (it.node for it in machines if it.node is not None):
         logs.setdefault("the cluster's log", []).append(node._copy("a comparison"))
         for group in node._groups:
             if isinstance(group, Replica) and group.started_core().stopped is None:
                 logs.setdefault(group.name, []).append(group)
-    for log, (first, *others) in logs.items():
+    return logs
+
+
+def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
+    """`equal` collects the logs that were equal at some moment. Busy ones need not all be so at the same one."""
+    for log, (first, *others) in _copies(machines).items():
         for other in () if log in equal else others:
             where = f"on node {first.node.id} and node {other.node.id}"
             if first.site.core.applied != other.site.core.applied:

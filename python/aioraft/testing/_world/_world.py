@@ -25,7 +25,7 @@ from ._calls import Calls
 from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
 from ._scheduler import Scheduler
-from ._verdict import LIMIT_S, ViolationError, settle, stop_all, waiting_place
+from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, waiting_place
 from ._visits import Visitor, Visits, advice_for
 from ._web_client import WebClient
 
@@ -165,6 +165,7 @@ class World:
                 await visits.finish()
             await self.settle()
             if check is not None:
+                await wait_for_jobs(self.machines)
                 await self._check(check)
 
         return self._play(script, 1e9 - 1)
