@@ -20,6 +20,8 @@ __all__ = ["FirstPuts"]
 _Check: TypeAlias = Callable[[Any], None]
 
 _ITEMS_MAX: Final = 24
+_LOOKS_MAX: Final = 1000
+"""A look at the items of a container takes microseconds, which a busy program must not pay for ever."""
 
 
 class FirstPuts:
@@ -58,11 +60,12 @@ class FirstPuts:
         if untyped is None and not any(it.style for it in shape_of(hint).walk()):
             return None
         tried = self._tried.setdefault((repr(hint), is_key), {type(None)})
+        looks = itertools.repeat(1, _LOOKS_MAX)
 
         def check(value: Any) -> None:
             if (kind := value.__class__) in tried or (kind in CONTAINERS and not value):
                 return
-            sort = _classes_in(value) if untyped is not None and kind in (dict, list) else kind
+            sort = _classes_in(value) if untyped is not None and kind in (dict, list) and next(looks, 0) else kind
             if sort in tried:
                 return
             try:
