@@ -20,6 +20,7 @@ from .._codec._values import builtin, encoder, raw
 from .._errors import ConfigError, KeyReusedError, describe_type
 from .._wire._outcomes import of_error
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of
+from ..objects._classes._replicated import Replicated
 from ._scopes import ready_made_methods
 
 if TYPE_CHECKING:
@@ -84,6 +85,8 @@ def marks_of_function(function: Any, name: str | None, fingerprint: bytes | None
         with contextlib.suppress(ValueError):  # the variable has no value yet
             if issubclass(type(value := cell.cell_contents), types.FunctionType | types.MethodType):
                 called.add(value.__qualname__)
+            elif issubclass(type(value), Replicated):
+                called.add(value._name)
     calls = _digest(" ".join([function.__qualname__, *sorted(called)]))
     stored = first + calls if fingerprint is None else calls + fingerprint
     return Marks(stored, mark, (calls + (fingerprint or _ANY), _ANY + calls))

@@ -188,6 +188,14 @@ async def test_the_variables_of_a_lambda_can_be_renamed(fingerprints: tuple[str 
         assert await shop.hits.value() == 2
 
 
+async def test_lambdas_that_call_different_objects_are_different_functions() -> None:
+    async with shops() as it:
+        stock, tags, transact = it.own.stock, it.own.tags, it.own.calls.transact
+        await transact(lambda t: t.on(stock).clear(), key="k")
+        with pytest.raises(aioraft.KeyReusedError):
+            await transact(lambda t: t.on(tags).clear(), key="k")
+
+
 async def test_a_lambda_matches_the_name_that_format_6_gives_it() -> None:
     async with shops() as it:
         function: Any = lambda t: pay(t, it.own)  # noqa: E731
