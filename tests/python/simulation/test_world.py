@@ -282,6 +282,15 @@ def test_the_check_waits_for_an_abandoned_job_and_for_its_retry(is_in_group):
     run_briefly(main, check=lambda: attempts == [1, 1])
 
 
+def test_an_endless_job_delays_the_check_by_only_two_leases():
+    async def main():
+        async with aioraft.Node.from_env(objects={"jobs": (jobs := Queue[int]())}):
+            await jobs.put(1000)
+            await jobs.consume(asyncio.sleep, lease=3)
+
+    run_briefly(main, check=lambda: 12 <= asyncio.get_running_loop().time() < 15)
+
+
 @pytest.mark.parametrize("check", [lambda: False, lambda _: False, lambda: asyncio.sleep(0, False), lambda _: (yield)])
 def test_a_check_that_returns_false_or_does_not_run_fails(check):
     with pytest.raises(SimulationError, match=r"has returned (False|a generator)"):

@@ -67,6 +67,7 @@ class CallFaults:
     def __init__(self, scheduler: Scheduler) -> None:
         """Nothing strikes before `begin`."""
         self.counts = collections.Counter[str]()
+        self.longest_lease_s = 0.0
         self._scheduler, self._now_s = scheduler, scheduler.director.time
         self._random = random.Random(0)
         self._kinds: Collection[str] = ()
@@ -88,6 +89,7 @@ class CallFaults:
 
     def note_job(self, job: HeldJob, lease_s: float) -> None:
         self._leases_s[job] = lease_s
+        self.longest_lease_s = max(self.longest_lease_s, lease_s)
 
     async def write(self, step: Step, send: Callable[[], Awaitable[T]], timeout_s: float | None) -> T:
         """Return the result of `send`, unless a fault strikes."""

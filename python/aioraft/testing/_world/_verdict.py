@@ -51,9 +51,9 @@ async def settle(site: Site, machines: Sequence[Machine]) -> None:
     )
 
 
-async def wait_for_jobs(machines: Sequence[Machine]) -> None:
+async def wait_for_jobs(machines: Sequence[Machine], lease_s: float) -> None:
     """The job of a dead worker comes back only after its lease. A queue that stays busy is no mistake."""
-    for _ in range(round(LIMIT_S / _CALM_S)):
+    for _ in range(round(min(2 * lease_s, LIMIT_S) / _CALM_S)):
         if not any(_has_begun_jobs(copy) for copies in _copies(machines).values() for copy in copies):
             return
         await asyncio.sleep(_CALM_S)

@@ -165,7 +165,7 @@ class World:
                 await visits.finish()
             await self.settle()
             if check is not None:
-                await wait_for_jobs(self.machines)
+                await wait_for_jobs(self.machines, self._calls.faults.longest_lease_s or LIMIT_S)
                 await self._check(check)
 
         return self._play(script, 1e9 - 1)
