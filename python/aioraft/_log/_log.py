@@ -146,7 +146,9 @@ class Log:
                     deadline = deadline or Deadline(seconds, began)
                     if core.full:
                         await wait_for_room(core, seconds)
-                    size_bytes = 0 if isinstance(request, Plain) else await route.reserve(request, outgoing, deadline)
+                    size_bytes = 0
+                    if not isinstance(request, Plain):
+                        size_bytes = await route.reserve(request, bytes(data), version, deadline)
                     seconds = deadline.seconds()
                 if holding is not None:
                     fence = fence_of(holding, self.id, core)
@@ -156,7 +158,7 @@ class Log:
                     result = await core.propose_in_task(data, seconds, kind, key, is_unchecked, fence)
                     break
                 except DeclinedError:
-                    outgoing, declined = None, data
+                    outgoing, declined = None, bytes(data)
                 except ApplyError as error:
                     if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
                         raise error.__cause__ from None
@@ -164,7 +166,7 @@ class Log:
                     raise
                 except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
                     if budget is not None and kind == OBJECT:
-                        budget.promise([data], [size_bytes])
+                        budget.promise([bytes(data)], [size_bytes])
                     raise
                 finally:
                     if budget is not None:

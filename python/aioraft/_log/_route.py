@@ -99,7 +99,7 @@ class Compound:
 
 Request: TypeAlias = Call | Plain | Compound
 
-Outgoing: TypeAlias = tuple[Any, Version, int | None, bool]
+Outgoing: TypeAlias = tuple[Data, Version, int | None, bool]
 """The data of an entry; the version of a `Call`; the bytes that it counts for while it is in flight, or None if it must
 wait for them; and whether the host has yet to check it. A plain tuple, because each command makes one."""
 
@@ -193,7 +193,7 @@ class Route(abc.ABC):
     async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         """Wait until all serving members can apply a request in some version, and encode it in that."""
 
-    async def reserve(self, request: Call | Compound, outgoing: Outgoing, deadline: Deadline) -> int:
+    async def reserve(self, request: Call | Compound, data: bytes, version: Version, deadline: Deadline) -> int:
         """Wait until the voters have memory for a request, and return the bytes that it counts for."""
         return 0
 

@@ -18,7 +18,7 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._log._log import Log
-from .._log._route import Route, not_sent_error
+from .._log._route import Call, Route, not_sent_error
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
@@ -199,14 +199,7 @@ class Attempt:
             self.outer.before_command((target, command, args, kwargs), is_nested=True)
         if command == "take" and ready_made_base(target.__class__) is Queue:
             command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
-        method: Method | None = self.route.agreed(target, command)
-        if method is None:
-            left_s = self._deadline.seconds()
-            try:
-                method = await self.log.agree((target, command, args, kwargs), self._deadline)
-            except ProposalTimeoutError:
-                self._raise_if_late(left_s)
-                raise
+        method: Method = self.route.agreed(target, command) or await self._agree((target, command, args, kwargs))
         if tracing.is_on and (submit := as_submit((target, command, args, kwargs), self.log)) is not None:
             return await self._command(target, submit[1], False, *submit[2:])
         data = method.head + method.signature.encode(args, kwargs)
@@ -231,6 +224,14 @@ class Attempt:
         self.steps_of[target._name].add(command, subject, data)
         self.step_bytes += len(data)
         return result
+
+    async def _agree(self, call: Call) -> Method:
+        left_s = self._deadline.seconds()
+        try:
+            return cast(Method, await self.log.agree(call, self._deadline))
+        except ProposalTimeoutError:
+            self._raise_if_late(left_s)
+            raise
 
     async def _result(self, call: Wanted, signature: Signature) -> Any:
         if (reason := self._why_unreadable(call)) is not None:

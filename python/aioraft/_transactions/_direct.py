@@ -162,7 +162,7 @@ class DirectCalls:
         """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`."""
         self.forget_unwritten()
         has_room = len(self.attempt.reads) + len(self.reads) <= READS_MAX
-        reads = [(read if has_room else (read[0], WHOLE, None), *seen) for read, seen in self.reads.items()]
+        reads = [(read if has_room else (read[0], WHOLE, None), at, key) for read, (at, key) in self.reads.items()]
         await self.attempt.add_reads(reads)
 
 
