@@ -118,7 +118,7 @@ verify-python:
 	$(BIN)/mypy
 	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
 	$(BIN)/pyright --pythonpath $(BIN)/python
-	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml --allowlist .ci/stubtest-allowlist aioraft
+	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml aioraft._core
 
 fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
 	cargo fmt --all
