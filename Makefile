@@ -44,6 +44,9 @@ SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_th
 
 SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
 
+# The last release, for `make test-upgrade` and the check of the public API.
+FORMER ?= a25c7c7c
+
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000
 
@@ -98,7 +101,7 @@ test-python: venv build
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
 
 # The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
-verify: venv build ## Check formatting, lints, types, links in comments and stubs; changes nothing
+verify: venv build ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
 
 verify-rust:
@@ -119,6 +122,7 @@ verify-python:
 	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
 	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml aioraft._core
+	$(BIN)/python .ci/surface.py $(FORMER)
 
 fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
 	cargo fmt --all
@@ -171,7 +175,6 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
 # It begins as a copy of ours without aioraft's own crates, so that only those are compiled.
-test-upgrade: FORMER ?= a25c7c7c
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
 	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
 		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
