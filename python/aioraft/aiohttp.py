@@ -22,6 +22,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import inspect
 import itertools
 import logging
 import signal
@@ -52,6 +53,7 @@ try:
         ClientSession,
         ClientTimeout,
         DummyCookieJar,
+        StreamReader,
         TCPConnector,
         web,
     )
@@ -224,9 +226,9 @@ def _exit(_: int) -> None:
 
 def _is_run_by_aiohttp(app: web.Application) -> bool:
     """Whether `web.run_app` handles the signals. Only aiohttp's own signal handlers may be replaced."""
-    task = asyncio.current_task()
-    run_app = getattr(web, "_run_app", None)
-    is_run_app = run_app is not None and getattr(task and task.get_coro(), "cr_code", None) is run_app.__code__
+    coroutine = None if (task := asyncio.current_task()) is None else task.get_coro()
+    # `run_app` starts the application in a task of its own. Any other runner is in a task of the program.
+    is_run_app = inspect.iscoroutine(coroutine) and getattr(coroutine.cr_frame, "f_globals", None) is vars(web)
     if sys.platform == "win32":  # there it sets no handlers, and relies on KeyboardInterrupt
         is_main = threading.current_thread() is threading.main_thread()
         return (
@@ -510,6 +512,9 @@ async def _timeout_if_leader_lost(is_leader_alive: Callable[[], bool]) -> AsyncG
 
 def _is_decompressed(request: web.Request) -> bool:
     """Whether the web server has decompressed the body, as aiohttp does by default."""
+    if hasattr(StreamReader, "total_compressed_bytes"):
+        return request.body_exists and request.content.total_compressed_bytes is not None
+    # We also support aiohttp before 3.13, where nothing public tells.
     settings = getattr(getattr(request.protocol, "_manager", None), "_kwargs", {})
     is_known = getattr(request._message, "compression", None) is not None
     return is_known and bool(settings.get("auto_decompress", True))

@@ -147,7 +147,11 @@ class _ErrorMiddleware:
 
 
 def _answer_errors(app: Any) -> None:
-    """Put `_ErrorMiddleware` where Starlette would answer 500, so that the application's own handlers come first."""
+    """Put `_ErrorMiddleware` where Starlette would answer 500, so that the application's own handlers come first.
+
+    `lifespan` promises this without a further line in the application. But Starlette refuses `add_middleware` once it
+    runs a lifespan, so this edits the stack that it has built.
+    """
     starlette = sys.modules.get("starlette.middleware.errors")
     if starlette is None or not hasattr(app, "build_middleware_stack"):
         return

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -16,7 +15,7 @@ from .._log._log import Log
 from .._memory import Budget
 from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
 from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
-from ..objects._classes._hidden import hide_state
+from ..objects._classes._hidden import hide_machine, hide_state
 from ._checks._comparison import StateComparison
 from ._checks._replay import CheckSchedule, ReplayCheck
 from ._compared_machine import ComparedMachine
@@ -163,29 +162,11 @@ class Replica(LocalRoute):
         """Make direct reads of this ended copy's state raise an error. The group's `read_barrier` goes on, so a program
         that has kept the state would take it for current.
         """
-        state: Any = self.machine
         self._is_outdated = True
         if not isinstance(self.machine, Objects):
-            with contextlib.suppress(TypeError):  # its class allows no subclass
-                object.__setattr__(state, "__class__", _outdated(state.__class__))
+            hide_machine(self.machine)
             return
         for target in self.objects.values():
             for name in target._schema().state:
                 vars(target).pop(name, None)
             hide_state(target)
-
-
-@functools.cache
-def _outdated(kind: Any) -> type:
-    """Return a subclass of a state machine's class, whose attributes raise `FatalError`."""
-
-    def refuse(machine: object, name: str) -> Any:
-        if name.startswith("__"):
-            return object.__getattribute__(machine, name)
-        raise FatalError(
-            f"{kind.__name__}.{name}: this copy of the group's state has moved or was replaced: call the group's "
-            "query(), or take its state again",
-            False,
-        )
-
-    return type(kind.__name__, (kind,), {"__slots__": (), "__getattribute__": refuse, "__repr__": object.__repr__})

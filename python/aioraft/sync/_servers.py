@@ -1,4 +1,8 @@
-"""What `aioraft.sync` must know of servers: WSGI has no events for the start and the end of an application."""
+"""What `aioraft.sync` must know of servers: WSGI has no events for the start and the end of an application.
+
+A node promises to hand over when its process ends, without any configuration of the server. Where a server has no hook,
+that leaves no plainer way than the profiler in `before_unsafe_fork` and the replaced function in `close_with_server`.
+"""
 
 from __future__ import annotations
 

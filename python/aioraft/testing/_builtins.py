@@ -1,7 +1,9 @@
-"""Redirects a function that is written in C, for everyone who holds it.
+"""Changes functions and classes that are written in C, for everyone who holds them. Only simulations use this.
 
-Replacing a name is not enough. `from time import time` and `default_factory=time.time` would keep the real function if
-they ran before, and the substitute for ever if they ran meanwhile. So the function object itself is changed.
+They promise that a seed decides every clock and every random byte, which leaves no plainer way than ctypes. With a
+replaced name, `from time import time` and `default_factory=time.time` would keep the real function if they ran before,
+and the substitute for ever if they ran meanwhile. freezegun replaces names. time-machine changes the function objects
+too, but only those of the wall clock, and for all threads.
 """
 
 from __future__ import annotations
@@ -9,13 +11,14 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import gc
 import operator
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from types import BuiltinFunctionType
 from typing import Any, Final
 
-__all__ = ["redirected"]
+__all__ = ["redirected", "with_attributes"]
 
 _METH_VARARGS_KEYWORDS: Final = 3
 
@@ -52,6 +55,23 @@ def redirected(function: BuiltinFunctionType, wrap: Callable[[Any], Callable[...
         yield
     finally:
         _swap(function, other)
+
+
+@contextlib.contextmanager
+def with_attributes(kind: type, substitutes: Mapping[str, object]) -> Generator[None]:
+    """Replace attributes of a class that refuses `setattr`. No subclass would do: decoders compare by identity."""
+    [attributes] = gc.get_referents(vars(kind))  # `vars` returns a read-only view
+    real = {name: attributes[name] for name in substitutes}
+
+    def assign(values: Mapping[str, object]) -> None:
+        attributes.update(values)
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))  # the interpreter caches its look-ups
+
+    try:
+        assign(substitutes)
+        yield
+    finally:
+        assign(real)
 
 
 @functools.cache  # a definition must outlive its functions

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import datetime
 import functools
 import gc
@@ -14,7 +13,7 @@ from types import BuiltinFunctionType
 from typing import Any, Final, Protocol, cast
 
 from .._runtime._frozen import unfrozen
-from ._builtins import redirected
+from ._builtins import redirected, with_attributes
 
 __all__ = ["Clock", "Clocks", "held_datetime_methods"]
 
@@ -65,19 +64,17 @@ class Clocks:
     def __init__(self) -> None:
         self.current: Readable | None = None
         self._thread = threading.get_ident()
-        self._replaced: list[tuple[dict[str, Any], str, Any]] = []
 
     @contextlib.contextmanager
     def installed(self, *machines: object) -> Generator[None, None, None]:
         """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
         substitutes = {id(real): self._substitute(name, real) for name, real in REAL_FUNCTIONS.items()}
-        with self._replacing(datetime.datetime):
-            for name, real in REAL_FUNCTIONS.items():
-                self._replace(time.__dict__, name, substitutes[id(real)])
-            for names in _globals(machines):
-                for name, value in list(names.items()):
-                    if id(value) in substitutes and names is not time.__dict__:
-                        self._replace(names, name, substitutes[id(value)])
+        places = [(vars(time), name, real) for name, real in REAL_FUNCTIONS.items()]
+        places += [(names, *it) for names in _globals(machines) for it in names.items() if id(it[1]) in substitutes]
+        with self._replacing(datetime.datetime) as stack:
+            for names, name, real in places:
+                stack.callback(names.update, {name: names[name]})
+                names[name] = substitutes[id(real)]
             yield
 
     @contextlib.contextmanager
@@ -87,29 +84,24 @@ class Clocks:
         The names in modules stay as they are, so freezegun covers this clock as it covers the real one.
         """
         kind = unfrozen(datetime, "datetime")
-        with self._replacing(kind), contextlib.ExitStack() as stack:
+        with self._replacing(kind) as stack:
             self.current, self._thread = clock, threading.get_ident()
             for name, real in REAL_FUNCTIONS.items():
                 stack.enter_context(redirected(real, functools.partial(self._substitute, name)))
-            substitutes = _writable_attributes(kind)
+            substitutes = vars(kind)
             for method in held:
                 stack.enter_context(redirected(method, lambda it: substitutes[it.__name__].__get__(None, it.__self__)))
             yield
 
     @contextlib.contextmanager
-    def _replacing(self, kind: type) -> Generator[None, None, None]:
-        """Replace the methods of this `datetime` class. At the end, undo every `_replace`."""
+    def _replacing(self, kind: type) -> Generator[contextlib.ExitStack, None, None]:
+        """Replace the methods of this `datetime` class. The stack is for further replacements."""
+        methods: dict[str, object] = {name: classmethod(it) for name, it in self._datetime_substitutes(kind).items()}
         try:
-            for name, substitute in self._datetime_substitutes(kind).items():
-                self._replace(_writable_attributes(kind), name, classmethod(substitute))
-            _invalidate_type_cache(kind)
-            yield
+            with with_attributes(kind, methods), contextlib.ExitStack() as stack:
+                yield stack
         finally:
             self.current = None
-            while self._replaced:
-                names, name, real = self._replaced.pop()
-                names[name] = real
-            _invalidate_type_cache(kind)
 
     @contextlib.contextmanager
     def at(self, clock: Clock) -> Generator[None, None, None]:
@@ -118,10 +110,6 @@ class Clocks:
             yield
         finally:
             self.current = before
-
-    def _replace(self, names: dict[str, Any], name: str, substitute: object) -> None:
-        self._replaced.append((names, name, names[name]))
-        names[name] = substitute
 
     def _read_ns(self, *, is_wall: bool = True) -> int | None:
         clock = self.current
@@ -196,18 +184,3 @@ def _globals(machines: Iterable[object]) -> Iterable[dict[str, Any]]:
             if names is not None and not str(names.get("__name__", "")).startswith(("aioraft.", "abc", "typing")):
                 found[id(names)] = names
     return found.values()
-
-
-def _writable_attributes(kind: type) -> dict[str, Any]:
-    """Return the writable attribute dict of a class that is written in C, and therefore refuses `setattr`.
-
-    Call `_invalidate_type_cache` after a change. Replacing the class by a subclass would not work: decoders compare
-    classes by identity.
-    """
-    [found] = gc.get_referents(vars(kind))  # `vars` returns a read-only view
-    return cast("dict[str, Any]", found)
-
-
-def _invalidate_type_cache(kind: type) -> None:
-    """Make the interpreter look up the attributes of `kind` again."""
-    ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))

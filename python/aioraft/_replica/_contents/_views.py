@@ -116,7 +116,8 @@ class ViewSignature(Signature):
     def __init__(self, view: View, method: str, held: Signature, typed: Signature | None) -> None:
         is_ready_made = typed is not None and inspect.unwrap(typed.function) is inspect.unwrap(held.function)
         self._typed = typed if is_ready_made else None
-        vars(self).update(vars(self._typed or held), decode=held.decode, check=held.check, surplus=held.surplus)
+        self._describe_as(self._typed or held)
+        self.decode, self.check, self.surplus = held.decode, held.check, held.surplus
         self.view = view
         self._places = held.takes_values if isinstance(held, ValueSignature) else []
         self.writes_values = bool(self._places) or method == "increment"
@@ -142,6 +143,18 @@ class ViewSignature(Signature):
                 return target._increment(numbers, *args)
 
             self.function = functools.wraps(held.function)(increment)
+
+    def _describe_as(self, source: Signature) -> None:
+        """`Signature.__init__` would build all codecs again, for each view in each group."""
+        self.what, self.function, self.raises, self.steps = source.what, source.function, source.raises, source.steps
+        self.hints, self.arguments, self.has_migrations = source.hints, source.arguments, source.has_migrations
+        self.count, self.required, self.defaults = source.count, source.required, source.defaults
+        self.ttl_at, self.seconds_at = source.ttl_at, source.seconds_at
+        self.expected_at, self.result_at = source.expected_at, source.result_at
+        self.encode, self.bind = source.encode, source.bind  # type: ignore[method-assign]  # saves a call in each put
+        self.write_arguments, self.is_mended_if_decoded = source.write_arguments, source.is_mended_if_decoded
+        self.hint, self.plain, self.returns_values = source.hint, source.plain, source.returns_values
+        self.write, self.read, self.reply = source.write, source.read, source.reply
 
     def _decode(self, data: bytes) -> Sequence[Any]:
         arguments = [*self._split(data)]

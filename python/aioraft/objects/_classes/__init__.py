@@ -9,5 +9,5 @@
 | `_options`, `_blocking`, `_appearance` | what type checkers, `help` and mocks see of a method |
 | `_first_puts` | warns of values that will come back changed |
 | `_stored_types`, `_builds` | compare the types of two builds |
-| `_hidden` | objects without a copy |
+| `_hidden` | objects and state machines without a current copy |
 """

@@ -38,5 +38,7 @@ def as_coroutine_method(call: Any, function: Callable[..., Any], *options: inspe
 
 def as_plain_method(call: Callable[..., Any], method: Callable[..., Any]) -> Callable[..., Any]:
     """As `functools.update_wrapper`, but without private attributes, among which is the mark of coroutine functions."""
-    vars(call).update({name: it for name, it in vars(method).items() if not name.startswith("_")})
+    for name, value in vars(method).items():
+        if not name.startswith("_"):
+            setattr(call, name, value)
     return functools.update_wrapper(call, method, updated=())

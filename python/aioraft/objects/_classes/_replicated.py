@@ -219,6 +219,7 @@ class Replicated:
 
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
+        _catalog_uses: tuple[str, ...]
         _home: Home
         _is_remade: bool
         """Whether a `Blueprint` has made it. Only entries of former releases depend on that."""
@@ -230,6 +231,7 @@ class Replicated:
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
         __orig_class__: Any
     else:  # hidden from type checkers, which would allow any attribute otherwise
+        _catalog_uses = ()
 
         def __setattr__(self, name: str, value: object) -> None:
             object.__setattr__(self, name, self._checked(self, name, value))
@@ -353,8 +355,8 @@ class Replicated:
 
     def _note_use(self, use: str) -> None:
         """An entry has needed the catalog. See `Uses`."""
-        if use not in (uses := vars(self).get("_catalog_uses", ())):
-            vars(self)["_catalog_uses"] = *uses, use
+        if use not in self._catalog_uses:
+            self._catalog_uses += (use,)
 
     def _adopt_by(self, home: Home, name: str) -> None:
         self._home, self._name = home, name
@@ -682,7 +684,9 @@ _RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake"
 """Names that `Replicated` itself uses."""
 
 
-_INTERNAL: Final = frozenset({"__orig_class__", "_alarm", "_home", "_known_schema", "_name", "_quiet_until"})
+_INTERNAL: Final = frozenset(
+    {"__orig_class__", "_alarm", "_catalog_uses", "_home", "_known_schema", "_name", "_quiet_until"}
+)
 """Attributes that are not part of the state."""
 
 

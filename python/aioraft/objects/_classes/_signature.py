@@ -247,9 +247,9 @@ class Signature:
         return tuple(bound.arguments.values())
 
     def _with_argument_name(self, error: str) -> str:
-        """Replace the position of an argument by its name, in an error message of msgspec."""
-        position = _ARGUMENT_POSITION.search(error)
-        return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{self._names[int(position[1])]}", error)
+        """Replace the position of an argument by its name, in an error of msgspec, which has it only as text."""
+        position, names = _ARGUMENT_POSITION.search(error), list(self.hints)
+        return error if position is None else _ARGUMENT_POSITION.sub(f" - at `{names[int(position[1])]}", error)
 
 
 def _checking(decode: Callable[[bytes], Sequence[Any]], hint: Any) -> Callable[[bytes], Sequence[Any]]:
