@@ -42,9 +42,10 @@ from .._wire._transactions import (
     own_command_error,
     reads_objects,
 )
+from ..objects._classes._commands import Command, CommandCall
 from ..objects._classes._methods import Method
 from ..objects._classes._raised import revive
-from ..objects._classes._replicated import Command, CommandCall, Replicated, members_of
+from ..objects._classes._replicated import Replicated, members_of
 from ..objects._classes._signature import Signature
 from ..objects._classes._traced import as_submit
 from ..objects._declarations import ready_made_base

@@ -11,9 +11,10 @@ from .._errors import (
 )
 from .._log._fences import Holding
 from .._log._route import Call
+from ..objects._classes._commands import Command
 from ..objects._classes._guarded import Guards
 from ..objects._classes._methods import Method
-from ..objects._classes._replicated import GUARDS, Command, Replicated, members_of
+from ..objects._classes._replicated import GUARDS, Replicated, members_of
 from ._marks import digest_fingerprint, mark_of_command
 
 __all__ = ["using"]

@@ -21,7 +21,8 @@ import typing as _typing
 
 from .._codec._determinism import deterministic
 from .._codec._migrations import added, migration, removed, rename, retire_migrations
-from ._classes._replicated import Command, Local, Query, QueryCall, Replicated, command, query
+from ._classes._commands import Command, Query, QueryCall, command, query
+from ._classes._replicated import Local, Replicated
 from ._collections._deadlines import Deadlines
 from ._collections._dict import Dict
 from ._collections._ready_made import Counter, List, Map, Set

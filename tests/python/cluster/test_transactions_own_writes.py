@@ -8,7 +8,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Topic
-from aioraft.objects._classes._replicated import Query
+from aioraft.objects._classes._commands import Query
 
 pytestmark = pytest.mark.asyncio
 

@@ -2,7 +2,8 @@
 
 | module | what |
 |---|---|
-| `_replicated` | `Replicated`, `command` and `query` |
+| `_replicated` | `Replicated`, the `Schema` of its class, and the way of a call to its log |
+| `_commands` | the decorators `command` and `query` |
 | `_signature`, `_methods`, `_growth` | the types of a method; the versions of a command; the memory that it takes |
 | `_guarded`, `_traced` | add a key or a fence to a call, and a span |
 | `_raised` | brings the exceptions of a method to clients |

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAli
 
 from ..._config import Duration, Timeout
 from ..._log._fences import Holding
-from . import _replicated
+from . import _commands
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
-from ._replicated import Command, CommandCall, Query, QueryCall, Replicated
+from ._commands import Command, CommandCall, Query, QueryCall
+from ._replicated import Replicated
 
 __all__ = ["Reads", "Seconds", "Writes", "command", "query"]
 
@@ -78,13 +79,13 @@ def command(function: Callable[Concatenate[Any, P], R], /) -> ExactCommand[P, R]
 def command(*, version: int) -> Callable[[Callable[Concatenate[Any, P], R]], ExactCommand[P, R]]: ...
 def command(function: Callable[..., Any] | None = None, /, *, version: int = 1) -> Any:
     def make(method: Callable[..., Any]) -> Any:
-        return _replicated.command(version=version)(_without_options(method))
+        return _commands.command(version=version)(_without_options(method))
 
     return make if function is None else make(function)
 
 
 def query(function: Callable[Concatenate[Any, P], R], /) -> ExactQuery[P, R]:
-    return cast("ExactQuery[P, R]", _replicated.query(_without_options(function)))
+    return cast("ExactQuery[P, R]", _commands.query(_without_options(function)))
 
 
 def _without_options(function: Any) -> Callable[..., Any]:

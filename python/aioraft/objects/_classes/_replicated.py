@@ -1,6 +1,4 @@
-"""Declaring replicated objects: the base class `Replicated`, the decorators `command` and `query`, and the state of a
-class (`Schema`).
-"""
+"""`Replicated`: its owner (`Home`), the way of its calls to a log, and what its class declares (`Schema`)."""
 
 from __future__ import annotations
 
@@ -13,10 +11,8 @@ from typing import (
     Annotated,
     Any,
     ClassVar,
-    Concatenate,
     Final,
     Generic,
-    ParamSpec,
     Protocol,
     Self,
     TypeAlias,
@@ -26,17 +22,10 @@ from typing import (
 )
 
 from ..._codec._hints import fill_in, hints_of, parameters, signature_of
-from ..._codec._values import (
-    check_encodable,
-    decoder,
-    plain_types,
-    raw,
-    writer,
-)
+from ..._codec._values import check_encodable, decoder, plain_types, raw, writer
 from ..._config import DEFAULT_TIMEOUT, Timeout
 from ..._core import Entry
 from ..._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
-from ..._log._fences import Holding
 from ..._log._log import Log
 from ..._log._route import Call, Route
 from ..._runtime._inside import DIRECT_CALLS
@@ -46,7 +35,6 @@ from ..._runtime._tracing import traced_call, tracing
 from ..._wire._headers import ObjectCommand, command_header
 from ...coordination._calls import CoordinationCalls
 from .._tables._table import Table, frozen_state_error
-from ._appearance import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._first_puts import FirstPuts
 from ._guarded import Guards, call_guarded, call_in_steps
 from ._raised import Raises, check_raises
@@ -55,30 +43,25 @@ from ._traced import send_traced
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable
 
     from ..._log._remote_wait import RemoteWait
-    from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 
 __all__ = [
     "GUARDS",
     "UNATTACHED",
-    "Command",
-    "CommandCall",
+    "Declared",
     "Home",
     "Local",
-    "Query",
-    "QueryCall",
     "Replicated",
     "Schema",
     "check_object_name",
     "check_objects",
     "check_target",
-    "command",
+    "command_caller",
     "find_on",
     "is_declared",
     "members_of",
-    "query",
+    "query_caller",
     "schema_of",
 ]
 
@@ -392,7 +375,7 @@ def _with_bound_methods(kind: Any) -> Any:
     if getattr(kind.on, "__func__", None) is vars(Replicated)["on"].__func__:
         own["on"] = functools.partial(find_on, kind)
     for name, member in members_of(kind.__origin__).items():
-        if isinstance(declared := getattr(member, "made_by", None), Command):
+        if isinstance(declared := getattr(member, "made_by", None), Declared) and declared._is_command:
             own[name] = functools.wraps(member)(functools.partial(member))
             own[name].encode = functools.partial(declared._encode_for, kind)
     return kind
@@ -407,268 +390,105 @@ def members_of(cls: type) -> dict[str, Any]:
     }
 
 
+class Declared:
+    """What `Schema` needs of a `Command` or `Query`. The method in the class has that as its attribute `made_by`."""
+
+    _is_command: ClassVar[bool]
+
+    def __init__(self, function: Callable[..., Any], version: int, raises: Raises) -> None:
+        self.raises = check_raises(raises)
+        self.name = function.__name__
+        self._functions = {version: function}
+        self._signatures: dict[object, Signature] = {}
+
+    def _encode_for(self, kind: object, name: str, /, *args: object, **kwargs: object) -> bytes:
+        """Encode a command. `kind` is the class with its type parameters, or None."""
+        version, function = max(self._functions.items())
+        if kind not in self._signatures:
+            self._signatures[kind] = Signature(function, parameters(kind) if kind else {}, function.__qualname__)
+        return ObjectCommand(command_header(name, self.name, version) + self._signatures[kind].encode(args, kwargs))
+
+
 def is_declared(member: object) -> bool:
     """Whether an attribute of a class is a command or a query."""
-    return inspect.isfunction(member) and type(vars(member).get("made_by")) in (Command, Query)
-
-
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-R = TypeVar("R")
-R_co = TypeVar("R_co", covariant=True)
+    return inspect.isfunction(member) and issubclass(type(vars(member).get("made_by")), Declared)
 
 
 GUARDS: Final = "the guards"
 """The keyword under which `using` passes `Guards`. No argument can have this name."""
 
 
-class CommandCall(Protocol[P, R_co]):
-    """A command of an object, as a callable.
+def command_caller(function: Callable[..., object], version: int) -> Callable[..., object]:
+    """Return the method that sends a call of this command to its object's log."""
+    name, what = function.__name__, function.__qualname__
+    has_own_timeout = _has_own_timeout(function)
+    has_own_holding = "holding" in signature_of(function).parameters
+    may_have_steps = hasattr(function, "_choose_steps")
 
-    `timeout` is in seconds, by default `Config.propose_timeout`; None waits for ever. If the method itself has an
-    argument `timeout`, the value goes to that argument instead. Likewise `holding`: see `Node.propose`.
-    """
+    def call(
+        target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
+    ) -> Coroutine[Any, Any, Any]:
+        log = target._home.open_log
+        if log is None:
+            return raise_paced(target._home.refusal(what))
+        if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
+            kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+        if (schema := target._known_schema) is not None and name in schema.first_puts.arguments:
+            schema.first_puts.check(name, args, kwargs)
+        if (direct := DIRECT_CALLS.get()) is not None:
+            direct.before_command((target, name, args, kwargs))
+        guards = None
+        if kwargs:
+            key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
+            if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
+                holding = given
+            if key is not None or holding is not None:
+                guards = Guards(key, holding, fingerprint, mark)
+        if tracing.is_on and name[0] != "_":
+            return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
+        if may_have_steps or guards is not None:
+            return send(log, (target, name, args, kwargs), timeout, guards)
+        return log.send((target, name, args, kwargs), timeout)
 
-    @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
-    @overload
-    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
-    @overload
-    def __call__(self, *args: Any, holding: Holding | None, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
+    def send(log: Log, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
+        if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
+            return call_in_steps(log, call, timeout, guards, signature)
+        return log.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
 
-
-class Command(Generic[P, R]):
-    """A method that changes the objects of a class, in all its versions. Made by `command`."""
-
-    def __init__(self, function: Callable[Concatenate[Any, P], R], version: int, raises: Raises = ()) -> None:
-        _check_plain(function, "command")
-        self.raises = check_raises(raises)
-        self._signatures: dict[Any, Signature] = {}
-        self.name = function.__name__
-        self.version = version
-        self.functions: dict[int, Callable[..., Any]] = {version: function}
-
-    if TYPE_CHECKING:  # at run time the class has a plain function, which Python binds faster than a descriptor
-
-        @overload
-        def __get__(self, target: None, kind: type) -> Command[P, R]: ...
-        @overload
-        def __get__(self, target: Blocking, kind: type) -> BlockingCommandCall[P, R]: ...
-        @overload
-        def __get__(self, target: Replicated, kind: type) -> CommandCall[P, R]: ...
-        def __get__(self, target: Any, kind: type) -> Any: ...
-
-    def method(self) -> Any:
-        """Return the method that proposes the command. It also has the attributes `before` and `encode`."""
-        name, what = self.name, self.functions[self.version].__qualname__
-        has_own_timeout = _has_own_timeout(self.functions[self.version])
-        has_own_holding = "holding" in signature_of(self.functions[self.version]).parameters
-        version, may_have_steps = self.version, hasattr(self.functions[self.version], "_choose_steps")
-
-        def call(
-            target: Replicated, /, *args: Any, timeout: Timeout = DEFAULT_TIMEOUT, **kwargs: Any
-        ) -> Coroutine[Any, Any, Any]:
-            log = target._home.open_log
-            if log is None:
-                return raise_paced(target._home.refusal(what))
-            if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
-                kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-            if (schema := target._known_schema) is not None and name in schema.first_puts.arguments:
-                schema.first_puts.check(name, args, kwargs)
-            if (direct := DIRECT_CALLS.get()) is not None:
-                direct.before_command((target, name, args, kwargs))
-            guards = None
-            if kwargs:
-                key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
-                if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
-                    holding = given
-                if key is not None or holding is not None:
-                    guards = Guards(key, holding, fingerprint, mark)
-            if tracing.is_on and name[0] != "_":
-                return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
-            if may_have_steps or guards is not None:
-                return send(log, (target, name, args, kwargs), timeout, guards)
-            return log.send((target, name, args, kwargs), timeout)
-
-        def send(log: Log, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
-            if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
-                return call_in_steps(log, call, timeout, guards, signature)
-            return log.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
-
-        method = as_coroutine_method(call, self.functions[self.version], TIMEOUT, HOLDING)
-        method.made_by, method.before, method.encode = self, self.before, self.encode
-        return method
-
-    def before(self, version: int) -> Callable[[Callable[Concatenate[Any, Q], R]], Callable[Concatenate[Any, Q], R]]:
-        """Declare an earlier version of the command, as a method with a name of its own.
-
-        ```python
-        @aioraft.command(version=2)
-        def add(self, n: int, most: int = 100) -> int: ...
+    return call
 
 
-        @add.before(1)
-        def _add_1(self, n: int) -> int: ...
-        ```
+def query_caller(function: Callable[..., object]) -> Callable[..., object]:
+    """Return the method that passes a call of this query to its object's log."""
+    name, what = function.__name__, function.__qualname__
+    has_own_timeout = _has_own_timeout(function)
 
-        Keep it while a log may contain entries of that version, or while some node does not know the new version.
-        """
-        if not 0 < version < self.version or version in self.functions:
-            raise ConfigError(
-                f"{self.name}.before({version}): it must be a version below {self.version}, and each once"
-            )
+    def call(
+        target: Replicated,
+        /,
+        *args: Any,
+        stale: bool = False,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        **kwargs: Any,
+    ) -> Coroutine[Any, Any, Any]:
+        log = target._home.open_log
+        if log is None:
+            return raise_paced(target._home.refusal(what))
+        if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
+            kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
+        direct = None if stale else DIRECT_CALLS.get()
+        read = log.query if direct is None else direct.before_query(log, target, name)
+        if tracing.is_on and name[0] != "_":
+            ask = functools.partial(read, (target, name, args, kwargs), timeout, stale)
+            return traced_call(what, target._name, ask)
+        return read((target, name, args, kwargs), timeout, stale)
 
-        def register(function: Callable[Concatenate[Any, Q], R]) -> Callable[Concatenate[Any, Q], R]:
-            _check_plain(function, "command")
-            self.functions[version] = function
-            return function
-
-        return register
-
-    def encode(self, name: str, /, *args: P.args, **kwargs: P.kwargs) -> bytes:
-        """Encode a call on the object `name` as the data of a log entry. A `Simulation` can propose the result."""
-        return self._encode_for(None, name, *args, **kwargs)
-
-    def _encode_for(self, kind: Any, name: str, /, *args: Any, **kwargs: Any) -> bytes:
-        """`kind` is the class with its type parameters, or None."""
-        if kind not in self._signatures:
-            function = self.functions[self.version]
-            self._signatures[kind] = Signature(function, parameters(kind) if kind else {}, function.__qualname__)
-        return ObjectCommand(
-            command_header(name, self.name, self.version) + self._signatures[kind].encode(args, kwargs)
-        )
-
-
-class QueryCall(Protocol[P, R_co]):
-    """A query of an object, as a callable. With `stale=True` it reads the copy of this node at once.
-
-    `timeout` is in seconds, by default `Config.read_timeout`; None waits for ever.
-    """
-
-    @overload
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, R_co]: ...
-    @overload
-    def __call__(self, *args: Any, stale: bool, timeout: Timeout = ..., **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
-    @overload
-    def __call__(self, *args: Any, timeout: Timeout, **kwargs: Any) -> Coroutine[Any, Any, R_co]: ...
-
-
-class Query(Generic[P, R]):
-    """A method that reads the objects of a class. Made by `query`."""
-
-    def __init__(self, function: Callable[Concatenate[Any, P], R], raises: Raises = ()) -> None:
-        _check_plain(function, "query")
-        self.raises = check_raises(raises)
-        if "stale" in signature_of(function).parameters:
-            raise ConfigError(f"{function.__qualname__}: every query takes stale= already: rename the argument")
-        self.name = function.__name__
-        self.function: Callable[..., Any] = function
-
-    if TYPE_CHECKING:
-
-        @overload
-        def __get__(self, target: None, kind: type) -> Query[P, R]: ...
-        @overload
-        def __get__(self, target: Blocking, kind: type) -> BlockingQueryCall[P, R]: ...
-        @overload
-        def __get__(self, target: Replicated, kind: type) -> QueryCall[P, R]: ...
-        def __get__(self, target: Any, kind: type) -> Any: ...
-
-    def method(self) -> Any:
-        name, what = self.name, self.function.__qualname__
-        has_own_timeout = _has_own_timeout(self.function)
-
-        def call(
-            target: Replicated,
-            /,
-            *args: Any,
-            stale: bool = False,
-            timeout: Timeout = DEFAULT_TIMEOUT,
-            **kwargs: Any,
-        ) -> Coroutine[Any, Any, Any]:
-            log = target._home.open_log
-            if log is None:
-                return raise_paced(target._home.refusal(what))
-            if has_own_timeout and timeout is not DEFAULT_TIMEOUT:
-                kwargs["timeout"], timeout = timeout, DEFAULT_TIMEOUT
-            direct = None if stale else DIRECT_CALLS.get()
-            read = log.query if direct is None else direct.before_query(log, target, name)
-            if tracing.is_on and name[0] != "_":
-                ask = functools.partial(read, (target, name, args, kwargs), timeout, stale)
-                return traced_call(what, target._name, ask)
-            return read((target, name, args, kwargs), timeout, stale)
-
-        method = as_coroutine_method(call, self.function, STALE, TIMEOUT)
-        method.made_by = self
-        return method
-
-
-@overload
-def command(function: Callable[Concatenate[Any, P], R], /) -> Command[P, R]: ...
-@overload
-def command(
-    *, version: int = 1, raises: Raises = ()
-) -> Callable[[Callable[Concatenate[Any, P], R]], Command[P, R]]: ...
-def command(function: Callable[..., Any] | None = None, /, *, version: int = 1, raises: Raises = ()) -> Any:
-    """Make a method of a `Replicated` class a command, which changes its object on every node: `await counter.add(5)`.
-
-    A call is proposed as by `Node.propose`, and raises the same errors. Each node applies it exactly once, and the call
-    returns the method's result on this node. Arguments that do not fit the annotations raise TypeError, and nothing is
-    sent. Each call takes `timeout=` and `holding=` as `propose` does, unless the method has an argument of that name.
-    `aioraft.using` gives it an idempotency key.
-
-    As for `StateMachine.apply`, the method is not async, and depends only on its arguments and the object. `self.now`
-    is the time; draw random numbers before the call, and pass them. If the method raises an exception, the caller gets
-    an `ApplyError`, and earlier changes remain, on every node. An OSError (such as a TimeoutError), a MemoryError or a
-    RecursionError instead stops each node on which it is raised.
-
-    `raises` declares your own classes of exceptions. These and their subclasses are the cause of the `ApplyError` on a
-    client too, with their attributes; others arrive as `RemoteError`. An attribute has its type there if the class or
-    its `__init__` annotates it.
-
-    If you change what the method does, or its arguments, give it the next `version`, and keep the former definition
-    with `before`. A new method needs neither: its calls wait until every voter knows it.
-    """
-    if function is not None:
-        return Command(function, version, raises).method()
-    if type(version) is not int or version < 1:
-        raise ConfigError(f"command(version={safe_repr(version)}): versions count from 1")
-
-    def make(method: Callable[..., Any]) -> Any:
-        return Command[Any, Any](method, version, raises).method()
-
-    return make
-
-
-@overload
-def query(function: Callable[Concatenate[Any, P], R], /) -> Query[P, R]: ...
-@overload
-def query(*, raises: Raises) -> Callable[[Callable[Concatenate[Any, P], R]], Query[P, R]]: ...
-def query(function: Callable[..., Any] | None = None, /, *, raises: Raises = ()) -> Any:
-    """Make a method of a `Replicated` class a query, which reads its object on any node: `await counter.value()`.
-
-    A query sees everything that was committed before the call, and raises the errors of `Node.read_barrier`. With
-    `stale=True` it reads what this node has applied, without asking the others. `timeout=` and `raises` are as for
-    commands. The method must not change anything.
-    """
-
-    def make(method: Callable[..., Any]) -> Any:
-        return Query[Any, Any](method, raises).method()
-
-    return make if function is None else make(function)
+    return call
 
 
 def _has_own_timeout(function: Callable[..., Any]) -> bool:
     """Whether the method has an argument called `timeout`. Then `timeout=` in a call goes to that argument."""
     return "timeout" in signature_of(function).parameters
-
-
-def _check_plain(function: Callable[..., Any], what: str) -> None:
-    if inspect.iscoroutinefunction(function) or inspect.isgeneratorfunction(function):
-        raise ConfigError(
-            f"{function.__qualname__} is async, or a generator: a {what} is a plain method, since every node runs it "
-            "at the same place in the log"
-        )
 
 
 T = TypeVar("T")
@@ -740,16 +560,18 @@ class Schema:
         self.members = members_of(cls)
         for name, member in self.members.items():
             what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
-            if isinstance(value, Command | Query) and name in _RESERVED_NAMES:
+            if not isinstance(value, Declared):
+                continue
+            if name in _RESERVED_NAMES:
                 raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
-            if isinstance(value, Command):
-                newest_first = sorted(value.functions.items(), reverse=True)
-                self.commands[name] = {
-                    version: cls._signature_of(function, known, what, value.raises, is_command=True)
-                    for version, function in newest_first
-                }
-            elif isinstance(value, Query):
-                self.queries[name] = cls._signature_of(value.function, known, what, value.raises, is_command=False)
+            newest_first = {
+                version: cls._signature_of(function, known, what, value.raises, is_command=value._is_command)
+                for version, function in sorted(value._functions.items(), reverse=True)
+            }
+            if value._is_command:
+                self.commands[name] = newest_first
+            else:
+                [self.queries[name]] = newest_first.values()
         own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
         self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
         """The commands that a note lists."""

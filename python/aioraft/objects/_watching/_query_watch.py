@@ -13,7 +13,8 @@ from ..._config import Duration, check_timeout
 from ..._errors import NodeClosedError, ReadTimeoutError, safe_repr
 from ..._runtime._pacing import paced_call
 from ..._wire._outcomes import digest_of
-from .._classes._replicated import Query, QueryCall, Replicated
+from .._classes._commands import Query, QueryCall
+from .._classes._replicated import Replicated
 from ._waiting import wait_at
 
 __all__ = ["split_query", "wait_until", "watch_query"]
