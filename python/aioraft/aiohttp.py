@@ -269,11 +269,8 @@ def on_leader(
     that must not be done twice.
     """
     if handler is None:
-        return functools.partial(_on_leader, proxy=proxy, key=key)
-    return _on_leader(handler, proxy=proxy, key=key)
+        return functools.partial(on_leader, proxy=proxy, key=key)
 
-
-def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
         node: Calls[Any] = unwrapped(request.config_dict[key])._node_or_self()
@@ -289,7 +286,7 @@ def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handle
         target = url + request.rel_url.raw_path_qs
         if not proxy or request.headers.get("upgrade", "").lower() == "websocket":
             raise web.HTTPTemporaryRedirect(target)
-        if _was_forwarded(request):
+        if _FORWARDED_HEADER in request.headers:
             raise unavailable(
                 "the request was forwarded to this node, which is not the leader: an election is under way"
             )
@@ -330,11 +327,8 @@ def linearizable(
     thread meanwhile, so read its state machine by `query`.
     """
     if handler is None:
-        return functools.partial(_linearizable, key=key)
-    return _linearizable(handler, key=key)
+        return functools.partial(linearizable, key=key)
 
-
-def _linearizable(handler: Handler, *, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
         node: Calls[Any] | SyncCalls = request.config_dict[key]
@@ -518,10 +512,6 @@ def _is_decompressed(request: web.Request) -> bool:
     settings = getattr(getattr(request.protocol, "_manager", None), "_kwargs", {})
     is_known = getattr(request._message, "compression", None) is not None
     return is_known and bool(settings.get("auto_decompress", True))
-
-
-def _was_forwarded(request: web.Request) -> bool:
-    return _FORWARDED_HEADER in request.headers
 
 
 def _end_to_end_headers(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:

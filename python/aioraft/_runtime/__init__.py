@@ -8,6 +8,7 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | `_clock` | the clock of leases |
 | `_frozen` | the real clocks and classes while a test uses freezegun |
 | `_other_loops` | coroutines on the event loops of other threads |
+| `_reaching` | the asynchronous node behind a blocking one |
 | `_tracing` | where spans begin |
 | `_inside` | whether a call comes from the function of a transaction |
 | `_usage` | warnings at the line of the application |

@@ -70,7 +70,7 @@ _TOO_LATE: Final = "the time to clean up is over"
 
 
 def _running_bodies() -> list[Body]:
-    return [body for it in _bodies.get() if (body := it()) is not None and not body._has_ended]
+    return [body for it in _bodies.get() if (body := it()) is not None and not body.has_ended]
 
 
 class Body:
@@ -91,83 +91,71 @@ class Body:
         if task is None:
             raise RuntimeError(f"{what} can only be entered inside a task")
         self._what = what
-        self._task: asyncio.Task[Any] = task
+        self.task: asyncio.Task[Any] = task
         self._cancelling = task.cancelling()
-        self._is_cancelled = False
-        self._has_ended = self._insists = False
+        self.is_cancelled = False
+        """Whether `cancel` has cancelled the body. May be read from any thread."""
+        self.has_ended = self._insists = False
         self._erring: tuple[asyncio.Task[Any], ...] = ()
         self._grace_s, outer = (_GRACE_S, _running_bodies()) if own_grace_s is None else (own_grace_s, [])
         _bodies.set((*map(weakref.ref, outer), weakref.ref(self)))
 
     @property
-    def task(self) -> asyncio.Task[Any]:
-        return self._task
-
-    @property
     def is_current_task(self) -> bool:
-        return self._task in acted_for()
-
-    @property
-    def has_ended(self) -> bool:
-        return self._has_ended
-
-    @property
-    def is_cancelled(self) -> bool:
-        """Whether `cancel` has cancelled the body. May be read from any thread."""
-        return self._is_cancelled
+        return self.task in acted_for()
 
     def cancel(self, reason: str) -> None:
         """Cancel the body in the next turn of the event loop, unless it has ended by then. The body may call this."""
         # Not at once: a task that cancels itself is cancelled at its next await, which may come after the body.
-        self._task.get_loop().call_soon(self._cancel, reason)
+        self.task.get_loop().call_soon(self._cancel, reason)
 
     def _cancel(self, reason: str) -> None:
         """Cancel the task. The event loop calls this while the body is suspended, so the body gets the cancellation."""
-        if self._has_ended or self._is_cancelled:
+        if self.has_ended or self.is_cancelled:
             return
-        if self._task.done():
+        if self.task.done():
             _log.error(
                 "the body under %s keeps running, because another task has entered it, such as one of asyncio.gather "
                 "or wait_for: enter it in the task that does the work",
                 self._what,
             )
             return
-        awaited = _awaited_in_wait_for(self._task)
+        awaited = _awaited_in_wait_for(self.task)
         if awaited is not None and awaited.done():  # the task gets its result next
             return self.cancel(reason)
-        self._is_cancelled = True
-        self._task.cancel(reason)
+        self.is_cancelled = True
+        self.task.cancel(reason)
         if awaited is not None:
-            self._task.get_loop().call_soon(self._cancel_again, awaited, reason)
+            self.task.get_loop().call_soon(self._cancel_again, awaited, reason)
 
     def _cancel_again(self, awaited: asyncio.Future[Any], reason: str) -> None:
         """Called after the task has run: cancel it again if `wait_for` has lost the cancellation."""
-        if awaited.done() and not awaited.cancelled() and not self._has_ended:
-            self._is_cancelled = False
-            self._task.uncancel()
+        if awaited.done() and not awaited.cancelled() and not self.has_ended:
+            self.is_cancelled = False
+            self.task.uncancel()
             self._cancel(reason)
 
     def keep_cancelled(self, task: asyncio.Task[Any]) -> None:
         """A call is about to raise in a cancelled task: that of the body, or one that the body has started."""
         if self._insists:
             raise asyncio.CancelledError(_TOO_LATE)
-        if self._is_cancelled and task not in self._erring and task.get_loop() is self._task.get_loop():
+        if self.is_cancelled and task not in self._erring and task.get_loop() is self.task.get_loop():
             self._erring += (task,)
             task.get_loop().call_later(self._grace_s, self.insist)
 
     def insist(self) -> None:
         """A task group would not pass a second cancellation on, so the tasks that have had errors get their own."""
         self._insists = True
-        for task in () if self._has_ended else dict.fromkeys((*self._erring, self._task)):
+        for task in () if self.has_ended else dict.fromkeys((*self._erring, self.task)):
             if task.cancel(_TOO_LATE) and task.cancelling() > 1:
                 task.uncancel()  # it is the same cancellation, which `leave` catches
 
     def leave(self, kind: type[BaseException] | None) -> bool:
         """Mark the body as ended; return whether the cancellation by `cancel`, and no other one, has ended it."""
-        self._has_ended = True
-        if not self._is_cancelled:
+        self.has_ended = True
+        if not self.is_cancelled:
             return False
-        is_only_ours = self._task.uncancel() <= self._cancelling
+        is_only_ours = self.task.uncancel() <= self._cancelling
         return is_only_ours and kind is not None and issubclass(kind, asyncio.CancelledError)
 
 

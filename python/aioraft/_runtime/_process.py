@@ -6,6 +6,7 @@ import asyncio
 import concurrent.futures
 import contextlib
 import contextvars
+import functools
 import os
 import random
 import socket
@@ -20,7 +21,7 @@ from . import _clock
 from ._forks import abandon_imports, finish_imports
 from ._frozen import running_loop, unfrozen
 
-__all__ = ["Runtime", "close_inherited_files", "runtime"]
+__all__ = ["Runtime", "call_on_thread", "close_inherited_files", "runtime"]
 
 T = TypeVar("T")
 
@@ -95,17 +96,8 @@ class Runtime(threading.local):
 
     async def to_thread(self, function: Callable[..., T], *args: object) -> T:
         """Executors refuse work once the main thread has returned, although other threads may run on for days."""
-        outcome = concurrent.futures.Future[T]()
-        outcome.set_running_or_notify_cancel()
-
-        def run() -> None:
-            try:
-                outcome.set_result(function(*args))
-            except BaseException as error:
-                outcome.set_exception(error)
-
-        threading.Thread(target=contextvars.copy_context().run, args=(run,), name="aioraft-call", daemon=False).start()
-        return await asyncio.wrap_future(outcome, loop=running_loop())
+        call = functools.partial(contextvars.copy_context().run, function, *args)
+        return await call_on_thread("aioraft-call", call, is_daemon=False)
 
     async def resolve(self, host: str, port: int, flags: int = 0) -> list[Any]:
         """As `socket.getaddrinfo`, for TCP."""
@@ -159,6 +151,21 @@ class Runtime(threading.local):
 
 
 runtime: Final = Runtime()
+
+
+def call_on_thread(name: str, function: Callable[[], T], *, is_daemon: bool) -> asyncio.Future[T]:
+    """Call `function` on a new thread, which outlives a cancellation."""
+    outcome = concurrent.futures.Future[T]()
+    outcome.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            outcome.set_result(function())
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=run, name=name, daemon=is_daemon).start()
+    return asyncio.wrap_future(outcome, loop=running_loop())
 
 
 def _run_thread(function: Callable[..., object], *args: object) -> None:

@@ -130,7 +130,10 @@ class Admin:
             return await answer_command(self._node, request, self._token)
         if request.method not in ("GET", "HEAD"):
             return text_answer(405, "this path is read-only: use GET", Allow="GET, HEAD")
-        answer = await self._read(request)
+        try:
+            answer = await self._read(request)
+        except RaftError as error:  # for example, the node has not started
+            answer = json_answer(503, {"error": str(error)})
         request_origin = request.headers.get("origin")
         if request_origin is not None and is_allowed_origin(self._node, request_origin, self._origins):
             answer.headers["Access-Control-Allow-Origin"] = request_origin
@@ -151,7 +154,7 @@ class Admin:
             case "readyz":
                 return await self._readiness()
             case "status":
-                return self._status()
+                return json_answer(200, report(self._node))
             case "metrics":
                 of_node = await self._relay(request, _RELAY_S)
                 return await answer_metrics(self._calls, request.headers.get("accept", ""), of_node)
@@ -189,12 +192,6 @@ class Admin:
         reason = self._calls._why_down() or await why_not_ready(self._node)
         reason = reason or self._calls._loops.why_not_ready()
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
-
-    def _status(self) -> Answer:
-        try:
-            return json_answer(200, report(self._node))
-        except RaftError as error:  # not started
-            return json_answer(503, {"error": str(error)})
 
 
 async def _next_part(body: AsyncIterator[bytes]) -> bytes | None:

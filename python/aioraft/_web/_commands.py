@@ -24,12 +24,9 @@ from .._errors import (
     safe_repr,
 )
 from ._contents import read_rows, retry_job
-from ._messages import IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
+from ._messages import BODY_MAX, IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 
-__all__ = ["BODY_MAX", "COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
-
-
-BODY_MAX: Final = 64 * 1024
+__all__ = ["COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
 
 
 def check_token(token: str | None) -> str | None:
@@ -121,11 +118,8 @@ def _parse_change(change: Any) -> Change:
 
 
 async def _read_arguments(request: Request) -> dict[str, Any]:
-    body = b""
-    async for part in request.body:
-        body += part
-        if len(body) > BODY_MAX:
-            raise ConfigError(f"the body is longer than {BODY_MAX} bytes")
+    if len(body := await request.read_body()) > BODY_MAX:
+        raise ConfigError(f"the body is longer than {BODY_MAX} bytes")
     arguments: Any = json.loads(body or b"{}")
     if not isinstance(arguments, dict):
         raise ConfigError("the body must be a JSON object, or empty")

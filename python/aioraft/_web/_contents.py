@@ -9,7 +9,7 @@ from typing import Any, Final
 from .._cluster._calls import Calls
 from .._cluster._node import Node
 from .._config import is_utf8
-from .._errors import ConfigError, RaftError, safe_repr
+from .._errors import ConfigError, safe_repr
 from .._wire._contents import ListedObject, ListedTimer
 from .._wire._questions import Browse
 from ..objects._queues._queue import Queue
@@ -24,10 +24,7 @@ async def answer_objects(node: Calls[Any], search: str, *, shows_values: bool) -
     """Return up to `_SHOWN_MAX` each of the objects, queues and timers with `search` in their name, kind or group."""
     if not isinstance(node, Node):
         return text_answer(409, IS_CLIENT_MESSAGE)
-    try:
-        contents = await node._on_own_loop(node._inventory.take)
-    except RaftError as error:
-        return json_answer(503, {"error": str(error)})
+    contents = await node._on_own_loop(node._inventory.take)
     wanted = search.casefold()
 
     def matches(it: ListedObject | ListedTimer) -> bool:

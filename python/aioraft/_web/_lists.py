@@ -17,7 +17,7 @@ from .._errors import (
 )
 from .._wire._status import GroupOrder
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
-from ._report import all_holders, holder_as_dict, with_holder_text
+from ._report import all_holders, holder_as_dict
 
 __all__ = ["answer_groups", "answer_locks", "answer_metrics"]
 
@@ -30,17 +30,14 @@ _INVENTORY_S: Final = 1.0
 
 async def answer_locks(node: Calls[Any], search: str) -> Answer:
     """Return the lock holders with `search` in their `kind`, `name`, `who`, `note` or group, and how many there are."""
-    try:
-        held, more = await all_holders(node, _SEARCHED_MAX)
-    except RaftError as error:
-        return json_answer(503, {"error": str(error)})
+    held, more = await all_holders(node, _SEARCHED_MAX)
     wanted = search.casefold()
     found = [
         (group, it)
         for group, it in held
         if wanted in f"{it.kind} {it.name} {it.who} {it.note} {group or ''}".casefold()
     ]
-    shown_locks = with_holder_text(holder_as_dict(*it) for it in found[:_SHOWN_MAX])
+    shown_locks = [holder_as_dict(*it) for it in found[:_SHOWN_MAX]]
     return json_answer(200, {"locks": shown_locks, "found": len(found), "held": len(held), "more": more})
 
 
@@ -55,8 +52,6 @@ async def answer_groups(node: Calls[Any], query: Mapping[str, str]) -> Answer:
         )
     except ConfigError as error:
         return text_answer(400, str(error))
-    except RaftError as error:
-        return json_answer(503, {"error": str(error)})
     listed = [{**dataclasses.asdict(it), "size_bytes": it.size_bytes} for it in groups]
     return json_answer(200, {"groups": listed, "found": found})
 

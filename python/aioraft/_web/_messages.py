@@ -7,8 +7,10 @@ import json
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final
 
-__all__ = ["IS_CLIENT_MESSAGE", "SLOW_READER_S", "Answer", "Request", "json_answer", "text_answer"]
+__all__ = ["BODY_MAX", "IS_CLIENT_MESSAGE", "SLOW_READER_S", "Answer", "Request", "json_answer", "text_answer"]
 
+
+BODY_MAX: Final = 64 * 1024
 
 IS_CLIENT_MESSAGE: Final = "this process is a client of the cluster: ask a process that runs a node"
 
@@ -31,6 +33,13 @@ class Request:
     """The parts of the body, as they arrive."""
     query: Mapping[str, str] = dataclasses.field(default_factory=dict[str, str])
     """The parameters after the "?"."""
+
+    async def read_body(self) -> bytes:
+        """Return enough of a command's body to carry it out, or to refuse it as too long."""
+        body = b""
+        while self.method == "POST" and len(body) <= BODY_MAX and (part := await anext(self.body, None)) is not None:
+            body += part
+        return body[: BODY_MAX + 1]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

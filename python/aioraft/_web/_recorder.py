@@ -22,7 +22,7 @@ from .._errors import (
 from .._log._leadership import Leadership, LeadershipChanges
 from .._runtime._reaching import SyncCalls, post_to, unwrapped
 from .._wire._metrics import Histogram, Metrics
-from ._report import lock_holders, report, with_holder_text
+from ._report import lock_holders, report
 
 __all__ = ["Recorder"]
 
@@ -161,7 +161,7 @@ class Recorder:
         self._state = {
             "now": now,
             "node": state,
-            "locks": with_holder_text(await lock_holders(node)),
+            "locks": await lock_holders(node),
             "clients": clients,
             "is_leaving": self.is_leaving,
             "leaderships": self._with_unix_times(self._leaderships),

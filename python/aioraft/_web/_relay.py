@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from .._runtime import runtime
 from .._system.serving import RELAY_SUFFIX
-from ._commands import BODY_MAX
 from ._messages import SLOW_READER_S, Answer, Request, text_answer
 
 __all__ = ["relay", "serve_workers"]
@@ -95,7 +94,7 @@ async def relay(
         async with asyncio.timeout(timeout):
             reader, writer = await asyncio.open_unix_connection(path, limit=_LINE_BYTES_MAX)
             stack.callback(writer.close)
-            writer.write(json.dumps([fields | maps, (await _read_body(request)).hex(), settings]).encode() + b"\n")
+            writer.write(json.dumps([fields | maps, (await request.read_body()).hex(), settings]).encode() + b"\n")
             may_have_changed = request.method == "POST"
             status, headers, size_bytes = json.loads(await reader.readline())
             if size_bytes is not None:
@@ -113,14 +112,6 @@ def _is_own_socket(path: str) -> bool:
     except OSError:
         return False
     return sys.platform != "win32" and stat.S_ISSOCK(found.st_mode) and found.st_uid == os.geteuid()
-
-
-async def _read_body(request: Request) -> bytes:
-    """Return enough of a command's body to carry it out, or to refuse it as too long."""
-    body = b""
-    while request.method == "POST" and len(body) <= BODY_MAX and (part := await anext(request.body, None)) is not None:
-        body += part
-    return body[: BODY_MAX + 1]
 
 
 async def _once(part: bytes) -> AsyncIterator[bytes]:

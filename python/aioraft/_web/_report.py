@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from collections.abc import Iterable
 from typing import Any, Final
 
 from .. import __version__
@@ -19,7 +18,7 @@ from .._errors import (
 from .._log._claims import LockHolder, holder_from_core
 from .._wire._status import Status, describe_disconnected_peers, why_no_leader
 
-__all__ = ["all_holders", "holder_as_dict", "lock_holders", "report", "why_not_ready", "with_holder_text"]
+__all__ = ["all_holders", "holder_as_dict", "lock_holders", "report", "why_not_ready"]
 
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
@@ -85,7 +84,8 @@ async def all_holders(node: Calls[Any], limit: int) -> tuple[list[tuple[str | No
 
 
 def holder_as_dict(group: str | None, holder: LockHolder) -> dict[str, Any]:
-    return {**dataclasses.asdict(holder), "group": group}
+    """`holder_text` is for JavaScript, which rounds integers above 2^53: several clients could get the same id."""
+    return {**dataclasses.asdict(holder), "group": group, "holder_text": str(holder.holder)}
 
 
 async def why_not_ready(node: Calls[Any]) -> str | None:
@@ -119,10 +119,3 @@ def _why_read_timed_out(status: Status) -> str:
     return _why_unavailable(status) or (
         f"node {status.id} got no answer from the leader, node {status.leader}, within {_READY_TIMEOUT_S:g} s"
     )
-
-
-def with_holder_text(locks: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Add each holder's id as a string. JavaScript rounds integers above 2^53, so that several clients could
-    get the same id.
-    """
-    return [{**lock, "holder_text": str(lock["holder"])} for lock in locks]

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import contextlib
 import inspect
 import logging
-import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from typing import Any, Final, TypeAlias, cast
 
@@ -15,6 +13,7 @@ from .._background._supervisor import takes_arguments
 from .._cluster._calls import Calls
 from .._errors import ConfigError, describe_type
 from .._runtime import runtime
+from .._runtime._process import call_on_thread
 from .._runtime._reaching import SyncCalls, unwrapped
 
 __all__ = ["Task", "check_tasks", "running_tasks"]
@@ -40,23 +39,6 @@ def check_tasks(tasks: Iterable[Task]) -> list[Task]:
     return checked
 
 
-async def _call_on_thread(task: Task, name: str) -> object:
-    """The thread outlives a cancellation: a blocking loop ends when its node closes. As a daemon, it delays no exit."""
-    outcome = concurrent.futures.Future[object]()
-    outcome.set_running_or_notify_cancel()
-
-    def call() -> None:
-        try:
-            outcome.set_result(task())
-        except BaseException as error:
-            outcome.set_exception(error)
-
-    if inspect.iscoroutinefunction(task):
-        return task()
-    threading.Thread(target=call, name=name, daemon=True).start()
-    return await asyncio.wrap_future(outcome)
-
-
 @contextlib.asynccontextmanager
 async def running_tasks(node: Calls[Any] | SyncCalls, tasks: list[Task]) -> AsyncGenerator[None]:
     """Run `tasks` during the body. Then cancel them, and wait for `Config.close_timeout` at most."""
@@ -67,7 +49,10 @@ async def running_tasks(node: Calls[Any] | SyncCalls, tasks: list[Task]) -> Asyn
         try:
             if not isinstance(node, SyncCalls):
                 await loops.rejoining.outlast(lambda: cast("Awaitable[object]", task()), lambda: is_ending)
-            elif inspect.isawaitable(result := await _call_on_thread(task, name)):
+            elif inspect.iscoroutinefunction(task):
+                await task()
+            # A blocking loop ends only when its node closes. As a daemon, it delays no exit.
+            elif inspect.isawaitable(result := await call_on_thread(name, task, is_daemon=True)):
                 await result
         except (Exception, asyncio.CancelledError) as raised:
             error = raised

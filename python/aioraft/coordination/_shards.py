@@ -18,7 +18,7 @@ from .._background._supervisor import Handler
 from .._config import Duration
 from .._core import plan_shards
 from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, safe_repr
-from .._log._claims import Claim, Claims, LockHolder, Tokens, check_name, check_ttl, holder_from_core
+from .._log._claims import Claim, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from .._log._log import Log
 from .._runtime import runtime
 from ._joining import joining
@@ -203,7 +203,7 @@ class Share:
             for number in take:
                 if number not in self._tasks:  # the work under a lost shard may not have ended yet
                     self._begin(worker, number)
-            await self._wait_for_change(claims, seen_members, seen_shards if wants_more else None)
+            await self._wait_for_change(seen_members, seen_shards if wants_more else None)
 
     def _plan(
         self, presence: Claim, members: list[LockHolder], held: list[LockHolder]
@@ -225,7 +225,7 @@ class Share:
             return None
         return plan_shards(me, alike, [shards.get((number, self._count)) for number in range(self._count)], own)
 
-    async def _wait_for_change(self, claims: Claims, members: Tokens, shards: Tokens | None) -> None:
+    async def _wait_for_change(self, members: Tokens, shards: Tokens | None) -> None:
         waits: list[Awaitable[object]] = [
             self._must_plan.wait(),
             self._get_log().wait_holders(self._members, members),

@@ -68,7 +68,8 @@ def run_loop(
     Handler(handler, "one argument", None)
     if inspect.iscoroutinefunction(handler):
         raise ConfigError("aioraft.sync runs a plain function: define it without `async` and `await`")
-    thread, threads = proxy._per_process.runner().thread, _Threads(proxy, handler)
+    runner = proxy._per_process.runner()
+    thread, threads = runner.thread, _Threads(proxy, runner, handler)
     was_closed, caller = thread.is_over, threading.get_ident()
 
     async def run(target: Any) -> None:
@@ -96,12 +97,12 @@ class _Threads:
 
     runs_on_thread = True
 
-    def __init__(self, proxy: Proxy, handler: Callable[[Any], object]) -> None:
+    def __init__(self, proxy: Proxy, runner: Runner, handler: Callable[[Any], object]) -> None:
         self._proxy = proxy
         self._handler = handler
         self._context = contextvars.copy_context()
-        self._context.run(_RUNNER.set, proxy._per_process.runner())
-        self._loop_thread = proxy._per_process.runner().thread
+        self._context.run(_RUNNER.set, runner)
+        self._loop_thread = runner.thread
         self._calls: queue.SimpleQueue[tuple[Any, contextvars.Context, _Outcome, Collection[object]] | None] = (
             queue.SimpleQueue()
         )

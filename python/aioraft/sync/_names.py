@@ -128,7 +128,7 @@ class Commits(Steps[Entry], of=_commits.Commits):
         """As `aioraft.Commits.position`."""
         if self._arrived:  # an entry was fetched, but the call was interrupted before it returned the entry
             return cast(int, self._arrived[0].index) - 1
-        return cast(int, self._target(self._per_process.runner()).position)
+        return cast(int, self._unwrapped().position)
 
     batches = iterating(_commits.Commits.batches)
 
@@ -142,7 +142,7 @@ class Tick(ContextManagerProxy["Tick"], of=_timer.Tick):
 
     @property
     def _claim(self) -> Claim:
-        return cast(Claim, self._target(self._per_process.runner())._claim)
+        return cast(Claim, self._unwrapped()._claim)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -427,7 +427,13 @@ class Calls(ReachedProxy, Generic[R]):
         `kind` is its class as the nodes have it, such as `Dict[float]`. For the exact types of your own classes see
         `Blocking`.
         """
-        return proxy_of(self._per_process, self._find, kind, name)
+        node_class = without_blocking(kind)
+        origin: Any = typing.get_origin(node_class) or node_class
+        if not isinstance(origin, type) or not issubclass(origin, Replicated):
+            raise ConfigError(
+                f"object({safe_repr(kind)}, {safe_repr(name)}): it must be a Replicated class, such as Dict[float]"
+            )
+        return self._part(_proxies(cast(Any, origin)), lambda calls: find_on(node_class, calls, name))
 
 
 class Client(Calls[Any]):
@@ -465,10 +471,7 @@ class Client(Calls[Any]):
     def groups(self, kind: str, make: Any) -> ClientGroups[Any]:
         """Return the groups of this kind: see `aioraft.Client.groups`, and `Node.groups` for `make`."""
         factory = without_blocking(make)
-        # This does not connect, and the proxy finds its target again in a forked child, which has its own client.
-        groups = ClientGroups[Any](self._per_process, lambda client: client.groups(kind, factory))
-        groups._target(self._per_process.runner())  # checks the arguments
-        return groups
+        return self._part(ClientGroups[Any], lambda client: client.groups(kind, factory))
 
 
 def connect(
@@ -554,7 +557,7 @@ class Worker(Client):
 
     def close(self, *, leave: bool = False) -> None:
         """Close the worker, as `aioraft.Worker.aclose` does."""
-        self._target(self._per_process.runner())._leave_if(leave)
+        self._unwrapped()._leave_if(leave)
         super().close()
 
     @overload
@@ -568,9 +571,7 @@ class Worker(Client):
     def groups(self, kind: str, make: Any, *, replicas: int | None = None) -> ClientGroups[Any]:
         """Return the groups of this kind: see `aioraft.Worker.groups`, and `Node.groups` for `make`."""
         factory = without_blocking(make)
-        groups = ClientGroups[Any](self._per_process, lambda worker: worker.groups(kind, factory, replicas=replicas))
-        groups._target(self._per_process.runner())  # declares the kind
-        return groups
+        return self._part(ClientGroups[Any], lambda worker: worker.groups(kind, factory, replicas=replicas))
 
 
 class _ReplicaCalls(Calls[R]):
@@ -584,7 +585,7 @@ class _ReplicaCalls(Calls[R]):
     @property
     def state_machine(self) -> StateMachine[R]:
         """The state machine. Only the thread of the event loop may use it, so read it with `query`."""
-        found: StateMachine[R] = self._target(self._per_process.runner()).state_machine
+        found: StateMachine[R] = self._unwrapped().state_machine
         return found
 
 
@@ -618,7 +619,9 @@ class Group(_ReplicaCalls[Any], Generic[G], of=_groups.Group):
         """This node's copy of the state: a replicated object with blocking commands and queries, or a state machine,
         which only the thread of the event loop may use.
         """
-        return cast(G, proxy_of_state(self._per_process, self._target(self._per_process.runner())))
+        if not isinstance(state := self._unwrapped().state, Replicated):
+            return cast(G, state)
+        return cast(G, _proxies(cast(Any, type(state)))(self._per_process, lambda _: state))
 
 
 class Groups(Proxy, Generic[G], of=_groups.Groups):
@@ -872,35 +875,6 @@ class Topic(Blocking, objects.Topic[T], Generic[T]):
         raise NotImplementedError
 
 
-def proxy_of(per_process: PerProcess, owner: Callable[[Any], Any], kind: Any, name: str) -> Proxy:
-    """Return the object called `name`; `kind` is its class, with or without type parameters.
-
-    `owner` takes the client or node, and returns the object's owner: that client or node, or one of its groups.
-    """
-    node_class = without_blocking(kind)
-    origin: Any = typing.get_origin(node_class) or node_class
-    if not isinstance(origin, type) or not issubclass(origin, Replicated):
-        raise ConfigError(
-            f"object({safe_repr(kind)}, {safe_repr(name)}): it must be a Replicated class, such as Dict[float]"
-        )
-
-    def find(service: Any) -> Replicated:
-        found: Replicated = find_on(node_class, owner(service), name)
-        return found
-
-    proxy = _proxies(cast(Any, origin))(per_process, find)
-    proxy._target(per_process.runner())  # checks the arguments
-    return proxy
-
-
-def proxy_of_state(per_process: PerProcess, group: _groups.Group[Any]) -> Any:
-    """Return what threads may use as the state of a group: an object with blocking methods, or the state machine."""
-    state = group.state
-    if not isinstance(state, Replicated):
-        return state
-    return _proxies(cast(Any, type(state)))(per_process, lambda _: state)
-
-
 def without_blocking(kind: Any) -> Any:
     """Return `kind` without the base `Blocking`: the class that the nodes use, with its type parameters."""
     origin = typing.get_origin(kind) or kind
@@ -925,7 +899,7 @@ class _ObjectProxy(Proxy):
 
 
 @functools.cache
-def _proxies(kind: Any) -> Callable[[PerProcess, Callable[[Any], Any]], Proxy]:
+def _proxies(kind: Any) -> type[Proxy]:
     """Return the proxy class for objects of `kind`, with all its public methods."""
     declared = [(name, it) for name, it in members_of(kind).items() if is_declared(it)]
     methods = {

@@ -17,9 +17,6 @@ T = TypeVar("T")
 class ReachedProxy(Proxy, SyncCalls):
     """The proxy of a node, client or group. `aioraft._runtime._reaching` describes these methods."""
 
-    def _unwrapped(self) -> Any:
-        return self._target(self._per_process.runner())
-
     async def _await(self, action: Callable[[Any], Awaitable[T]], *, connects: bool) -> T:
         runner = self._per_process.runner()
 

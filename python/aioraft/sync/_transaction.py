@@ -69,7 +69,7 @@ class _BlockingView:
 def _target_of(proxy: object) -> Any:
     if not isinstance(proxy, Proxy):
         raise ConfigError(f"on({describe_type(proxy)}): it takes what object() returns, or the state of a group")
-    return proxy._target(proxy._per_process.runner())
+    return proxy._unwrapped()
 
 
 def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple[Any, ...]) -> Any:

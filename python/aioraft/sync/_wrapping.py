@@ -205,6 +205,17 @@ class Proxy:
         service = runner.service
         return self._cached_target.of(service, lambda: self._find(service))
 
+    def _unwrapped(self) -> Any:
+        """Return the target in this process."""
+        return self._target(self._per_process.runner())
+
+    def _part(self, kind: type[F], find: Callable[[Any], object]) -> F:
+        """Return a proxy of what `find` returns for the target. It needs no connection, and works in any process."""
+        find_owner = self._find
+        part = kind(self._per_process, lambda service: find(find_owner(service)))
+        part._unwrapped()  # checks the arguments
+        return part
+
     def _target_if_connected(self) -> Any:
         """Return the target if its client is connected and has had a call, else None."""
         runner = self._per_process.runner()
@@ -422,10 +433,8 @@ def returning_lock(proxy: type[F], method: Callable[Concatenate[Any, P], object]
     name, add_timeout = method.__name__, _timeout_adder(method)
 
     def call(owner: Proxy, /, *args: Any, **kwargs: Any) -> F:
-        kwargs, find = add_timeout(args, kwargs), owner._find
-        result = proxy(owner._per_process, lambda service: getattr(find(service), name)(*args, **kwargs))
-        result._target(owner._per_process.runner())  # checks the arguments
-        return result
+        kwargs = add_timeout(args, kwargs)
+        return owner._part(proxy, lambda target: getattr(target, name)(*args, **kwargs))
 
     return cast(WrappedMethod[P, F], _copy_metadata(method, call))
 
@@ -479,7 +488,7 @@ class value(Generic[T]):  # noqa: N801 - in lower case, as `property`
     def __get__(self, proxy: Proxy | None, kind: type) -> T:
         if proxy is None:
             return cast(T, self)
-        return self._read(proxy._target(proxy._per_process.runner()))
+        return self._read(proxy._unwrapped())
 
 
 _STOPPED_WITHIN_S: Final = 1.0

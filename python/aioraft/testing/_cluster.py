@@ -10,7 +10,7 @@ import pathlib
 import random
 import socket
 import sys
-from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -360,12 +360,18 @@ class Cluster(Generic[R]):
         if not self._nodes:
             raise RaftError("this cluster was not opened: use it inside `async with`")
 
-    def _describe_nodes(self) -> str:
-        status = (node.status() for node in self._nodes.values())
-        return "; ".join(
-            f"node {it.id}: {it.role} in term {it.term}, has applied {it.python_applied} of {it.commit}"
-            for it in status
-        )
+    @contextlib.asynccontextmanager
+    async def _within(self, timeout: Duration, failure: str) -> AsyncGenerator[None]:
+        self._check_opened()
+        try:
+            async with asyncio.timeout(as_seconds(timeout)):
+                yield
+        except TimeoutError:
+            nodes = "; ".join(
+                f"node {it.id}: {it.role} in term {it.term}, has applied {it.python_applied} of {it.commit}"
+                for it in (node.status() for node in self._nodes.values())
+            )
+            raise TimeoutError(f"{failure} within {as_seconds(timeout):g} s: {nodes}") from None
 
     def _others(self, number: int) -> list[int]:
         return [other for other in self._nodes if other != self._check_id(number)]
@@ -383,14 +389,8 @@ class Cluster(Generic[R]):
         It has applied what was committed before its term. An isolated former leader is not returned, even if it still
         considers itself the leader. Raises TimeoutError after `timeout` seconds.
         """
-        self._check_opened()
-        try:
-            async with asyncio.timeout(as_seconds(timeout)):
-                return await _first_result([_wait_until_leads(node) for node in self._nodes.values()])
-        except TimeoutError:
-            raise TimeoutError(
-                f"no node led a majority within {as_seconds(timeout):g} s: {self._describe_nodes()}"
-            ) from None
+        async with self._within(timeout, "no node led a majority"):
+            return await _first_result([_wait_until_leads(node) for node in self._nodes.values()])
 
     async def wait_present(self, name: str, processes: int, *, timeout: Duration = 10.0) -> list[Present]:
         """Wait until exactly so many are `present` under this name, and return them. Raises TimeoutError."""
@@ -416,14 +416,8 @@ class Cluster(Generic[R]):
 
         Propose nothing meanwhile. Raises TimeoutError after `timeout` seconds.
         """
-        self._check_opened()
-        try:
-            async with asyncio.timeout(as_seconds(timeout)):
-                return await self._wait_for_agreement()
-        except TimeoutError:
-            raise TimeoutError(
-                f"the nodes did not agree within {as_seconds(timeout):g} s: {self._describe_nodes()}"
-            ) from None
+        async with self._within(timeout, "the nodes did not agree"):
+            return await self._wait_for_agreement()
 
     async def _wait_for_agreement(self) -> int:
         while True:

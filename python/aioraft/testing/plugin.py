@@ -271,17 +271,8 @@ def raft_cluster(request: pytest.FixtureRequest) -> Iterator[RaftCluster]:
     usage = _usage_of(request)
     usage.logs = NodeLogs()
 
-    def make(
-        n: int,
-        factory: Callable[[], StateMachine[R]] | None = None,
-        *,
-        objects: GivenObjects | None = None,
-        groups: GivenGroups | None = None,
-        config: Config | None = None,
-        data_dir: str | os.PathLike[str] | None = None,
-        seed: int | None = None,
-    ) -> Cluster[R]:
-        cluster = Cluster(n, factory, objects=objects, groups=groups, config=config, data_dir=data_dir, seed=seed)
+    def make(*args: Any, **settings: Any) -> Cluster[Any]:
+        cluster: Cluster[Any] = Cluster(*args, **settings)
         usage.clusters.append(cluster)
         return cluster
 
@@ -310,14 +301,8 @@ def raft_simulation(request: pytest.FixtureRequest, raft_seed: int) -> RaftSimul
     usage = _usage_of(request)
     usage.seed = raft_seed
 
-    def make(
-        n: int,
-        factory: Callable[[], StateMachine[R]] | None = None,
-        *,
-        objects: GivenObjects | None = None,
-        command: Command | Sequence[bytes],
-    ) -> Simulation[R]:
-        simulation = Simulation(raft_seed, n, factory, objects=objects, command=command)
+    def make(*args: Any, **settings: Any) -> Simulation[Any]:
+        simulation: Simulation[Any] = Simulation(raft_seed, *args, **settings)
         simulation._repeat_template = repeat_command(request.node, "SEED")
         simulation._logs = []
         usage.simulations.append(simulation)

@@ -145,7 +145,7 @@ class ViewSignature(Signature):
             self.function = functools.wraps(held.function)(increment)
 
     def _describe_as(self, source: Signature) -> None:
-        """`Signature.__init__` would build all codecs again, for each view in each group."""
+        """`Signature.__init__` would build all codecs again, and without what a subclass has made of them."""
         self.what, self.function, self.raises, self.steps = source.what, source.function, source.raises, source.steps
         self.hints, self.arguments, self.has_migrations = source.hints, source.arguments, source.has_migrations
         self.count, self.required, self.defaults = source.count, source.required, source.defaults

@@ -1,0 +1,25 @@
+"""The signatures by which a replica runs the methods of the catalog's objects."""
+
+import pytest
+
+from aioraft._replica._contents._held import Held, link_of
+from aioraft._replica._contents._views import View
+from aioraft.objects import Dict, Queue
+from aioraft.objects._classes._signature import Signature
+from aioraft.objects._declarations import declaration_of
+
+OF_THE_REPLICA = {"check", "decode", "function", "plain", "reply", "surplus", "write"}
+
+
+@pytest.mark.parametrize("kind", [Dict[int], Queue[int]])
+def test_a_view_takes_over_every_field_of_the_declared_signature(kind):
+    schema = kind()._schema()
+    declaration = declaration_of(schema)
+    held = Held(declaration.kind, declaration.keys, [link_of(declaration, 0)], 0, None)
+    view = View(held.schema, held.lineage, 0, schema)
+    names = {*vars(Signature(lambda self: None, {}, "")), *vars(Signature)} - OF_THE_REPLICA - {"result_shape"}
+    fields = [it for it in names if it[0] != "_" and not callable(getattr(Signature, it, None))]
+    for name, versions in schema.commands.items():
+        for version, declared in versions.items():
+            shown = view.signature(name, version)
+            assert [it for it in fields if getattr(shown, it) != getattr(declared, it)] == []
