@@ -269,8 +269,11 @@ def on_leader(
     that must not be done twice.
     """
     if handler is None:
-        return functools.partial(on_leader, proxy=proxy, key=key)
+        return functools.partial(_on_leader, proxy=proxy, key=key)
+    return _on_leader(handler, proxy=proxy, key=key)
 
+
+def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
         node: Calls[Any] = unwrapped(request.config_dict[key])._node_or_self()
@@ -327,8 +330,11 @@ def linearizable(
     thread meanwhile, so read its state machine by `query`.
     """
     if handler is None:
-        return functools.partial(linearizable, key=key)
+        return functools.partial(_linearizable, key=key)
+    return _linearizable(handler, key=key)
 
+
+def _linearizable(handler: Handler, *, key: web.AppKey[Any]) -> Handler:
     @functools.wraps(handler)
     async def wrapper(request: web.Request) -> web.StreamResponse:
         node: Calls[Any] | SyncCalls = request.config_dict[key]

@@ -69,7 +69,7 @@ class Clocks:
     def installed(self, *machines: object) -> Generator[None, None, None]:
         """Let the code of `machines` read the clock in `current`, or this machine's if that is None."""
         substitutes = {id(real): self._substitute(name, real) for name, real in REAL_FUNCTIONS.items()}
-        places = [(vars(time), name, real) for name, real in REAL_FUNCTIONS.items()]
+        places = [(time.__dict__, name, real) for name, real in REAL_FUNCTIONS.items()]
         places += [(names, *it) for names in _globals(machines) for it in names.items() if id(it[1]) in substitutes]
         with self._replacing(datetime.datetime) as stack:
             for names, name, real in places:
@@ -88,7 +88,7 @@ class Clocks:
             self.current, self._thread = clock, threading.get_ident()
             for name, real in REAL_FUNCTIONS.items():
                 stack.enter_context(redirected(real, functools.partial(self._substitute, name)))
-            substitutes = vars(kind)
+            substitutes = kind.__dict__
             for method in held:
                 stack.enter_context(redirected(method, lambda it: substitutes[it.__name__].__get__(None, it.__self__)))
             yield
