@@ -6,11 +6,9 @@ import functools
 from collections.abc import Callable, Coroutine
 from typing import Any, ParamSpec, TypeVar
 
-from .._errors import (
-    ConfigError,
-    describe_type,
-)
-from ..objects._classes._replicated import Command, CommandCall, Replicated, members_of
+from .._errors import ConfigError, describe_type
+from ..objects._classes._commands import Command, CommandCall
+from ..objects._classes._replicated import Replicated, members_of
 from ..objects._declarations import ready_made_base
 from ._attempt import Attempt
 
