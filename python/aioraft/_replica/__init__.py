@@ -11,6 +11,7 @@
 | `_checks`, `_lost_changes` | compare copies; in tests, find commands that do not store their change |
 | `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
 | `_gate`, `_upkeep` | admits commands by memory; removes keys by their dates, and from caches |
+| `_journal` | what entries have changed, for conflicts, earlier states and watched queries |
 | `_shared_watches` | lets every replica record the changes of a watched `Dict` |
 | `_blueprint` | unused objects for each run |
 """

@@ -8,7 +8,7 @@ import functools
 import logging
 import math
 import types
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -45,8 +45,9 @@ from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
 from ._contents._catalog import Catalog, has_rows
 from ._contents._fields import InitialFields, read_fields, write_fields
-from ._contents._lookup import Lookup, ObjectGoneError, name_in
+from ._contents._lookup import Lookup, ObjectGoneError
 from ._drafts._past import Past
+from ._journal import Journal
 from ._serving._answers import Answers
 from ._serving._client_waits import ClientWaits
 from ._serving._orders import Orders
@@ -60,7 +61,6 @@ from ._upkeep import Upkeep
 
 if TYPE_CHECKING:
     from .._core import Core
-    from .._state_machine import StateMachine
     from ._checks._replay import ReplayCheck
 
 __all__ = [
@@ -125,15 +125,15 @@ class Objects(StateMachine[Any]):
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
-        self.upkeep = Upkeep(self, self._note_wake, self._on_dates)
-        self._past: Past | None = None
+        self._journal = Journal(self)
+        self.upkeep = Upkeep(self, self._journal.note_wake, self._on_dates)
         for name, target in self.declared.items():
             self._adopt(name, target)
         initial_fields = InitialFields(self.declared)
         self.catalog = catalog = Catalog(self.declared, initial_fields, self._adopt)
         self.targets = catalog.targets
         catalog.on_change = self._on_catalog_change
-        self._ledger = Ledger(self)
+        self._ledger = Ledger(self, self._journal)
         self._digests = ObjectDigests(self.targets, state_machine)
         self._methods = Methods(self.declared)
         self.lookup = Lookup(catalog, self._methods)
@@ -144,30 +144,24 @@ class Objects(StateMachine[Any]):
         """The commands among these."""
         self.wrap_command: Callable[[Method, Callable[..., Any]], Callable[..., Any]] = lambda method, call: call
         """For `aioraft.testing`."""
-        self._hooks: dict[str, Callable[[], None]] = {}
-        for head, change, hint in (
-            (DECLARE, self._declare, tuple[list[Registration]]),
-            (MEND_TYPES, self._mend_types, tuple[Mend]),
-            (RELEASE, self._release, tuple[str]),
-            (DROP, catalog.drop, tuple[str]),
+        for head, call, hint in (
+            (DECLARE, functools.partial(self._change_catalog, self._declare), tuple[list[Registration]]),
+            (MEND_TYPES, functools.partial(self._change_catalog, self._mend_types), tuple[Mend]),
+            (RELEASE, functools.partial(self._change_catalog, self._release), tuple[str]),
+            (DROP, functools.partial(self._change_catalog, catalog.drop), tuple[str]),
+            (COMMIT, self._ledger.apply_commit, tuple[Commit]),
+            (GUARDED, self._ledger.apply_guarded, tuple[Guarded]),
+            (UNLIMITED, self._ledger.lift_limit, tuple[()]),
+            (BEGIN_MENDS, self._begin_mends, tuple[bytes, ...]),
         ):
-            self._dispatch_info[head] = (
-                functools.partial(self._change_catalog, change),
-                decoder_of(hint),
-                (type(None),),
-                None,
-            )
-        self._dispatch_info[COMMIT] = self._ledger.apply_commit, decoder_of(tuple[Commit]), (bool, tuple), None
-        self._dispatch_info[GUARDED] = self._ledger.apply_guarded, decoder_of(tuple[Guarded]), (Receipt, str), None
+            self._dispatch_info[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, None
         self._known_commands = KnownCommands(
             self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
-        self._dispatch_info[UNLIMITED] = self._ledger.lift_limit, decoder_of(tuple[()]), (type(None),), None
-        self._dispatch_info[BEGIN_MENDS] = self._begin_mends, decoder_of(tuple[bytes, ...]), (type(None),), None
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
         self.answers = Answers(self.lookup, self._ledger)
-        self.results = Results(self.lookup)
+        self.results = Results(self.lookup, self._journal)
         self.client_waits = ClientWaits(self.answers, self.results)
         self._snapshot_codec = SnapshotCodec(self._known_commands, self._ledger, state_machine)
         self.copies.migrated = self._snapshot_codec.migrated
@@ -176,7 +170,7 @@ class Objects(StateMachine[Any]):
     def _adopt(self, name: str, target: Replicated) -> None:
         target._adopt_by(self, name)
         if Dict in type(target).__mro__:
-            vars(target)["_caretaker"] = self.upkeep
+            cast("Dict[Any]", target)._caretaker = self.upkeep
         object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
         for table, hint in target._schema().tables.items():
             getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
@@ -187,10 +181,9 @@ class Objects(StateMachine[Any]):
             site, self.lookup, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
         )
         self.is_frozen = True
-        self._past = Past(self, site.budget)
         self.upkeep.attach(site)
-        self.agreement.on_end += self._past.forget, lambda: self.upkeep.attach(None)
-        self.answers.attach(self.agreement, self._past)
+        self.agreement.on_end += self._journal.forget_changes, lambda: self.upkeep.attach(None)
+        self.answers.attach(self.agreement, Past(self._journal, site.budget))
         self.orders = Orders(site, self._known_commands)
         self.client_waits.attach(site.core, self.orders)
         self.move_alarm()
@@ -240,10 +233,12 @@ class Objects(StateMachine[Any]):
                     data = entry.data
                     try:
                         end = data[0] + 1
-                        call, decode, plain, copy = steps[data[:end]]
+                        call, decode, plain, copy, trail = steps[data[:end]]
                         arguments = decode(data[end:])
                     except (IndexError, KeyError, ValueError) as error:
                         raise self._mismatch_error(data, error) from None
+                    if trail is not None:
+                        trail.changed_at = entry.index
                     try:
                         result = call(*arguments)
                     except Exception as error:
@@ -262,7 +257,7 @@ class Objects(StateMachine[Any]):
             upkeep.applied_at = runtime.monotonic()
             self.agreement.gate.applied(entries)
             if self.results.watched:
-                self.results.note_changed(self._changed_by(entries))
+                self.results.read_journal()
         return results
 
     def query(self, question: bytes) -> Any:
@@ -300,7 +295,7 @@ class Objects(StateMachine[Any]):
             self._replace_state(staged)
 
     def _replace_state(self, staged: StagedSnapshot) -> None:
-        self._forget_past()
+        self._journal.forget_changes()
         self.is_frozen = False
         try:
             is_new = self.entry.index == 0
@@ -330,8 +325,6 @@ class Objects(StateMachine[Any]):
             arguments, method = self._dispatch_info[head][1](data[len(head) :]), self._dispatched[head]
         except (IndexError, KeyError, ValueError) as error:
             raise self._mismatch_error(data, error) from None
-        if self.results.watched:
-            self.results.note_changed([method.target._name])
         return method, arguments
 
     def logged_target(self, name: str) -> Replicated:
@@ -340,11 +333,6 @@ class Objects(StateMachine[Any]):
         if name not in self.targets:
             raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
         return self.targets[name]
-
-    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
-        """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
-        self._hooks[target._name] = hook
-        self._forget_steps()
 
     # The catalog
 
@@ -392,9 +380,8 @@ class Objects(StateMachine[Any]):
 
     def _on_catalog_change(self, name: str, has_left: bool) -> None:
         if has_left:
-            self._hooks.pop(name, None)
             self._ledger.forget(name)
-            self._forget_past()
+            self._journal.forget(name)
             self.upkeep.find_dates(self.targets.values())
         self._forget_steps()
         self.lookup.forget()
@@ -402,10 +389,6 @@ class Objects(StateMachine[Any]):
         self.results.note_replaced([name])
 
     # Internal methods
-
-    def _forget_past(self) -> None:
-        if self._past is not None:
-            self._past.forget()
 
     def _find_step(self, head: bytes) -> tuple[Any, ...]:
         """Return what `apply_batch` needs of a method. Raises KeyError and `ObjectGoneError`."""
@@ -415,13 +398,11 @@ class Objects(StateMachine[Any]):
         if method.is_kept and method.command in method.target._unlisted and not method.command.startswith("_"):
             method.target._note_use(method.command)
         call = self.wrap_command(method, types.MethodType(signature.function, method.target))
-        if (hook := self._hooks.get(method.target._name)) is not None:
-            call = functools.partial(_after, hook, call)
         decode = signature.decode
         if not method.is_kept:
             has_catalog = self.catalog.is_in_use or self.catalog.is_new
             decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
-        return call, decode, signature.plain, signature.reply
+        return call, decode, signature.plain, signature.reply, self._journal.trails[method.target._name]
 
     def _forget_steps(self) -> None:
         while self._dispatched:
@@ -437,13 +418,6 @@ class Objects(StateMachine[Any]):
             target.load(saved[name])
         self.results.note_replaced(self.targets)
         self.move_alarm()
-
-    def _changed_by(self, entries: Sequence[Entry]) -> Iterable[str]:
-        """Return the names of the objects that these applied entries may have changed, apart from their `wake`."""
-        if any(entry.kind == TIME and entry.data for entry in entries):  # a note can bring initial fields
-            return self.targets
-        heads = {(data := entry.data)[: data[0] + 1] for entry in entries if entry.kind == OBJECT}
-        return {name_in(head) for head in heads if b"/" in head}  # for the others, see `decode_step`
 
     def _update_decoders(self) -> None:
         for method in self._methods.by_head.values():
@@ -485,6 +459,7 @@ class Objects(StateMachine[Any]):
     def _receive(self, entry: Entry) -> None:
         if not entry.data:
             return
+        self.results.note_fields()  # a note can bring initial ones
         try:
             note = self._known_commands.receive(entry.data)
         except TypeChanged as error:
@@ -523,10 +498,6 @@ class Objects(StateMachine[Any]):
         self.lookup.forget()
         self._update_due()
 
-    def _note_wake(self, target: Replicated) -> None:
-        self._ledger.note_wake(target)
-        self.results.note_changed([target._name])
-
     def _find_key(self, part: str, row: int) -> str | int | None:
         name, _, table = part.rpartition(".")
         key: str | int | None = getattr(self.targets[name], table)._key_of(row)
@@ -544,8 +515,7 @@ class Objects(StateMachine[Any]):
         for name, target in self.targets.items():
             if target._alarm is not None and target._alarm <= entry.timestamp:
                 target._alarm = None
-                self._ledger.note_wake(target)
-                self.results.note_changed([name])
+                self._journal.note_wake(target)
                 try:
                     target.wake()
                 except LOCAL_ERRORS:
@@ -595,11 +565,6 @@ class _Dispatch(dict[bytes, tuple[Any, ...]]):
 
     def __missing__(self, head: bytes) -> tuple[Any, ...]:
         return self.setdefault(head, self._find(head))
-
-
-def _after(hook: Callable[[], None], call: Callable[..., Any], *arguments: Any) -> Any:
-    hook()
-    return call(*arguments)
 
 
 def _check_state_machine(machine: StateMachine[Any]) -> None:

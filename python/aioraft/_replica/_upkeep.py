@@ -20,7 +20,7 @@ from ._drafts._draft import Draft
 if TYPE_CHECKING:
     from ..objects._classes._replicated import Replicated
     from ..objects._classes._signature import Signature
-    from ._drafts._state import State
+    from ._journal import State
     from ._site import CopySite
 
 __all__ = ["Upkeep"]

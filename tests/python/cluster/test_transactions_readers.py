@@ -6,7 +6,7 @@ import contextvars
 import pytest
 
 import aioraft
-from aioraft._replica._drafts import _past
+from aioraft._replica import _journal
 from aioraft._replica._transactions._reader import Reader
 from aioraft._transactions import _run
 from aioraft.objects._tables import _scan
@@ -161,7 +161,7 @@ async def test_a_step_is_run_for_few_reads_and_a_lost_draft_is_made_again(place,
             await t.on(it.own.seats).put((0, "a"), (await t.on(it.own.seats).get((0, "a")) or 0) + 1)
             assert await t.on(it.own.steps).append(n) == n + 1
             for node in it.cluster.nodes if n == 50 else ():
-                node.objects["steps"]._home._past._moments.clear()
+                node.objects["steps"]._home.answers.reader._past._moments.clear()
 
     async with shops(place) as it:
         await it.own.calls.transact(change)
@@ -169,7 +169,7 @@ async def test_a_step_is_run_for_few_reads_and_a_lost_draft_is_made_again(place,
         assert sum(len(ask.earlier) for asks in questions for ask in asks) < 600
 
 
-@pytest.mark.parametrize(("limit", "value"), [("_BYTES_MAX", 2000), ("_KEPT_S", 0.05)])
+@pytest.mark.parametrize(("limit", "value"), [("_BYTES_MAX", 2000), ("_SPAN_S", 0.05)])
 async def test_beyond_its_limits_a_state_is_dropped_and_the_reader_runs_again(monkeypatch, limit, value):
     async def report(t):
         runs.append(first := await t.on(it.own.stock).get("0"))
@@ -179,7 +179,7 @@ async def test_beyond_its_limits_a_state_is_dropped_and_the_reader_runs_again(mo
             assert it.own.stock._home.agreement.site.budget.past_bytes <= 2000
         return first, await t.on(it.own.stock).get("1")
 
-    monkeypatch.setattr(_past, limit, value)
+    monkeypatch.setattr(_journal, limit, value)
     async with shops() as it:
         other, runs = beside(), []
         assert (await it.own.calls.transact(report), runs) == ((1, 1), [None, 1])
@@ -191,7 +191,7 @@ async def test_a_scan_that_runs_again_still_reads_a_page_at_a_time(monkeypatch, 
             if item == ("d", 0):
                 await other(it.own.stock.update, dict.fromkeys("abcde", 1))
 
-    monkeypatch.setattr(_past, "_BYTES_MAX", 0)
+    monkeypatch.setattr(_journal, "_BYTES_MAX", 0)
     monkeypatch.setattr(_scan, "_PAGE_ROWS", 1)
     async with shops() as it:
         other = beside()
@@ -207,7 +207,7 @@ async def test_what_another_log_has_replaced_earlier_leaves_room_for_a_reader(mo
             await other(it.own.stock.put, "a", 1)
         return first, await t.on(it.own.stock).get("a")
 
-    monkeypatch.setattr(_past, "_BYTES_MAX", 2000)
+    monkeypatch.setattr(_journal, "_BYTES_MAX", 2000)
     async with shops("group") as it:
         other, node = beside(), it.cluster.nodes[0]
         await node.objects["stock"].clear()

@@ -96,7 +96,7 @@ async def test_a_write_runs_only_the_queries_of_its_key(monkeypatch, is_client, 
             assert len(visited) == 1
         own = kind.on(cluster.nodes[0], "it")
         await until(lambda: not own._home.results.watched, "the waits end")
-        assert not any(getattr(own, table)._on_change for table in own._schema().tables)
+        assert not any(getattr(own, table)._record for table in own._schema().tables)
 
 
 class OutsideTheCatalog(Dict[int]):

@@ -24,7 +24,7 @@ from ._held import Held, link_of
 from ._own_classes import check_caller, decoding
 from ._views import View, ViewSignature
 
-__all__ = ["Lookup", "ObjectGoneError", "name_in", "unknown_method_error"]
+__all__ = ["Lookup", "ObjectGoneError", "unknown_method_error"]
 
 _INTRODUCED_MAX: Final = 256
 

@@ -4,5 +4,4 @@
 |---|---|
 | `_draft`, `_past` | try steps; show earlier states |
 | `_overlay` | lays changes over rows |
-| `_state` | what these parts see of `Objects` |
 """

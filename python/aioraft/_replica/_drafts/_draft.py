@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import copy
 import heapq
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ...objects._classes._replicated import Replicated, Unattached
 from ...objects._collections._ready_made import List
 from ...objects._declarations import ready_made_base
 from ...objects._queues._queue import Queue
-from ...objects._tables._table import Table
 from ._overlay import Overlay
 
 if TYPE_CHECKING:
@@ -40,8 +38,6 @@ class Draft:
         self._tables: dict[str, Any] = {name: getattr(draft, name) for name in own.tables}
         for name, table in self._tables.items():
             table._attach(self._home, schema.tables[name])
-            if self._base is not List:
-                table.__class__ = _DraftTable
         draft._home, draft.__orig_class__ = self._home, getattr(target, "__orig_class__", target.__class__)
         for name in "_is_remade", "_name":
             object.__setattr__(draft, name, getattr(target, name))
@@ -73,22 +69,6 @@ class Draft:
         self._object.__dict__.pop("_ready", None)
         for table in self._tables.values():
             table._rows = None
-
-
-class _DraftTable(Table[Any, Any]):
-    __slots__ = ()
-
-    if TYPE_CHECKING:
-        _rows: Any
-
-    def _new_utc_digest(self) -> None:
-        """A draft has no digest, also after `clear`."""
-
-    def __iter__(self) -> Iterator[Any]:
-        yield from self._rows.keys_under("")
-
-    def _under(self, prefix: str) -> Iterator[tuple[Any, Any]]:
-        return ((key, self[key]) for key in self._rows.keys_under(prefix))
 
 
 class _DraftReady:

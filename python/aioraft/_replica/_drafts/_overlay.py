@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
 from ..._core import Rows
@@ -90,9 +90,19 @@ class Overlay:
         hidden = sum(self.base.has(key) for key in self.differences if key.startswith(prefix))
         return self.base.count(prefix) - hidden + self._own_keys().count(prefix)
 
-    def keys_under(self, prefix: str) -> Iterator[Any]:
+    def page(self, cursor: int, limit: int) -> tuple[list[Any], int]:
+        """The first page has all keys, which must be sorted for it anyway."""
+        return [] if cursor else self._keys_under(""), 1
+
+    def under(self, prefix: str) -> SimpleNamespace:
+        """Return what stands for `RowParts`."""
+        keys = self._keys_under(prefix)
+        parts = iter([(keys, map(self.get, keys))])
+        return SimpleNamespace(read=lambda: next(parts, None))
+
+    def _keys_under(self, prefix: str) -> list[Any]:
         """In the table's order."""
-        return iter(sorted(self.sorted_keys(prefix, None, self.length), key=self._order))
+        return sorted(self.sorted_keys(prefix, None, self.length), key=self._order)
 
     def first_time(self) -> None:
         """Nothing becomes due in an overlay."""

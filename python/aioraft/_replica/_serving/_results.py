@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ..._runtime import runtime
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from ..._wire._questions import RunQuery
     from ...objects._classes._replicated import Replicated
     from .._contents._lookup import Lookup
+    from .._journal import Journal
 
 __all__ = ["OWN", "Results"]
 
@@ -49,14 +50,14 @@ class _Result:
         self._watched, self._asked, self.waiters = watched, asked, waiters
         self.watchers = 0
         self.key: _Key = None
-        self.version: int | None = None
+        self.changed_at: int | None = None
         """That of its object when the query has last run. None if it must run again."""
         self.data = self.digest = b""
         self.is_true = False
 
     def refresh(self, lookup: Lookup) -> None:
         """Run the query, unless what it reads is unchanged. Raises what the query raises."""
-        if self.version is None or (self.key is None and self.version != self._watched.version):
+        if self.changed_at is None or (self.key is None and self.changed_at != self._watched.trail.changed_at):
             name, query, encoded, generation = self._asked
             if generation == OWN:
                 generation = lookup.generation(lookup.target(name))
@@ -64,41 +65,36 @@ class _Result:
             arguments = signature.read_arguments(encoded)
             value = signature.function(target, *arguments)
             data = signature.write(value)
-            # An object may have further names, but its tables report under one.
-            self._watched.file(self, target, _key_of(target, query, arguments) if name == target._name else None)
+            self._watched.file(self, target, _key_of(target, query, arguments))
             if data != self.data:
                 self.is_true, self.data, self.digest = signature.is_true(value), data, digest_of(data)
                 self.waiters.wake()
-            self.version = self._watched.version
+            self.changed_at = self._watched.trail.changed_at
 
 
 class _Watched:
     """The results of one object."""
 
-    def __init__(self, outdate: Callable[[Iterable[_Result]], None]) -> None:
-        self._outdate = outdate
+    def __init__(self, journal: Journal, name: str) -> None:
+        self._journal, self.trail = journal, journal.trails[name]
         self.results: dict[RunQuery, _Result] = {}
-        self.by_key: dict[_Key, dict[_Result, None]] = {}
-        self.version = 0
-        """Counts the changes of the object."""
-        self._reporting: Replicated | None = None
+        self.by_key: dict[object, dict[_Result, None]] = {}
+        self.changed_at = self.trail.changed_at
+        """As of the last round of slices."""
+        self._connected: Replicated | None = None
 
     def file(self, result: _Result, target: Replicated, key: _Key) -> None:
         self._unfile(result)
         result.key = key
         self.by_key.setdefault(key, {})[result] = None
-        if key is not None and target is not self._reporting:
-            self._listen_to(target)
+        if key is not None and target is not self._connected:
+            self._connected, self.trail.awaited = target, self.by_key
+            self._journal.connect(target)
 
     def remove(self, asked: RunQuery) -> None:
         self._unfile(self.results.pop(asked))
-        if not self.results:
-            self._listen_to(None)
-
-    def note_key(self, key: _Key) -> None:
-        """This key has changed; with None, any."""
-        if results := self.results.values() if key is None else self.by_key.get(key):
-            self._outdate(results)
+        if not self.results and self._connected is not None:
+            self._journal.connect(self._connected)
 
     def _unfile(self, result: _Result) -> None:
         if result in (alike := self.by_key.get(result.key, {})):
@@ -106,32 +102,24 @@ class _Watched:
             if not alike:
                 del self.by_key[result.key]
 
-    def _listen_to(self, target: Replicated | None) -> None:
-        for owner, hook in ((self._reporting, None), (target, self.note_key)):
-            for table in () if owner is None else owner._schema().tables:
-                if (found := vars(owner).get(table)) is not None:  # a copy that has moved away has none
-                    found._on_change = hook
-        self._reporting = target
-
 
 class Results:
     """The queries for whose results tasks and clients wait at this node."""
 
-    def __init__(self, lookup: Lookup) -> None:
-        self._lookup = lookup
+    def __init__(self, lookup: Lookup, journal: Journal) -> None:
+        self._lookup, self._journal = lookup, journal
         self.watched: dict[str, _Watched] = {}
         """By the names of their objects."""
-        self._changed: dict[_Watched, None] = {}
         self._due: dict[_Result, None] = {}
-        """The next round of slices refreshes these, and the results of `_changed` that have no key."""
+        """The next round of slices refreshes these, and the results of changed objects that have no key."""
         self._is_scheduled = False
 
     async def next(self, asked: RunQuery, seen: bytes | None) -> bytes:
         """Return the encoded result of a query once its digest differs from `seen`; with None, once it is true."""
-        name, target = asked.target, self._lookup.target(asked.target)
-        if self._lookup.is_own(name, asked.generation):
+        name = (target := self._lookup.target(asked.target))._name  # it may have several
+        if self._lookup.is_own(asked.target, asked.generation):
             asked = asked._replace(generation=OWN)
-        watched = self.watched[name] = self.watched.get(name) or _Watched(self._outdate)
+        watched = self.watched[name] = self.watched.get(name) or _Watched(self._journal, name)
         result = watched.results[asked] = watched.results.get(asked) or _Result(watched, asked, Waiters(target))
         result.watchers += 1
         try:
@@ -147,23 +135,28 @@ class Results:
                 if not watched.results:
                     del self.watched[name]
 
-    def note_changed(self, names: Iterable[str]) -> None:
-        """These objects may have changed. Their tables report the keys."""
-        for name in sorted(self.watched.keys() & names):
-            watched = self.watched[name]
-            watched.version += 1
-            if None in watched.by_key:
-                self._changed[watched] = None
+    def read_journal(self) -> None:
+        """Entries were applied."""
+        for watched in self.watched.values():
+            if touched := watched.trail.touched:
+                self._outdate(result for key in touched for result in watched.by_key.get(key, ()))
+                touched.clear()
+            if watched.changed_at != watched.trail.changed_at and None in watched.by_key:
                 self._schedule()
+
+    def note_fields(self) -> None:
+        """The fields of any object may have changed without a command."""
+        for watched in self.watched.values():
+            self._outdate(watched.by_key.get(None, ()))
 
     def note_replaced(self, names: Iterable[str]) -> None:
         """Any key of these objects may have another value, or be read in another way."""
         for name in sorted(self.watched.keys() & names):
-            self.watched[name].note_key(None)
+            self._outdate(self.watched[name].results.values())
 
     def _outdate(self, results: Iterable[_Result]) -> None:
         for result in results:
-            result.version = self._due[result] = None
+            result.changed_at = self._due[result] = None
         self._schedule()
 
     def _schedule(self) -> None:
@@ -175,9 +168,11 @@ class Results:
         began = runtime.monotonic()
         if not outdated:
             outdated.extend(self._due)
-            outdated.extend(result for watched in self._changed for result in watched.by_key.get(None, ()))
             self._due.clear()
-            self._changed.clear()
+            for watched in self.watched.values():
+                if watched.changed_at != watched.trail.changed_at:
+                    watched.changed_at = watched.trail.changed_at
+                    outdated.extend(watched.by_key.get(None, ()))
         if not outdated:
             self._is_scheduled = False
             return

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from ..._codec._values import encoder
 from ..._errors import ConfigError, NotCommittedError
 from ..._state_machine import LOCAL_ERRORS
-from ..._transactions._keys import converter_of
 from ..._transactions._marks import NO_MARK, mark_in, mark_of_command, result_shape_in
 from ..._transactions._scopes import is_about_one_job, keyed_table, ready_made_methods
 from ..._wire._entries import epoch_of
@@ -35,10 +34,10 @@ from ..._wire._transactions import (
 from ...objects._collections._dict import Dict
 from ...objects._declarations import ready_made_base
 from ...objects._queues._queue import Queue
-from ...objects._tables._history import History, Recent, shortened
+from ...objects._tables._history import Recent, shortened
 from .._checks._defects import log_if_defect
 from .._drafts._draft import Draft
-from .._drafts._state import State
+from .._journal import Journal, State
 from ._favour import Favours, Written
 from ._receipts import RESULT_SHAPES, Receipts
 
@@ -69,7 +68,6 @@ class Host(State, Protocol):
     def decode_step(self, data: bytes) -> Step: ...
     def move_alarm(self) -> None: ...
     def logged_target(self, name: str) -> Replicated: ...
-    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None: ...
 
 
 class SavedLedger:
@@ -104,10 +102,9 @@ class Ledger:
     """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
     _favours: Favours
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, journal: Journal) -> None:
         self.host = host
-        self._histories: dict[str, History] = {}
-        self._woken_at: dict[str, int] = {}
+        self.journal, self._trails = journal, journal.trails
         self._drafts: dict[str, Draft] = {}
         self.restore(SavedLedger())
 
@@ -124,7 +121,7 @@ class Ledger:
         except ConfigError as error:  # an object is gone
             decision = Verdict.FAILED, None, of_error(error)
         if decision is not _APPLIED:
-            self.rejected.mark(commit.number, entry)
+            self.rejected.note(commit.number, entry)
         if self._favours.all and decision[0] != Verdict.CONFLICT:
             self._favours.end(commit)
         return True if decision is _APPLIED else decision
@@ -147,14 +144,14 @@ class Ledger:
         untracked: set[str] = set()
         for name, _, _ in commit.reads:
             if name != RECEIPTS:
-                history = self.history(self.host.logged_target(name))
+                history = self.journal.history(self.host.logged_target(name))
                 if history.replicated_at is None:
                     history.replicate(entry)
                 if commit.read_index < (history.replicated_at or 0):
                     untracked.add(name)
         if not untracked:
             return commit.reads
-        woken_at = (self._woken_at.get(self.host.targets[name]._name) for name in untracked)
+        woken_at = (self._trails[self.host.targets[name]._name].woken_at for name in untracked)
         is_next = entry.index == commit.read_index + 1 and entry.index not in woken_at
         return [read for read in commit.reads if read[0] not in untracked] if is_next else None
 
@@ -210,8 +207,7 @@ class Ledger:
 
     def _run(self, step: Step, entry: Entry) -> Any:
         method, arguments = step
-        if (history := self._histories.get(method.target._name)) is not None:
-            history.changed_at = entry.index
+        self._trails[method.target._name].changed_at = entry.index
         try:
             return method.signature.function(method.target, *arguments)
         except Exception as error:
@@ -254,11 +250,6 @@ class Ledger:
         if first_end is None or now + key.lifetime_s < first_end:
             self.host.move_alarm()
 
-    def note_wake(self, target: Replicated) -> None:
-        self._woken_at[target._name] = self.host.entry.index
-        if (history := self._histories.get(target._name)) is not None:
-            history.changed_at = self.host.entry.index
-
     # Histories
 
     def is_unchanged(self, reads: Iterable[Read], index: int) -> bool:
@@ -278,52 +269,38 @@ class Ledger:
                 if self.receipts.find(key, entry.timestamp) is not None:
                     return read, read
                 continue
-            if name not in self.host.targets:  # it was dropped
+            if (target := self.host.targets.get(name)) is None:  # it was dropped
                 return read, read
-            history = self._histories.get(name) or self.history(self.host.targets[name])
-            if history.changed_at <= index:
+            trail = self._trails[target._name]
+            history = trail.history or self.journal.history(target)
+            if trail.changed_at <= index:
                 continue
             if scope == PREFIX or (scope in (RANGE, KEYS) and self.host.catalog.is_in_use):
                 ranges.setdefault(history.resized if scope == KEYS else history.keys, []).append(read)
             elif history.has_changed(key, index) if scope == KEY else scope != SIZE or history.resized_at > index:
                 return read, read
-        for marks, wide in ranges.items():
-            if index < marks.horizon:
+        for recent, wide in ranges.items():
+            if index < recent.horizon:
                 return wide[0], wide[0]
             covering = Ranges(wide).covering
-            for key in marks.after(index):
+            for key in recent.after(index):
                 if (found := covering(key)) is not None:
                     return found, (found[0], KEY, key)
         return None
 
-    def history(self, target: Replicated) -> History:
-        """Return the history of an object. The first call begins it."""
-        if target._name not in self._histories:
-            host = self.host
-            history = self._histories[target._name] = History(host.entry, converter_of(target))
-
-            def mark() -> None:
-                history.changed_at = host.entry.index
-
-            host.before_commands(target, mark)
-            if (table := keyed_table(target)) is not None:
-                table._history = history
-        return self._histories[target._name]
-
     def begin_ranges(self) -> None:
         """The log gets its catalog. Until now, a replica that restored a snapshot has lost `History.resized`."""
-        for history in self._histories.values():
+        for _, history in self.journal.histories():
             history.forget_resized(self.host.entry)
 
     def begin_job_keys(self) -> None:
         """The log gets the mends. Until now, the histories of queues had only their leases."""
-        for name, history in self._histories.items():
+        for name, history in self.journal.histories():
             if isinstance(self.host.targets.get(name), Queue):
-                history.mark_all(self.host.entry)
+                history.note_all(self.host.entry)
 
     def forget(self, name: str) -> None:
         """Another instance has the object's state now, or none."""
-        self._histories.pop(name, None)
         self._drafts.pop(name, None)
 
     def draft(self, target: Replicated) -> Draft:
@@ -338,8 +315,8 @@ class Ledger:
         so former releases read the snapshots of unchanged programs.
         """
         parts: list[tuple[Any, ...]] = [
-            ("history", name, history.save(is_former=not self.host.catalog.is_in_use))
-            for name, history in sorted(self._histories.items())
+            ("history", name, history.save(self._trails[name].changed_at, is_former=not self.host.catalog.is_in_use))
+            for name, history in self.journal.histories()
             if history.replicated_at is not None
         ]
         if next(self.rejected.after(0), None) is not None:
@@ -352,10 +329,11 @@ class Ledger:
         """Called once the objects have the snapshot's state."""
         self.receipts, self.rejected, self._favours = saved.receipts, saved.rejected, saved.favours
         targets = self.host.targets
-        for history in self._histories.values():
-            history.restore(None, self.host.entry)
+        for name, history in self.journal.histories():
+            self._trails[name].changed_at = history.restore(None, self.host.entry)
         for name in saved.histories.keys() & targets.keys():
-            self.history(targets[name]).restore(saved.histories[name], self.host.entry)
+            history = self.journal.history(target := targets[name])
+            self._trails[target._name].changed_at = history.restore(saved.histories[name], self.host.entry)
 
 
 def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:

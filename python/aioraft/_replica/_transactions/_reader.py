@@ -54,7 +54,7 @@ class Reader:
         if self._host.upkeep.hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
             return None  # the caller asks again, until an entry has removed them (rule E10)
         index = now if index is None else index
-        self._past.keep(index)
+        self._ledger.journal.note_read(index)
         try:
             if not any(map(has_draft, asks)):
                 answers = [self._answer(ask, None) for ask in asks]
@@ -97,7 +97,7 @@ class Reader:
             )
             return (RECEIPTS, KEY, query), encoder()(receipt), None
         target = self._lookup.target(name)
-        self._ledger.history(target)
+        self._ledger.journal.history(target)
         if query is None:
             self._lookup.check_generation(name, generation)
             method, arguments = self._check_step(data)

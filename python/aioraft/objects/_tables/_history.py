@@ -1,4 +1,4 @@
-"""`History`: at which entries an object has changed lately."""
+"""`History`: at which entries the keys of an object have changed lately. It is a part of the `Journal`."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ def shortened(key: Any) -> Any:
 
 
 class Recent:
-    """The last entry that has marked each key, for the entries after `horizon`.
+    """The last entry that has noted each key, for the entries after `horizon`.
 
-    Keys are kept in two generations. The older one is dropped when the newer one is full, or a minute old.
+    The keys are in two halves. The older one is dropped when the newer one is full, or a minute old.
     """
 
     __slots__ = ("_began", "_began_ns", "_newer", "_older", "horizon")
@@ -38,25 +38,25 @@ class Recent:
         self._older: dict[Any, int] = {}
         self._newer: dict[Any, int] = {}
 
-    def mark(self, key: str | int, entry: Entry) -> None:
+    def note(self, key: str | int, entry: Entry) -> None:
         count = len(self._newer)
         if count >= _KEYS_MIN and (count >= _KEYS_MAX or entry.timestamp_ns >= self._began_ns + _SPAN_NS):
-            self.begin_generation(entry)
+            self.rotate(entry)
         self._newer.pop(key, None)  # so that the dict is in the order of the indexes
         self._newer[key] = entry.index
 
-    def begin_generation(self, entry: Entry) -> None:
+    def rotate(self, entry: Entry) -> None:
         self.horizon, self._older, self._newer = self._began, self._newer, {}
         self._began, self._began_ns = entry.index, entry.timestamp_ns
 
     def index_of(self, key: object) -> int:
-        """Return 0 for a key that was not marked, or is forgotten."""
+        """Return 0 for a key that was not noted, or is forgotten."""
         return self._newer.get(key) or self._older.get(key, 0)
 
     def after(self, index: int) -> Iterator[Any]:
-        """Iterate over the keys that were marked after this entry."""
-        marks = chain(reversed(self._newer.items()), reversed(self._older.items()))
-        return (key for key, _ in takewhile(lambda mark: mark[1] > index, marks))
+        """Iterate over the keys that were noted after this entry."""
+        notes = chain(reversed(self._newer.items()), reversed(self._older.items()))
+        return (key for key, _ in takewhile(lambda note: note[1] > index, notes))
 
     def save(self) -> tuple[Any, ...]:
         return self.horizon, self._began, self._began_ns, self._older, self._newer.copy()
@@ -75,45 +75,44 @@ class History:
     reads have none.
     """
 
-    __slots__ = ("_convert", "changed_at", "keys", "replicated_at", "resized", "resized_at")
+    __slots__ = ("_convert", "keys", "replicated_at", "resized", "resized_at")
 
     def __init__(self, entry: Entry, convert: Callable[[Any], Any] | None) -> None:
         """`convert`: see `converter_of`."""
         self._convert = convert
         self.restore(None, entry)
 
-    def restore(self, saved: list[Any] | None, entry: Entry) -> None:
-        """Continue from a snapshot that was taken after `entry`."""
+    def restore(self, saved: list[Any] | None, entry: Entry) -> int:
+        """Continue from a snapshot that was taken after `entry`. Return the object's `changed_at`."""
         self.replicated_at: int | None = None
         """After this entry, all replicas have the same history."""
-        self.changed_at = entry.index
-        """The last entry that has run a command of the object, or its `wake`."""
-        self.mark_all(entry)
+        self.note_all(entry)
+        changed_at = entry.index
         if saved is not None:
-            self.replicated_at, self.changed_at, self.resized_at, keys, has_plain_keys, *resized = saved
+            self.replicated_at, changed_at, self.resized_at, keys, has_plain_keys, *resized = saved
             self.keys.restore(keys)
             if resized:
                 self.resized.restore(*resized)
             if has_plain_keys and self._convert is not None:
                 self.keys.convert(self._convert)
+        return changed_at
 
-    def save(self, *, is_former: bool) -> tuple[Any, ...]:
-        saved = self.replicated_at, self.changed_at, self.resized_at, self.keys.save(), self._convert is None
+    def save(self, changed_at: int, *, is_former: bool) -> tuple[Any, ...]:
+        saved = self.replicated_at, changed_at, self.resized_at, self.keys.save(), self._convert is None
         return saved if is_former else (*saved, self.resized.save())
 
     def replicate(self, entry: Entry) -> None:
         self.replicated_at = entry.index
-        self.keys.begin_generation(entry)
-        self.resized.begin_generation(entry)
+        self.keys.rotate(entry)
+        self.resized.rotate(entry)
 
-    def mark(self, key: str | int, entry: Entry, resizes: bool) -> None:
-        """Called by the object's `Table` when a key is put or deleted."""
-        self.keys.mark(key := key[:KEY_CHARS_MAX] if type(key) is str else key, entry)
+    def note(self, key: str | int, entry: Entry, resizes: bool) -> None:
+        self.keys.note(key := key[:KEY_CHARS_MAX] if type(key) is str else key, entry)
         if resizes:
-            self.resized.mark(key, entry)
+            self.resized.note(key, entry)
             self.resized_at = entry.index
 
-    def mark_all(self, entry: Entry) -> None:
+    def note_all(self, entry: Entry) -> None:
         self.keys = Recent(entry.index, entry.timestamp_ns)
         self.resized_at = entry.index
         self.forget_resized(entry)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeAlias, TypeVar
 
 from ..._codec._derived import Deriver, deriver_of
 from ..._codec._offsets import UtcDigest, UtcListDigest, in_utc, row_number
@@ -13,14 +13,18 @@ from ..._codec._shapes import shape_of
 from ..._codec._values import decoder, has_floats, writer
 from ..._core import RowParts, Rows
 from ..._errors import ConfigError
-from ._history import History
 from ._kept import KeptValues, value_in
 from ._originals import Originals
 
-__all__ = ["Table", "frozen_state_error"]
+__all__ = ["How", "Table", "frozen_state_error"]
 
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")
+
+How: TypeAlias = Literal[
+    "add", "put", "remove", "move", "clear", "insert", "insert, earlier", "cut", "cut, earlier", "conflict"
+]
+"""How a table changes. With "conflict" no row does, but transactions that have read the key must run again."""
 
 _PAGE_KEYS_MAX: Final = 1024
 """How many keys an iteration reads ahead. It begins with one, since it may need no more."""
@@ -62,18 +66,16 @@ class Table(MutableMapping[K, V]):
     """
 
     __slots__ = (
-        "_before_change",
         "_deriver",
         "_has_floats",
         "_hint",
-        "_history",
         "_home",
         "_is_list",
         "_kept",
         "_keys_version",
-        "_on_change",
         "_originals",
         "_read",
+        "_record",
         "_rows",
         "_staged",
         "_utc_digest",
@@ -82,14 +84,10 @@ class Table(MutableMapping[K, V]):
 
     def __init__(self) -> None:
         self._rows = Rows()
-        self._before_change: Callable[[Rows, str, Any], None] | None = None
-        """Set while a `Past` records. It gets the rows, how they will change, and the key."""
+        self._record: Callable[[Table[K, V], How, object, bytes | None], None] | None = None
+        """Tells the `Journal` of a change, with the key and its former value, while that row still has its place."""
         self._staged: Table[K, V] | None = None
         """During a restore: the rows of the snapshot that have been read so far."""
-        self._history: History | None = None
-        """Set once a transaction has read the table's keys."""
-        self._on_change: Callable[[K | None], None] | None = None
-        """Set while queries wait for single keys. It gets each key that is put or deleted, or None for all."""
         self._home: Any = _UNFROZEN
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
@@ -126,14 +124,11 @@ class Table(MutableMapping[K, V]):
             self._utc_digest.put(self._rows, key, data)
         if self._originals is not None:
             self._originals.note_put(self._home.entry, key, data)
-        if self._before_change is not None:
-            self._before_change(self._rows, "put", key)
+        before = None if self._record is None else self._rows.get(key)
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
-        if self._history is not None:
-            self._history.mark(key, self._home.entry, is_new)
-        if self._on_change is not None:
-            self._on_change(key)
+        if self._record is not None:
+            self._record(self, "add" if is_new else "put", key, before)
 
     def __delitem__(self, key: K) -> None:
         if self._home.is_frozen and key in self:
@@ -142,15 +137,11 @@ class Table(MutableMapping[K, V]):
             self._utc_digest.put(self._rows, key, None)
         if self._originals is not None:
             self._originals.rows.remove(key)
-        if self._before_change is not None:
-            self._before_change(self._rows, "remove", key)
+        if self._record is not None and (before := self._rows.get(key)) is not None:
+            self._record(self, "remove", key if isinstance(key, str) else int(key), before)
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
-        if self._history is not None:
-            self._history.mark(key if isinstance(key, str) else int(key), self._home.entry, True)
-        if self._on_change is not None:
-            self._on_change(key)
 
     def __contains__(self, key: object) -> bool:
         return self._rows.has(key)
@@ -170,11 +161,8 @@ class Table(MutableMapping[K, V]):
 
     def clear(self) -> None:
         self._rows, self._originals = self._rows_to_change("clear", None).emptied(), None
-        self._utc_digest = self._new_utc_digest()
-        if self._history is not None:
-            self._history.mark_all(self._home.entry)
-        if self._on_change is not None:
-            self._on_change(None)
+        if self._utc_digest is not None:
+            self._utc_digest = self._new_utc_digest()
 
     def _pop_newest(self) -> K | None:
         """Remove the newest key and return it. `popitem` would remove the oldest one."""
@@ -209,18 +197,18 @@ class Table(MutableMapping[K, V]):
         # Store an `int` as the declared `float`, as a replica does that has read the value from a restored field.
         return self._reencode(data) if self._has_floats and type(value) is not float else data
 
-    def _rows_to_change(self, how: str, key: object) -> Rows:
+    def _rows_to_change(self, how: How, key: object) -> Rows:
         """Return the rows, for a change that adds or removes keys."""
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
-        if self._before_change is not None:
-            self._before_change(self._rows, how, key)
+        if self._record is not None:
+            self._record(self, how, key, None if key is None else self._rows.get(key))
         self._keys_version += 1
         return self._rows
 
     def _move_to_end(self, key: K) -> None:
         if (data := self._rows.get(key)) is not None:
-            self._rows_to_change("put", key).remove(key)
+            self._rows_to_change("move", key).remove(key)
             self._rows.put(key, data)
 
     def _become_list(self) -> None:
@@ -304,9 +292,8 @@ class Table(MutableMapping[K, V]):
     def _stage(self, kept: KeptValues | None = None) -> Table[K, V]:
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
-        staged._rows, staged._home, staged._history = self._rows.emptied(), _UNFROZEN, None
-        staged._utc_digest, staged._originals, staged._on_change = self._new_utc_digest(), None, None
-        staged._before_change = None
+        staged._rows, staged._home, staged._record = self._rows.emptied(), _UNFROZEN, None
+        staged._utc_digest, staged._originals = self._new_utc_digest(), None
         if kept is not self._kept:
             staged._keep(kept)
         self._staged = staged

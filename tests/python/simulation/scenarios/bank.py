@@ -53,7 +53,7 @@ BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items
         mock.patch("aioraft._transactions._direct.DirectCalls._note", lambda *_: None),
         "is_serializable",
     ),
-    "changes-not-undone": (mock.patch("aioraft._replica._drafts._past.Past._add", lambda *_: None), "did not exist"),
+    "changes-not-undone": (mock.patch("aioraft._replica._journal.Journal._add", lambda *_: None), "did not exist"),
 }
 
 

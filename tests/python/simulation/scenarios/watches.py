@@ -15,7 +15,7 @@ BUGS = {
         "has a gap",
     ),
     "key-wakes-no-wait": (
-        mock.patch("aioraft._replica._serving._results._Watched.note_key", lambda *_: None),
+        mock.patch("aioraft._replica._serving._results.Results._outdate", lambda *_: None),
         "is behind",
     ),
 }
