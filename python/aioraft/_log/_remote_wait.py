@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from .._codec._values import encoder
 from .._runtime._pacing import paced_call
-from .._wire._outcomes import await_query
+from .._wire._outcomes import DeclinedError, await_query, digest_of
 from .._wire._questions import Wait
 
 if TYPE_CHECKING:
@@ -66,6 +66,16 @@ class RemoteWait:
         _, result = await self._ask(query, arguments, send)
         self._poll = None
         return result
+
+    async def until(self, kind: str, detail: bytes | float | None, query: str, arguments: bytes) -> None:
+        """As `ask`, at a node of any release. News is a true result; or if `detail` is a digest, one with another."""
+        while True:
+            with contextlib.suppress(DeclinedError):
+                await self.ask(kind, detail, query, arguments)
+                return
+            _, result = await self.poll(query, arguments)
+            if digest_of(self.answer) != detail if isinstance(detail, bytes) else result:
+                return
 
     async def poll(self, query: str, arguments: bytes) -> tuple[int, Any]:
         """Return the index that the node has applied, and the result of a query. Each further call first waits for

@@ -47,7 +47,7 @@ from .._wire._catalog import Plan
 from .._wire._contents import Page
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
-from .._wire._outcomes import DeclinedError, await_query, digest_of, encode_result, error_of
+from .._wire._outcomes import DeclinedError, await_query, encode_result, error_of
 from .._wire._questions import (
     AdmitRecord,
     Browse,
@@ -331,14 +331,7 @@ class RemoteRoute(Route):
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
         with contextlib.suppress(UnreadableValueError):  # the caller decodes it again
-            while True:
-                try:
-                    await wait.ask("result", seen, query, arguments)
-                except DeclinedError:
-                    _, result = await wait.poll(query, arguments)
-                    if not (result if seen is None else digest_of(wait.answer) != seen):
-                        continue
-                break
+            await wait.until("result", seen, query, arguments)
         return wait.answer
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:

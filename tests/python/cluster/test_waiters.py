@@ -144,7 +144,7 @@ async def test_writes_cost_nothing_for_the_watchers_of_other_keys(
     watches = [Dict[Any].on(caller, "keys").watch(f"{number}/") for number in range(100)]
     await asyncio.gather(*map(anext, watches))
     waiting = [asyncio.ensure_future(anext(watch)) for watch in watches]
-    await until(lambda: len(keys._changes._readers) == 100, "all wait")
+    await until(lambda: len(keys._changes._readers.values) == 100, "all wait")
     steps.clear()
     for number in range(20):
         await keys.put("other", number)
@@ -157,7 +157,9 @@ async def test_writes_cost_nothing_for_the_watchers_of_other_keys(
     assert (update.items, update.is_whole, steps) == ({"7/a": 1}, False, [1])
     del watches, waiting, task
     gc.collect()
-    await until(lambda: not keys._changes._readers and not keys._changes._lengths, "dropped watches end")
+    await until(
+        lambda: not keys._changes._readers.values and not keys._changes._readers._lengths, "dropped watches end"
+    )
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ from typing import Any, Final
 from ..._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
 from ..._runtime import runtime
 from ..._wire._catalog import STAMP_MIN
+from .._watching._waiting import Limit
 from ._job_results import ResultWriter
 from ._jobs import Job
 from ._running_job import HeldJob
@@ -50,7 +51,7 @@ class Intake:
         self._is_taking = False
         self._idle: dict[asyncio.Future[HeldJob | None], None] = {}
         """The other idle tasks, while one `_is_taking`."""
-        self._waiting: asyncio.Timeout | None = None
+        self._waiting = Limit(None)
         self._unreadable: set[str] = set()
         self._backlog = 0
         """How many ready jobs the last take has left."""
@@ -113,37 +114,25 @@ class Intake:
         del self.jobs[job.lease]
         if job is self._suspect:
             self._suspect = None
-            self._end_wait()
+            self._waiting.end()
 
     async def _wait(self) -> bool:
         """Return False if what to wait for has changed."""
         if self._backlog > _BATCH_MAX:  # a turn would cost a client a round trip
             return True
-        wait = asyncio.timeout(None)
-        try:
-            async with wait:
-                self._waiting = wait
-                if avoided := self.avoided:
-                    with contextlib.suppress(ConfigError):  # the host runs a former release
-                        await self._queue._until("_has_ready_without", None, "", avoided)
-                        return True
-                await self._queue._until("_has_ready", None, "")
-                return True
-        except TimeoutError:
-            if not wait.expired():
-                raise
-            return False
-        finally:
-            self._waiting = None
-
-    def _end_wait(self) -> None:
-        if self._waiting is not None and not self._waiting.expired():
-            self._waiting.reschedule(0)
+        async with self._waiting:
+            if avoided := self.avoided:
+                with contextlib.suppress(ConfigError):  # the host runs a former release
+                    await self._queue._wait_for_turn("_has_ready_without", None, avoided)
+                    return True
+            await self._queue._wait_for_turn("_has_ready", None)
+            return True
+        return False
 
     def _avoid(self, mark: str, seconds: float) -> None:
         def end() -> None:
             del self._pauses[mark]
-            self._end_wait()
+            self._waiting.end()
 
         if mark not in self._pauses:
             self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeAlias
 
@@ -10,6 +9,7 @@ from ..._codec._results import STAMP_BYTES, Stamped, bare, marked, result_decode
 from ..._errors import ConfigError, JobError, ReadTimeoutError, safe_repr
 from ..._wire._transactions import RESULT_BYTES_MAX
 from .._watching._query_watch import wait_until
+from .._watching._waiting import Limit
 from ._jobs import JobStatus
 
 __all__ = ["ResultWriter", "Send", "wait_for_result"]
@@ -55,16 +55,12 @@ class ResultWriter:
 
 async def wait_for_result(queue: Any, id: str, kind: Any, seconds: float | None) -> Any:
     read, what = result_decoder(kind), f"the job {safe_repr(id)} of {queue._name!r}"
-    limit, ending = asyncio.timeout(seconds or None), None
-    try:
-        async with limit:
-            try:
-                ending = await _ending(queue._outcome_of_job, id, waits=seconds != 0)
-            except ConfigError:  # the host runs a former release
-                ending = await _ending(queue._ending_of_job, id, waits=seconds != 0)
-    except TimeoutError:
-        if not limit.expired():
-            raise
+    ending = None
+    async with Limit(seconds or None):
+        try:
+            ending = await _ending(queue._outcome_of_job, id, waits=seconds != 0)
+        except ConfigError:  # the host runs a former release
+            ending = await _ending(queue._ending_of_job, id, waits=seconds != 0)
     if ending is None:
         raise ReadTimeoutError(f"{what} has not ended within {seconds:.3g} s, as far as is known here; it goes on")
     status, result = ending

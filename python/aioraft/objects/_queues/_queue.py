@@ -18,14 +18,13 @@ from ..._runtime._inside import DIRECT_CALLS
 from ..._runtime._pacing import Deadline
 from ..._runtime._tracing import trace_context
 from ..._wire._levels import MENDS_LEVEL, mended, since_level
-from ..._wire._outcomes import DeclinedError
 from ..._wire._status import NO_LEADER
 from .._classes._growth import decoded_bytes, grows, handles
 from .._classes._options import Reads, Seconds, Writes, command, query
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
-from .._watching._waiting import current, wait_at
+from .._watching._waiting import Limit, current, wait_at
 from ._consumer import Consumer
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
@@ -563,37 +562,31 @@ class Queue(QueueState[V]):
     def _has_room(self) -> bool:
         return self._count_room() > 0
 
-    async def _wait_for_turn(self, condition: str, seconds: float | None, *args: Any) -> bool:
-        query = self._schema().queries[condition]
-        if (wait := self._home.remote_wait(self)) is None:
-            if seconds != 0 or not query.function(self, *args):
-                await self._turns_for(condition, *args).wait(seconds)
-            return True
-        arguments = query.encode(args, {})
-        while True:
-            try:
-                return bool(await wait.ask("turn", seconds, condition, arguments))
-            except DeclinedError:
-                if (await wait.poll(condition, arguments))[1]:
-                    return True
+    def _wait_for_turn(self, condition: str, seconds: float | None, *args: tuple[str, ...]) -> Awaitable[None]:
+        """Wait until the query `condition` returns true, and it is this caller's turn. `seconds`: see `Turns.wait`."""
 
-    async def _until(self, condition: str, seconds: float | None, otherwise: str, *args: Any) -> None:
-        """Wait until the query `condition` returns true, and it is this caller's turn."""
-        route, limit = current(self)._home.route, asyncio.timeout(seconds)
+        async def wait(queue: Queue[V]) -> None:
+            query = queue._schema().queries[condition]
+            if (remote := queue._home.remote_wait(queue)) is not None:
+                await remote.until("turn", seconds, condition, query.encode(args, {}))
+            elif seconds != 0 or not query.function(queue, *args):
+                await queue._turns_for(condition, *args).wait(seconds)
+
+        return wait_at(self, wait)
+
+    async def _until(self, condition: str, seconds: float | None, otherwise: str) -> None:
+        """The same for at most `seconds`."""
+        route = current(self)._home.route
         if seconds == 0 and route is not None and route.is_remote:  # ask once: no node answers before such a deadline
             if not await getattr(self, condition)():
                 raise ReadTimeoutError(otherwise)
             return
-        try:
-            async with limit:
-                await wait_at(self, lambda queue: queue._wait_for_turn(condition, seconds, *args))
-        except TimeoutError as error:
-            if not limit.expired():
-                raise
-            log = self._home.open_log
-            lacks_leader = log is not None and log.core().leadership[2] is None
-            hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
-            raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}") from error
+        async with Limit(seconds):
+            return await self._wait_for_turn(condition, seconds)
+        log = self._home.open_log
+        lacks_leader = log is not None and log.core().leadership[2] is None
+        hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
+        raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}")
 
     async def _take(self, lease: Duration, timeout: Timeout) -> list[Job[V]]:
         try:

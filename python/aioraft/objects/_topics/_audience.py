@@ -8,8 +8,9 @@ from typing import Final, NamedTuple
 
 from ..._runtime import runtime
 from .._classes._replicated import Replicated
+from .._watching._prefixes import Prefixes
 from .._watching._waiting import Waiters
-from ._messages import Patterns
+from ._messages import END
 
 __all__ = ["Audience", "Listening"]
 
@@ -49,14 +50,14 @@ class Audience:
     def __init__(self, owner: Replicated) -> None:
         self._owner = owner
         self._listeners: dict[int, _Listener] = {}
-        self._by_pattern = Patterns[dict[_Listener, None]]()
+        self._by_pattern = Prefixes[dict[_Listener, None]](END)
         self._count = 0
 
     def note(self, subject: str, position: str) -> None:
         """A message was published."""
         if not self._listeners:
             return
-        for listeners in self._by_pattern.matching(subject):
+        for listeners in self._by_pattern.matching(subject + END):
             for it in listeners:
                 if not it.positions or it.positions[-1] is not position:  # several of its patterns may match
                     it.positions.append(position)

@@ -18,9 +18,10 @@ from ..._log._log import Log
 from ..._log._starts import Start
 from ..._runtime import runtime
 from ..._wire._transactions import decoder_of
-from .._watching._waiting import wait_at
+from .._watching._prefixes import Prefixes
+from .._watching._waiting import Limit, wait_at
 from ._audience import Listening
-from ._messages import Heads, Message, Page, Patterns
+from ._messages import END, Heads, Message, Page
 
 __all__ = ["Feed", "Inbox"]
 
@@ -71,12 +72,12 @@ class Feed:
     def __init__(self, topic: Any) -> None:
         """`topic` is a `Topic`, whose module imports this one."""
         self._topic = topic
-        self._channels = Patterns[_Channel]()
+        self._channels = Prefixes[_Channel](END)
         self._changed: dict[str, None] = {}
         """The patterns that have come or gone since the last request."""
         self._position = ""
         self._listening: asyncio.Task[None] | None = None
-        self._quiet_wait: asyncio.Timeout | None = None
+        self._quiet_wait = Limit(None)
         """Ends a request without changes, when there are some."""
         self._wanted: dict[tuple[str, str], list[Inbox]] = {}
         """The pages that are about to be read, by their patterns and positions."""
@@ -133,9 +134,7 @@ class Feed:
 
     def _change(self, pattern: str) -> None:
         self._changed[pattern] = None
-        if self._quiet_wait is not None:
-            self._quiet_wait.reschedule(-1)
-            self._quiet_wait = None
+        self._quiet_wait.end()
 
     # Catching up
 
@@ -187,26 +186,17 @@ class Feed:
         while self._channels.values or self._changed:
             added, removed = self._take_changes()
             asked = Listening(listener, version, self._position, [*added], removed)
-            limit = asyncio.timeout(None)
-            try:
-                async with limit:
-                    self._quiet_wait = None if added or removed else limit
-                    page, found = await _opened(wait_at(self._topic, functools.partial(_ask, asked)))
-            except TimeoutError:
-                if limit.expired():
-                    continue
-                raise
-            finally:
-                self._quiet_wait = None
-            if page is None:
-                return
-            version += bool(added or removed)
-            self._deliver(found)
-            self._position = page.through
-            for channel in added.values():
-                channel.since = page.newest
-                for inbox in channel.inboxes:
-                    inbox.wake()
+            async with Limit(None) if added or removed else self._quiet_wait:
+                page, found = await _opened(wait_at(self._topic, functools.partial(_ask, asked)))
+                if page is None:
+                    return
+                version += bool(added or removed)
+                self._deliver(found)
+                self._position = page.through
+                for channel in added.values():
+                    channel.since = page.newest
+                    for inbox in channel.inboxes:
+                        inbox.wake()
 
     def _take_changes(self) -> tuple[dict[str, _Channel], list[str]]:
         """Return as many as fit into a request."""
@@ -224,7 +214,7 @@ class Feed:
     def _deliver(self, found: list[tuple[Message[Any], int]]) -> None:
         shares: dict[_Channel, list[tuple[Message[Any], int]]] = {}
         for it in found:
-            for channel in self._channels.matching(it[0].subject):
+            for channel in self._channels.matching(it[0].subject + END):
                 shares.setdefault(channel, []).append(it)
         for channel, share in shares.items():
             if channel.since is None:

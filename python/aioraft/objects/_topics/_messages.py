@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import re
 import zlib
-from collections import Counter
-from typing import Final, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Final, Generic, NamedTuple, TypeAlias
 
 from ..._core import Entry
 from ..._errors import ConfigError, safe_repr
@@ -24,15 +23,12 @@ __all__ = [
     "Heads",
     "Message",
     "Page",
-    "Patterns",
     "check_context",
     "check_position",
     "check_subject",
     "mark_of",
     "position_after",
 ]
-
-T = TypeVar("T")
 
 END: Final = "\0"
 
@@ -108,29 +104,3 @@ def check_context(context: object) -> None:
 
 def _is_text(subject: str) -> bool:
     return END not in subject and (subject.isascii() or not re.search("[\ud800-\udfff]", subject))
-
-
-class Patterns(Generic[T]):
-    """Values by patterns. It finds those of a subject without visiting the others."""
-
-    def __init__(self) -> None:
-        self.values: dict[str, T] = {}
-        self._lengths = Counter[int]()
-        """How many prefixes have each length."""
-
-    def setdefault(self, pattern: str, value: T) -> T:
-        if pattern not in self.values and not pattern.endswith(END):
-            self._lengths[len(pattern)] += 1
-        return self.values.setdefault(pattern, value)
-
-    def remove(self, pattern: str) -> None:
-        del self.values[pattern]
-        if not pattern.endswith(END):
-            self._lengths -= Counter([len(pattern)])
-
-    def matching(self, subject: str) -> list[T]:
-        found = [] if (value := self.values.get(subject + END)) is None else [value]
-        for length in self._lengths:
-            if length <= len(subject) and (value := self.values.get(subject[:length])) is not None:
-                found.append(value)  # noqa: PERF401 - most topics have no prefix to try
-        return found

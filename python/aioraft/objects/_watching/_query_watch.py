@@ -5,7 +5,6 @@ They are functions, not methods, so that they take no name from the classes of a
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any, ParamSpec, TypeVar, overload
 
@@ -14,7 +13,7 @@ from ..._errors import NodeClosedError, ReadTimeoutError, safe_repr
 from ..._runtime._pacing import paced_call
 from ..._wire._outcomes import digest_of
 from .._classes._replicated import Query, QueryCall, Replicated
-from ._waiting import wait_at
+from ._waiting import Limit, wait_at
 
 __all__ = ["split_query", "wait_until", "watch_query"]
 
@@ -53,19 +52,15 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
     None waits for ever. Raises `ReadTimeoutError`, `NodeClosedError`, and what the query raises. May be cancelled.
     """
     timeout = check_timeout(timeout)
-    watch, limit = _QueryWatch[Any](query, args, kwargs, None), asyncio.timeout(timeout)
+    watch = _QueryWatch[Any](query, args, kwargs, None)
     # No node answers a client within a timeout of 0.
     if timeout == 0 and (result := await query(*args, stale=True, **kwargs)):
         return result
-    try:
-        async with limit:
-            while not (result := await watch.read()):  # a node cannot always tell whether a value is true
-                pass
-            return result
-    except TimeoutError as error:
-        if not limit.expired():
-            raise
-        raise ReadTimeoutError(f"{query.__qualname__} returned no true value for {timeout:.3g} s") from error
+    async with Limit(timeout):
+        while not (result := await watch.read()):  # a node cannot always tell whether a value is true
+            pass
+        return result
+    raise ReadTimeoutError(f"{query.__qualname__} returned no true value for {timeout:.3g} s")
 
 
 def split_query(query: object, kind: type[T]) -> tuple[T, str]:

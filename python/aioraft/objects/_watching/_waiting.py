@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import enum
-from collections import Counter, OrderedDict, deque
+from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from ..._core import Core
@@ -19,12 +20,13 @@ from ..._log._remote_wait import RemoteWait
 from ..._runtime._pacing import paced_call
 from ..._wire._entries import epoch_of
 from ..._wire._outcomes import DeclinedError
+from ._prefixes import Prefixes
 
 if TYPE_CHECKING:
     from .._classes._replicated import Replicated
     from .._tables._table import Table
 
-__all__ = ["DELETED", "Changes", "Cursor", "RemoteChanges", "Update", "Waiters", "Watch", "current", "wait_at"]
+__all__ = ["DELETED", "Changes", "Cursor", "Limit", "Update", "Waiters", "Watch", "current", "wait_at"]
 
 
 class Waiters:
@@ -67,9 +69,33 @@ class Waiters:
                 remaining = None if remaining is None else remaining - 1
 
 
+class Limit:
+    """As `asyncio.timeout`, but the code goes on after its block without an error. It can be used again."""
+
+    def __init__(self, seconds: float | None) -> None:
+        self._seconds = seconds
+        self._is_open = False
+
+    async def __aenter__(self) -> None:
+        self._timeout, self._is_open = await asyncio.timeout(self._seconds).__aenter__(), True
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> bool:
+        self._is_open = False
+        try:
+            await self._timeout.__aexit__(kind, error, traceback)
+        except TimeoutError:
+            return True
+        return isinstance(error, TimeoutError) and self._timeout.expired()
+
+    def end(self) -> None:
+        """End the block now, if a task is in it."""
+        if self._is_open and not self._timeout.expired():
+            self._timeout.reschedule(-1)
+
+
 T = TypeVar("T")
-
-
 Awaited = TypeVar("Awaited", bound="Replicated")
 
 
@@ -157,10 +183,11 @@ class Cursor:
 class _Readers(Waiters):
     """The readers that wait for the next change under one prefix."""
 
-    __slots__ = ("quiet_through",)
+    __slots__ = ("prefix", "quiet_through")
 
-    def __init__(self, owner: Replicated) -> None:
+    def __init__(self, owner: Replicated, prefix: str) -> None:
         super().__init__(owner)
+        self.prefix = prefix
         self.quiet_through: int | None = None
         """Once they are woken: nothing has concerned them up to this index."""
 
@@ -175,10 +202,7 @@ class Changes(Generic[V]):
         """Whether changes are recorded, which begins with the first reader."""
         self.is_shared = False
         """Whether the other replicas record them too."""
-        self._readers: dict[str, _Readers] = {}
-        """The readers that wait for a change, by their prefixes."""
-        self._lengths = Counter[int]()
-        """How many of these prefixes have each length."""
+        self._readers = Prefixes[_Readers]()
         self._recent: deque[tuple[int, str, V | _Gone | _Unknown, int]] = deque()
         self._bytes = 0
         self._complete_after = 0  # `_recent` has every change after the entry with this index
@@ -195,25 +219,22 @@ class Changes(Generic[V]):
         while len(self._recent) > _KEPT or self._bytes > _KEPT_BYTES:
             self._complete_after, _, _, dropped = self._recent.popleft()
             self._bytes -= dropped
-        if self._readers:
-            for prefix in [key[:length] for length in self._lengths if key[:length] in self._readers]:
-                self._wake(prefix, entry.index - 1)
+        if self._readers.values:
+            for readers in self._readers.matching(key):
+                self._wake(readers, entry.index - 1)
 
-    def _wake(self, prefix: str, quiet_through: int) -> None:
-        if (readers := self._readers.pop(prefix, None)) is not None:
-            self._lengths[len(prefix)] -= 1
-            if not self._lengths[len(prefix)]:
-                del self._lengths[len(prefix)]
-            readers.quiet_through = quiet_through
-            readers.wake()
+    def _wake(self, readers: _Readers, quiet_through: int) -> None:
+        self._readers.remove(readers.prefix)
+        readers.quiet_through = quiet_through
+        readers.wake()
 
     def reset(self) -> None:
         """Drop the recorded changes after a restore or `clear`. Readers start again with the whole content."""
         self._recent.clear()
         self._bytes = 0
         self._complete_after = self._owner.entry.index
-        for prefix in list(self._readers):
-            self._wake(prefix, 0)
+        for readers in list(self._readers.values.values()):
+            self._wake(readers, 0)
 
     def watch(self) -> None:
         if not self.is_watched:
@@ -249,18 +270,14 @@ class Changes(Generic[V]):
         return bool(self._recent)
 
     @property
-    def has_begun(self) -> bool:
-        """Whether the node has started."""
-        return self._owner._home.open_log is not None
-
-    @property
     def _core(self) -> Core | None:
-        route = self._owner._home.route
-        return route.core if route is not None and self.has_begun else None
+        """None until the node has started."""
+        home = self._owner._home
+        return None if home.route is None or home.open_log is None else home.route.core
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
-        if not self.is_shared and self.has_begun and (route := self._owner._home.route) is not None:
+        if not self.is_shared and self._core is not None and (route := self._owner._home.route) is not None:
             self.watch()
             if (note := route.announce_watch(self._owner)) is not None and cursor.position is None:
                 await asyncio.wait([note])  # so that the reader's first position is one that all replicas can continue
@@ -275,9 +292,7 @@ class Changes(Generic[V]):
 
     async def _wait(self, cursor: Cursor) -> None:
         prefix, position = cursor.prefix, max(cursor.position or 0, self._owner.entry.index)
-        if (readers := self._readers.get(prefix)) is None:
-            readers = self._readers[prefix] = _Readers(self._owner)
-            self._lengths[len(prefix)] += 1
+        readers = self._readers.values.get(prefix) or self._readers.setdefault(prefix, _Readers(self._owner, prefix))
         try:
             await readers.wait()
         finally:
@@ -286,7 +301,7 @@ class Changes(Generic[V]):
             if quiet_through:
                 self._first_seen = min(self._first_seen or quiet_through, quiet_through)
             if not readers.waiting and readers.quiet_through is None:
-                self._wake(prefix, quiet_through)
+                self._wake(readers, quiet_through)
 
     def step(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """Return the next updates of a reader, and its next `Cursor.last_key`.
@@ -354,33 +369,6 @@ def _update(index: int, changed: Mapping[str, V | _Gone]) -> Update[V]:
     return Update(index, items, frozenset(changed.keys() - items.keys()), is_whole=False)
 
 
-class RemoteChanges(Generic[V]):
-    """Replaces `Changes` for one reader on a client: it reads from the node that the client is connected to."""
-
-    has_begun = True
-
-    def __init__(self, wait: RemoteWait, owner: Replicated) -> None:
-        self._queries = owner._schema().queries
-        self._wait = wait
-
-    def watch(self) -> None:
-        """Do nothing: the node begins to record at the first `read`."""
-
-    async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
-        """As `Changes.read`. At a node of a former release there may be no update."""
-        fields = cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale
-        try:
-            # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
-            arguments = self._queries["_watch_step"].encode(fields, {})
-            updates, last_key = await self._wait.ask("changes", None, "_watch_step", arguments, resumes=True)
-        except DeclinedError:
-            after, last_key = cursor.position if cursor.last_key is None else None, None
-            arguments = self._queries["_changed"].encode((cursor.prefix, after), {})
-            newest, updates = await self._wait.poll("_changed", arguments)
-            cursor.position = max(cursor.position or 0, newest)
-        return updates, last_key
-
-
 class Watch(AsyncIterator[Update[V]]):
     """The iterator that `Dict.watch` returns. If a wait is cancelled, no update is lost."""
 
@@ -393,13 +381,11 @@ class Watch(AsyncIterator[Update[V]]):
         self._buffer: deque[Update[V]] = deque()
 
     def _follow(self, owner: Any) -> None:
-        remote = owner._home.remote_wait(owner)
         self._owner: Replicated = owner
         self._home: object = owner._home
-        self._changes: Changes[V] | RemoteChanges[V] = (
-            owner._changes if remote is None else RemoteChanges(remote, owner)
-        )
-        self._changes.watch()
+        self._source: Changes[V] | RemoteWait = owner._home.remote_wait(owner) or owner._changes
+        if isinstance(self._source, Changes):  # a client's node begins to record at the first read
+            self._source.watch()
 
     def __aiter__(self) -> Watch[V]:
         return self
@@ -420,7 +406,7 @@ class Watch(AsyncIterator[Update[V]]):
             self._take(*error.rest)
             raise
         except NodeClosedError:
-            if not self._changes.has_begun:
+            if isinstance(self._source, Changes) and self._owner._home.open_log is None:
                 raise
             raise StopAsyncIteration from None
         return self._buffer.popleft()
@@ -428,8 +414,24 @@ class Watch(AsyncIterator[Update[V]]):
     async def _read(self, owner: Replicated) -> tuple[list[Update[V]], str | None]:
         if owner is not self._owner or owner._home is not self._home:
             self._follow(owner)
-        found = await self._changes.read(self._cursor)
+        if isinstance(self._source, RemoteWait):
+            return await self._ask(self._source)
+        found = await self._source.read(self._cursor)
         return found if (route := owner._home.route) is None else route.as_read(owner, "_watch_step", found)
+
+    async def _ask(self, wait: RemoteWait) -> tuple[list[Update[V]], str | None]:
+        """As `Changes.read`. At a node of a former release there may be no update."""
+        cursor, queries = self._cursor, self._owner._schema().queries
+        fields = cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale
+        try:
+            # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
+            arguments = queries["_watch_step"].encode(fields, {})
+            updates, last_key = await wait.ask("changes", None, "_watch_step", arguments, resumes=True)
+        except DeclinedError:
+            after, last_key = cursor.position if cursor.last_key is None else None, None
+            newest, updates = await wait.poll("_changed", queries["_changed"].encode((cursor.prefix, after), {}))
+            cursor.position = max(cursor.position or 0, newest)
+        return updates, last_key
 
     def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
         """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""
