@@ -5,12 +5,13 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any, TypeVar, TypeVarTuple, cast
 
 from .._background._supervisor import HandlerError, takes_arguments
 from .._errors import ConfigError, NotCommittedError, describe_type
 from .._runtime._inside import DIRECT_CALLS
-from ..objects._queues._running_job import HeldJob, held_job
+from ..objects._queues._queue import Queue
+from ..objects._queues._running_job import HeldJob, held_job, log_of
 from ._run import Run, transact
 from ._transaction import Transaction
 
@@ -62,7 +63,7 @@ def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run
         raise HandlerError(f"transactional({describe_type(function)}): it must take the transaction, and the item")
     if count > 1 and inspect.isfunction(function) and function.__code__.co_varnames[:1] in (("self",), ("cls",)):
         raise HandlerError("transactional cannot decorate a method: pass the bound method, transactional(self.f)")
-    log = job.queue._home.log
+    log = log_of(job.queue)
     return Run(log, function, None, None, None, log.id.home.transactions)
 
 
@@ -74,5 +75,5 @@ async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
         direct.forget_unwritten()  # the end of the job depends on no read of its queue
     if job.is_kept:  # this reads nothing, and fails the transaction if the lease is over
         await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
-    elif not await t.on(job.queue).done(job.lease):
+    elif not await t.on(cast("Queue[Any]", job.queue)).done(job.lease):
         raise NotCommittedError("the lease of the job has ended; nothing was written")

@@ -4,6 +4,7 @@
 |---|---|
 | `_queue`, `_jobs` | its methods; the types of their results |
 | `_state`, `_turns` | on the replica: its tables; which waiters are woken |
-| `_consumer`, `_rests` | on the caller: the loop of `consume`; its pauses after failures |
-| `_intake`, `_running_job`, `_job_results` | on the caller: lease jobs; end one; wait for one |
+| `_calls` | between both sides: what a consumer uses of it |
+| `_consumer`, `_intake`, `_running_job` | on the caller: the loop of `consume`; leasing jobs; ending one |
+| `_job_results` | on the caller: the wait for a job |
 """

@@ -19,9 +19,9 @@ from ..._runtime import runtime
 from ..._runtime._pacing import Body
 from ..._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
+from ._calls import QueueCalls
 from ._intake import Intake
-from ._rests import Rests
-from ._running_job import HELD_JOB, Finishing, HeldJob
+from ._running_job import HELD_JOB, HeldJob, log_of
 
 __all__ = ["Consumer"]
 
@@ -32,6 +32,13 @@ _LEASES_UNTIL_HANG: Final = 10
 
 _REST_FOR_ROOM_S: Final = 0.05
 """Without it, a consumer would postpone its whole backlog at once, and the next queue would then run empty."""
+
+_RUN_JOBS: Final = 5
+_STANDSTILL_S: Final = 2.0
+"""Rests begin when this many different jobs have failed in a row, and end if the queue finishes none for this long."""
+
+_REST_S: Final = 0.25
+_LEAST_REST_S: Final = 0.01
 
 _JITTER: Final = 0.25
 """A pause is shorter by up to this share, so that jobs which have failed together do not keep coming back together."""
@@ -50,7 +57,7 @@ _log: Final = logging.getLogger("aioraft.tasks")
 class Consumer:
     def __init__(
         self,
-        queue: Any,  # a `Queue`, whose module imports this one
+        queue: QueueCalls,
         handler: Callable[[Any], Awaitable[object]],
         concurrency: int,
         lease: Duration,
@@ -66,16 +73,18 @@ class Consumer:
         self._retry_s = check_seconds("retry_after", retry_after, least=0.001, most=1e6)
         if queue._home.open_log is None:
             raise queue._home.refusal("Queue.consume")
-        self.log = queue._home.log.id
+        self.log = log_of(queue).id
         self.loop = asyncio.get_running_loop()
         self.queue = queue
         self.concurrency = concurrency
         self._handler = Handler(handler, "the item", time_limit, _LEASES_UNTIL_HANG * lease_s)
         self._what = f"the queue {queue._name!r}"
         self.intake = Intake(queue, lease_s)
-        self._finishing = Finishing(queue)
         self.taken = 0
-        self._rests = Rests(queue)
+        self._failed: set[object] = set()
+        self._done: int | None = None
+        """Since the last success: the jobs that have failed, and the queue's count of finished ones."""
+        self._rests_until = 0.0
         self._following: asyncio.Task[None] | None = None
         self._cancelled: set[int] = set()
 
@@ -114,24 +123,38 @@ class Consumer:
             return 0.0
         if call.error is not None and not job.is_finished:
             return await self._fail(job, call.error)
-        self._rests.note_success()
+        self._failed.clear()
+        self._done = None
         if job.is_finished:
             return 0.0
         if not worker.is_cancelled:
-            await job.finish(call.result, self._finishing)
+            await job.finish(call.result)
         else:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self.log.home.close_timeout):
-                    await job.finish(call.result, self._finishing)
+                    await job.finish(call.result)
         return 0.0
 
     async def _fail(self, job: HeldJob, error: BaseException) -> float:
         if await job.lacked_room(error) or not await job.fail(error, self._delay_s):
             await job.postpone(error, functools.partial(self._delay_s, max_s=_POSTPONE_MAX_S))
             return _REST_FOR_ROOM_S
-        if job.is_lost or job.is_cancelled:
+        return 0.0 if job.is_lost or job.is_cancelled else await self._rest_s(job)
+
+    async def _rest_s(self, failed: HeldJob) -> float:
+        """A broken handler fails at once, so without rests it would get nearly all jobs, and use up their attempts. A
+        run of bad jobs looks the same, and good ones wait behind it. So a rest is brief, and is left out once it helps
+        no one (rule J3).
+        """
+        if len(self._failed) < _RUN_JOBS:
+            self._failed.add(failed.lease if failed.terms is None else failed.terms.id)
             return 0.0
-        return await self._rests.after_failure(job.lease if job.terms is None else job.terms.id)
+        with contextlib.suppress(ConfigError):  # the host runs a former release
+            if (done := await self.queue._count_done(stale=True, timeout=None)) != self._done:
+                self._done, self._rests_until = done, runtime.monotonic() + _STANDSTILL_S
+            if runtime.monotonic() > self._rests_until:
+                return _LEAST_REST_S
+        return _REST_S
 
     def _delay_s(self, failures: int, max_s: float = _RETRY_MAX_S) -> float:
         """Never below `retry_after`, which may be a service's rate limit; nor above what a test has advanced."""

@@ -8,15 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import Any, Final
+from typing import Final
 
 from ..._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
 from ..._runtime import runtime
 from ..._wire._catalog import STAMP_MIN
 from .._watching._waiting import Limit
-from ._job_results import ResultWriter
+from ._calls import QueueCalls
 from ._jobs import Job
-from ._running_job import HeldJob
+from ._running_job import Finishing, HeldJob, log_of
 from ._state import SUSPECT, new_lease
 
 __all__ = ["Intake"]
@@ -39,9 +39,9 @@ class Intake:
     at an item that no handler has seen.
     """
 
-    def __init__(self, queue: Any, lease_s: float) -> None:
-        self._queue = queue  # a `Queue`, whose module imports this one
-        self._results = ResultWriter(queue)
+    def __init__(self, queue: QueueCalls, lease_s: float) -> None:
+        self._queue = queue
+        self._finishing = Finishing(queue)
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
         """By their leases, from `next` until `release`."""
@@ -75,7 +75,7 @@ class Intake:
         try:
             if not await self._wait():
                 return None
-            jobs: list[HeldJob] = await self._queue._unless_cancelled(self._take())
+            jobs = await self._queue._unless_cancelled(self._take())
             for job in jobs:
                 self.jobs[job.lease] = job
                 if job.terms is not None and job.terms.is_suspect:
@@ -140,7 +140,7 @@ class Intake:
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)
         backlog, self._backlog = self._backlog, 0
-        stamp = self._queue._home.log.current().generation(self._queue)
+        stamp = log_of(self._queue).current().generation(self._queue)
         if stamp >= STAMP_MIN or self._is_kept:
             try:
                 return await self._take_from_catalog(self.avoided, count, stamp)
@@ -165,7 +165,7 @@ class Intake:
             await self._refuse([*range(first, first + count)], None)
             return []
         return [
-            HeldJob(queue, Job(it, at), terms[at], asked_at, self._results, is_kept=True) for at, it in items.items()
+            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, is_kept=True) for at, it in items.items()
         ]
 
     async def _refuse(self, leases: list[int], stamp: int | None) -> None:
@@ -186,9 +186,9 @@ class Intake:
             terms, self._backlog, self._is_kept = await queue._describe_lease(taken[0].lease, stale=True, timeout=None)
         except ConfigError:  # the host runs a former release: guess that more jobs follow
             self._backlog = min(self._backlog + 2, _BATCH_MAX)
-            return HeldJob(queue, taken[0], None, asked_at, self._results, is_kept=False)
+            return HeldJob(queue, taken[0], None, asked_at, self._finishing, is_kept=False)
         return (
-            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._results, is_kept=self._is_kept)
+            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._finishing, is_kept=self._is_kept)
         )
 
     def _note_unreadable(self, error: UnreadableValueError) -> None:

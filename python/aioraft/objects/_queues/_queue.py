@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, ClassVar, Final, TypeVar, Unpack, cast, overload
 
 from ..._codec._lineage import NIL
@@ -25,6 +25,7 @@ from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
 from .._watching._waiting import Limit, current, wait_at
+from ._calls import Leased
 from ._consumer import Consumer
 from ._job_results import wait_for_result
 from ._jobs import ExportedJob, FailedJob, Job, JobCounts, JobStatus, Terms
@@ -436,7 +437,9 @@ class Queue(QueueState[V]):
         Raises `JobError` if the job was set aside, cancelled or forgotten, or if its result could not be encoded in
         64 KiB; `ReadTimeoutError`; and TypeError if the result has another type.
         """
-        return await wait_for_result(self, id, kind, check_timeout(timeout))
+        return await wait_for_result(
+            self._name, self._outcome_of_job, self._ending_of_job, id, kind, check_timeout(timeout)
+        )
 
     @query
     def _ending_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
@@ -454,7 +457,7 @@ class Queue(QueueState[V]):
         return None if record.ending is None else (self._status_of_job(number), record.result and show(record.result))
 
     @query
-    def _has_result_shape(self, stamp: bytes) -> bool | None:
+    def _has_result_shape(self, stamp: bytes, **_: Unpack[Reads]) -> bool | None:
         """Return None while results must be bare: a former release may have to serve them."""
         return stamp.hex() in self._result_shapes if self._home.has_mends else None
 
@@ -464,12 +467,12 @@ class Queue(QueueState[V]):
         """It is taken at the memory limit too: there is one for each class that handlers return."""
         self._result_shapes.setdefault(shape[:STAMP_BYTES].hex(), shape)
 
-    # The calls of `consume`
+    # For consumers: see `QueueCalls`
 
     @command
     @grows(3, unless=_has_few_leases)
     def _take_without(
-        self, avoided: tuple[str, ...], first: int, count: int, seconds: float
+        self, avoided: tuple[str, ...], first: int, count: int, seconds: float, **_: Unpack[Writes]
     ) -> tuple[dict[int, V], dict[int, Terms], int]:
         """Lease up to `count` jobs, under the numbers from `first` on. Also return how many more are ready."""
         if not self._is_counting:
@@ -487,7 +490,7 @@ class Queue(QueueState[V]):
         return items, terms, len(self._ready)
 
     @command
-    def _finish_leases(self, results: dict[int, bytes | None]) -> None:
+    def _finish_leases(self, results: dict[int, bytes | None], **_: Unpack[Writes]) -> None:
         """The results are shorter than the rows that go."""
         for lease, result in results.items():
             self._complete_lease(lease, result)
@@ -502,7 +505,7 @@ class Queue(QueueState[V]):
     @command
     @mended
     @grows(4, unless=_may_record_error)
-    def _fail_lease(self, lease: int, error: str, delay: float) -> bool:
+    def _fail_lease(self, lease: int, error: str, delay: float, **_: Unpack[Writes]) -> bool:
         """Return whether the job was set aside."""
         check_positive(delay)
         return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
@@ -510,7 +513,7 @@ class Queue(QueueState[V]):
     @command
     @since_level(MENDS_LEVEL)
     @grows(4, unless=_may_record_error)
-    def _postpone_lease(self, lease: int, error: str, delay: float) -> None:
+    def _postpone_lease(self, lease: int, error: str, delay: float, **_: Unpack[Writes]) -> None:
         """As `_fail_lease`, but it uses no attempt. Call it only if `_count_refusals` has a number."""
         check_positive(delay)
         if (job := self._close_lease(lease)) is not None:
@@ -518,23 +521,23 @@ class Queue(QueueState[V]):
             self._came_back(number, record._replace(error=error, refusals=record.refusals + 1), delay, None, RETRIED)
 
     @query
-    def _count_refusals(self, lease: int) -> int | None:
+    def _count_refusals(self, lease: int, **_: Unpack[Reads]) -> int | None:
         can_count = self._home.has_mends and self._items._kept is not None
         return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
 
     @query
-    def _count_done(self) -> int:
+    def _count_done(self, **_: Unpack[Reads]) -> int:
         return self._jobs_done
 
     @command
-    def _refuse_leases(self, leases: list[int], stamp: int | None) -> None:
+    def _refuse_leases(self, leases: list[int], stamp: int | None, **_: Unpack[Writes]) -> None:
         """Give back jobs that no handler has seen. Consumers with this stamp cannot read them."""
         for number, record in filter(None, map(self._close_lease, leases)):
             mark = "" if stamp is None else str(stamp)
             self._came_back(number, record._replace(refusals=record.refusals + 1) if mark else record, 0.0, None, mark)
 
     @query
-    def _describe_lease(self, lease: int) -> tuple[Terms | None, int, bool]:
+    def _describe_lease(self, lease: int, **_: Unpack[Reads]) -> tuple[Terms | None, int, bool]:
         """Also return how many jobs are ready, and whether the queue is in the catalog."""
         terms = self._terms_of_job(self._leases[lease]) if lease in self._leases else None
         return terms, len(self._ready), self._items._kept is not None
@@ -559,8 +562,10 @@ class Queue(QueueState[V]):
         return self._count_ready(avoided) > 0
 
     @query
-    def _has_room(self) -> bool:
+    def _has_room(self, **_: Unpack[Reads]) -> bool:
         return self._count_room() > 0
+
+    # These run on the caller, as do `get`, `consume`, `result` and `wait_for_room`
 
     def _wait_for_turn(self, condition: str, seconds: float | None, *args: tuple[str, ...]) -> Awaitable[None]:
         """Wait until the query `condition` returns true, and it is this caller's turn. `seconds`: see `Turns.wait`."""
@@ -595,7 +600,7 @@ class Queue(QueueState[V]):
             await self.give_back(error.key, _UNREADABLE_DELAY_S, counts=False, timeout=timeout)
             raise
 
-    async def _unless_cancelled(self, take: Coroutine[Any, Any, R]) -> R:
+    async def _unless_cancelled(self, take: Coroutine[Any, Any, list[Leased]]) -> list[Leased]:
         """Return the jobs that `take` leases. If this call is cancelled, they are given back."""
         taking = asyncio.create_task(take)
         try:
@@ -608,11 +613,11 @@ class Queue(QueueState[V]):
                 turns.pass_on()  # the item is still there: wake another consumer for it
             raise
 
-    def _return_later(self, taking: asyncio.Future[Any]) -> None:
+    def _return_later(self, taking: Awaitable[Sequence[Leased]]) -> None:
         returning = asyncio.ensure_future(self._return(taking))
         self._home.unfinished.add(returning)
         returning.add_done_callback(self._home.unfinished.discard)
 
-    async def _return(self, taking: asyncio.Future[Any]) -> None:
+    async def _return(self, taking: Awaitable[Sequence[Leased]]) -> None:
         with contextlib.suppress(RaftError, TypeError):  # if this fails, the lease ends by itself
             await asyncio.gather(*(self.give_back(job.lease, counts=False) for job in await taking))

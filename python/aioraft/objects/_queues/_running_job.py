@@ -8,15 +8,18 @@ import asyncio
 import contextlib
 import itertools
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
-from typing import Any, Final, cast
+from typing import Any, Final, TypeAlias, cast
 
 from ..._background._loops import is_passing, retry_delay_s
 from ..._codec._lineage import NIL
+from ..._codec._results import STAMP_BYTES, Stamped, bare, marked
 from ..._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from ..._former.errors import says_another_queue_full, says_never_fits
-from ._job_results import ResultWriter, Send
+from ..._log._log import Log
+from ..._wire._transactions import RESULT_BYTES_MAX
+from ._calls import QueueCalls
 from ._jobs import Job, Terms
 from ._state import log_set_aside
 
@@ -28,6 +31,7 @@ __all__ = [
     "RunningJob",
     "current_job",
     "held_job",
+    "log_of",
 ]
 
 _ERROR_BYTES_MAX: Final = 500
@@ -39,14 +43,54 @@ _UNCOUNTED_DELAY_S: Final = 2.0
 SHORT_RESULT_BYTES: Final = 72
 """Such a result takes less memory than the end of its job frees."""
 
+Send: TypeAlias = Callable[..., Awaitable[object]]
+"""Calls a command with one argument, by itself or in a transaction."""
+
+
+def log_of(queue: QueueCalls) -> Log:
+    if (log := queue._home.log) is None:
+        raise queue._home.refusal("Queue.consume")
+    return log
+
 
 class Finishing:
-    """Ends the jobs that succeed in one turn of the event loop by one entry, which the first of their tasks sends."""
+    """Sends the results of one consumer. The jobs that succeed in one turn of the event loop end by one entry, which
+    the first of their tasks sends.
+    """
 
-    def __init__(self, queue: Any) -> None:
+    def __init__(self, queue: QueueCalls) -> None:
         self._queue = queue
-        self._count_max = min(256, queue._home.log.config.max_entry_bytes // (4 * SHORT_RESULT_BYTES))
+        self._entry_bytes = log_of(queue).config.max_entry_bytes
+        self._count_max = min(256, self._entry_bytes // (4 * SHORT_RESULT_BYTES))
+        self._stored: set[Stamped] = set()
         self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
+
+    async def encode(self, result: object, send: Send) -> bytes | None:
+        """Return None if it cannot be kept. Sends the shapes that the queue lacks."""
+        try:
+            data, shapes = marked(result)
+        except Exception:  # a result may be any object
+            return None
+        room_bytes = self._entry_bytes // 2
+        if len(data) > (most := min(RESULT_BYTES_MAX, room_bytes)) and len(bare(data)) > most:  # stamps do not count
+            return None
+        unseen = sorted(shapes - self._stored)
+        fits = len(data) + sum(map(len, unseen)) <= 3 * room_bytes // 2
+        return data if fits and await self._store(unseen, send) else bare(data)
+
+    async def _store(self, shapes: list[Stamped], send: Send) -> bool:
+        try:
+            for shape in shapes:
+                is_stored = await self._queue._has_result_shape(shape[:STAMP_BYTES], stale=True, timeout=None)
+                if is_stored is None:
+                    return False
+                if is_stored:  # only now: the transaction that sends it may fail
+                    self._stored.add(shape)
+                else:
+                    await send(self._queue._add_result_shape, shape)
+        except ConfigError:  # the host runs a former release
+            return False
+        return True
 
     async def add(self, lease: int, result: bytes | None) -> bool:
         """Return False if the job may not have ended."""
@@ -71,11 +115,18 @@ class HeldJob:
     """Its calls have no deadline. Those of the catalog raise `ConfigError` if the queue has just left it."""
 
     def __init__(
-        self, queue: Any, job: Job[Any], terms: Terms | None, asked_at: float, results: ResultWriter, *, is_kept: bool
+        self,
+        queue: QueueCalls,
+        job: Job[Any],
+        terms: Terms | None,
+        asked_at: float,
+        finishing: Finishing,
+        *,
+        is_kept: bool,
     ) -> None:
-        self.queue = queue  # a `Queue`, whose module imports this one
+        self.queue = queue
         self.item, self.lease = job
-        self._results = results
+        self._finishing = finishing
         self.terms = terms
         """None at a host of a former release."""
         self.asked_at = asked_at
@@ -93,7 +144,7 @@ class HeldJob:
         """Return None for a result that is not kept. The job is done all the same."""
         if self.terms is None or not self.terms.keeps_result:
             return None
-        return NIL if result is None else await self._results.encode(result, send)
+        return NIL if result is None else await self._finishing.encode(result, send)
 
     def give_back_later(self) -> None:
         """It uses no attempt. The caller may be cancelled meanwhile."""
@@ -101,15 +152,15 @@ class HeldJob:
         taken.set_result([self])
         self.queue._return_later(taken)
 
-    async def finish(self, result: object, together: Finishing) -> None:
+    async def finish(self, result: object) -> None:
         """Repeat the call until it has an answer, so that the job does not run again."""
         has_room = True
         for failures in itertools.count(1):
             try:
                 data = await self.encode_result(result, _send_alone) if has_room else None
-                if self.is_kept and len(data or b"") <= SHORT_RESULT_BYTES and await together.add(self.lease, data):
-                    return
                 if self.is_kept:
+                    if len(data or b"") <= SHORT_RESULT_BYTES and await self._finishing.add(self.lease, data):
+                        return
                     with contextlib.suppress(ConfigError):
                         await self.queue._finish_lease(self.lease, data, timeout=None)
                         return
@@ -153,7 +204,7 @@ class HeldJob:
 
         Its own queue may be full of such jobs. If that has room, the error may be from another cluster.
         """
-        group = self.queue._home.log.id.group
+        group = log_of(self.queue).id.group
         if _is_lack_of_room(error, group, self.queue._name):
             return True
         return _is_lack_of_room(error, group, None) and bool(await self.queue._has_room(stale=True, timeout=None))

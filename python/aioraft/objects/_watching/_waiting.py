@@ -92,6 +92,7 @@ class Limit:
     def end(self) -> None:
         """End the block now, if a task is in it."""
         if self._is_open and not self._timeout.expired():
+            self._is_open = False  # each further call would put the end off
             self._timeout.reschedule(-1)
 
 

@@ -20,7 +20,7 @@ BUGS = {
         "set aside",
     ),
     "ended-jobs-make-no-room": (mock.patch("aioraft._replica._gate._bytes_of_ended_jobs", lambda _: 0), "flow"),
-    "long-rests": (mock.patch("aioraft.objects._queues._rests._REST_S", 300), "flow"),
+    "long-rests": (mock.patch("aioraft.objects._queues._consumer._REST_S", 300), "flow"),
 }
 
 ATTEMPTS = 5
