@@ -188,14 +188,11 @@ class Journal:
 
     def _add(self, change: Change) -> None:
         self.changes.append(change)
-        self._count(change[-1])
+        self.budget.past_bytes += change[-1]
+        self.budget.pasts[self._free] += change[-1]
         while self.budget.past_bytes > _BYTES_MAX:  # a busy group must not take the room of the others
             free = max(self.budget.pasts, key=self.budget.pasts.__getitem__)
             free(_FREED_BYTES)
-
-    def _count(self, size_bytes: int) -> None:
-        self.budget.past_bytes += size_bytes
-        self.budget.pasts[self._free] += size_bytes
 
     def _free(self, size_bytes: int) -> None:
         goal_bytes = self.budget.past_bytes - size_bytes
@@ -205,5 +202,7 @@ class Journal:
     def _drop_until(self, index: float) -> None:
         self.horizon = max(self.horizon, index)
         while self.changes and self.changes[0][0] <= index:
-            self._count(-self.changes.popleft()[-1])
+            size_bytes = self.changes.popleft()[-1]
+            self.budget.past_bytes -= size_bytes
+            self.budget.pasts[self._free] -= size_bytes
         self.on_drop()
