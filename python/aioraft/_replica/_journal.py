@@ -23,10 +23,11 @@ from .._core import Entry
 from .._memory import Budget
 from .._transactions._keys import converter_of
 from .._transactions._scopes import keyed_table
+from .._wire._transactions import KEY_CHARS_MAX
 from ..objects._classes._replicated import Replicated, Schema, schema_of
 from ..objects._declarations import ready_made_base
 from ..objects._tables._history import History
-from ..objects._tables._table import How, Table
+from ..objects._tables._table import How, Record, Table
 
 __all__ = ["Change", "Journal", "State", "Trail", "base_schema"]
 
@@ -98,30 +99,34 @@ class Journal:
         for name in base_schema(target).tables.keys() & vars(target):  # a copy that has moved away has none
             table = getattr(target, name)
             has_reader = table is trail.keyed or trail.awaited or id(target) in self.undoable
-            table._record = functools.partial(self._record, trail, target, name) if has_reader else None
+            table._record = self._recorder(trail, target, name, table) if has_reader else None
 
-    def _record(
-        self, trail: Trail, target: Replicated, name: str, table: Table[Any, Any], how: How, key: Any, before: Any
-    ) -> None:
-        entry = self.host.entry
-        if table is trail.keyed and trail.history is not None:
+    def _recorder(self, trail: Trail, target: Replicated, name: str, table: Table[Any, Any]) -> Record:
+        def record(how: How, key: Any, before: Any) -> None:
+            entry = self.host.entry
+            if table is trail.keyed and (history := trail.history) is not None:
+                if how == "clear":
+                    history.note_all(entry)
+                elif how != "move":
+                    history.keys.note(short := key[:KEY_CHARS_MAX] if type(key) is str else key, entry)
+                    if how in ("add", "remove"):
+                        history.resized.note(short, entry)
+                        history.resized_at = entry.index
+            if how == "conflict":
+                return
             if how == "clear":
-                trail.history.note_all(entry)
-            elif how != "move":
-                trail.history.note(key, entry, how in ("add", "remove"))
-        if how == "conflict":
-            return
-        if how == "clear":
-            trail.touched = dict.fromkeys(trail.awaited)
-        elif key in trail.awaited:
-            trail.touched[key] = None
-        if id(target) in self.undoable:
-            rows, size_bytes = table._rows, _CHANGE_BYTES + (len(key) if type(key) is str else 0)
-            if how == "clear":
-                before, size_bytes = rows, (1 + len(rows)) * _CHANGE_BYTES + rows.size()[1]
-            elif before is not None:
-                before, size_bytes = (key if table._is_list else rows.place(key), before), size_bytes + len(before)
-            self._add((entry.index, target, name, how, key, before, size_bytes))
+                trail.touched = dict.fromkeys(trail.awaited)
+            elif key in trail.awaited:
+                trail.touched[key] = None
+            if self.undoable and id(target) in self.undoable:
+                rows, size_bytes = table._rows, _CHANGE_BYTES + (len(key) if type(key) is str else 0)
+                if how == "clear":
+                    before, size_bytes = rows, (1 + len(rows)) * _CHANGE_BYTES + rows.size()[1]
+                elif before is not None:
+                    before, size_bytes = (key if table._is_list else rows.place(key), before), size_bytes + len(before)
+                self._add((entry.index, target, name, how, key, before, size_bytes))
+
+        return record
 
     def _record_assignment(self, base: Schema, target: Replicated, name: str, value: object) -> object:
         checked = target._schema().checked(target, name, value)

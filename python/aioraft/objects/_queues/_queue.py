@@ -250,7 +250,8 @@ class Queue(QueueState[V]):
         At the end, running handlers have half of `Config.close_timeout` to finish. Then they are cancelled, and their
         items given back. Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
         """
-        await Consumer(self, handler, concurrency, lease, retry_after, time_limit).run()
+        # Only mypy can match commands, which are descriptors, with the methods of `QueueCalls`.
+        await Consumer(self, handler, concurrency, lease, retry_after, time_limit).run()  # pyright: ignore[reportArgumentType]
 
     @command(version=2)
     @grows(3, unless=_has_few_leases)

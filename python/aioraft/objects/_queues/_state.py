@@ -285,7 +285,7 @@ class QueueState(Collection[V]):
     def _note_job_change(self, number: int, record: JobRecord | None = None) -> None:
         """Whatever changes the status of a job calls this, for the transactions that have read it (rule X1)."""
         if (tell := self._leases._record) is not None and self._home.has_mends:
-            tell(self._leases, "conflict", (record or self._record_of_job(number)).id or f"{UNNAMED}{number}", None)
+            tell("conflict", (record or self._record_of_job(number)).id or f"{UNNAMED}{number}", None)
 
     # Until a job is leased
 

@@ -106,12 +106,6 @@ class History:
         self.keys.rotate(entry)
         self.resized.rotate(entry)
 
-    def note(self, key: str | int, entry: Entry, resizes: bool) -> None:
-        self.keys.note(key := key[:KEY_CHARS_MAX] if type(key) is str else key, entry)
-        if resizes:
-            self.resized.note(key, entry)
-            self.resized_at = entry.index
-
     def note_all(self, entry: Entry) -> None:
         self.keys = Recent(entry.index, entry.timestamp_ns)
         self.resized_at = entry.index

@@ -16,7 +16,7 @@ from ..._errors import ConfigError
 from ._kept import KeptValues, value_in
 from ._originals import Originals
 
-__all__ = ["How", "Table", "frozen_state_error"]
+__all__ = ["How", "Record", "Table", "frozen_state_error"]
 
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")
@@ -25,6 +25,8 @@ How: TypeAlias = Literal[
     "add", "put", "remove", "move", "clear", "insert", "insert, earlier", "cut", "cut, earlier", "conflict"
 ]
 """How a table changes. With "conflict" no row does, but transactions that have read the key must run again."""
+
+Record: TypeAlias = Callable[[How, object, bytes | None], None]
 
 _PAGE_KEYS_MAX: Final = 1024
 """How many keys an iteration reads ahead. It begins with one, since it may need no more."""
@@ -84,7 +86,7 @@ class Table(MutableMapping[K, V]):
 
     def __init__(self) -> None:
         self._rows = Rows()
-        self._record: Callable[[Table[K, V], How, object, bytes | None], None] | None = None
+        self._record: Record | None = None
         """Tells the `Journal` of a change, with the key and its former value, while that row still has its place."""
         self._staged: Table[K, V] | None = None
         """During a restore: the rows of the snapshot that have been read so far."""
@@ -128,7 +130,7 @@ class Table(MutableMapping[K, V]):
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
         if self._record is not None:
-            self._record(self, "add" if is_new else "put", key, before)
+            self._record("add" if is_new else "put", key, before)
 
     def __delitem__(self, key: K) -> None:
         if self._home.is_frozen and key in self:
@@ -138,7 +140,7 @@ class Table(MutableMapping[K, V]):
         if self._originals is not None:
             self._originals.rows.remove(key)
         if self._record is not None and (before := self._rows.get(key)) is not None:
-            self._record(self, "remove", key if isinstance(key, str) else int(key), before)
+            self._record("remove", key if isinstance(key, str) else int(key), before)
         if not self._rows.remove(key):
             raise KeyError(key)
         self._keys_version += 1
@@ -202,7 +204,7 @@ class Table(MutableMapping[K, V]):
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
         if self._record is not None:
-            self._record(self, how, key, None if key is None else self._rows.get(key))
+            self._record(how, key, None if key is None else self._rows.get(key))
         self._keys_version += 1
         return self._rows
 
