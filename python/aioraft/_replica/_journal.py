@@ -64,6 +64,8 @@ class Trail:
     """The part of the journal that is about one object."""
 
     def __init__(self) -> None:
+        self.is_read = False
+        """Until a reader sets this, plain commands save the time to update `changed_at`."""
         self.changed_at = self.woken_at = 0
         """The last entry that has run a command of the object or its `wake`; and the last for `wake` alone."""
         self.history: History | None = None
@@ -98,7 +100,8 @@ class Journal:
         trail = self.trails[target._name]
         for name in base_schema(target).tables.keys() & vars(target):  # a copy that has moved away has none
             table = getattr(target, name)
-            has_reader = table is trail.keyed or trail.awaited or id(target) in self.undoable
+            table._is_undoable = id(target) in self.undoable
+            has_reader = table is trail.keyed or trail.awaited or table._is_undoable
             table._record = self._recorder(trail, target, name, table) if has_reader else None
 
     def _recorder(self, trail: Trail, target: Replicated, name: str, table: Table[Any, Any]) -> Record:
@@ -118,7 +121,7 @@ class Journal:
                 trail.touched = dict.fromkeys(trail.awaited)
             elif key in trail.awaited:
                 trail.touched[key] = None
-            if self.undoable and id(target) in self.undoable:
+            if table._is_undoable and self.undoable:
                 rows, size_bytes = table._rows, _CHANGE_BYTES + (len(key) if type(key) is str else 0)
                 if how == "clear":
                     before, size_bytes = rows, (1 + len(rows)) * _CHANGE_BYTES + rows.size()[1]
@@ -147,7 +150,7 @@ class Journal:
         trail, entry = self.trails[target._name], self.host.entry
         if trail.history is None:
             trail.history = History(entry, converter_of(target))
-            trail.changed_at, trail.keyed = entry.index, keyed_table(target)
+            trail.is_read, trail.changed_at, trail.keyed = True, entry.index, keyed_table(target)
             self.connect(target)
         return trail.history
 

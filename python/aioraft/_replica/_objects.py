@@ -47,7 +47,7 @@ from ._contents._catalog import Catalog, has_rows
 from ._contents._fields import InitialFields, read_fields, write_fields
 from ._contents._lookup import Lookup, ObjectGoneError
 from ._drafts._past import Past
-from ._journal import Journal
+from ._journal import Journal, Trail
 from ._serving._answers import Answers
 from ._serving._client_waits import ClientWaits
 from ._serving._orders import Orders
@@ -154,7 +154,7 @@ class Objects(StateMachine[Any]):
             (UNLIMITED, self._ledger.lift_limit, tuple[()]),
             (BEGIN_MENDS, self._begin_mends, tuple[bytes, ...]),
         ):
-            self._dispatch_info[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, None
+            self._dispatch_info[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, Trail()
         self._known_commands = KnownCommands(
             self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
@@ -237,7 +237,7 @@ class Objects(StateMachine[Any]):
                         arguments = decode(data[end:])
                     except (IndexError, KeyError, ValueError) as error:
                         raise self._mismatch_error(data, error) from None
-                    if trail is not None:
+                    if trail.is_read:
                         trail.changed_at = entry.index
                     try:
                         result = call(*arguments)

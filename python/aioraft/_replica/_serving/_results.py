@@ -77,6 +77,7 @@ class _Watched:
 
     def __init__(self, journal: Journal, name: str) -> None:
         self._journal, self.trail = journal, journal.trails[name]
+        self.trail.is_read = True
         self.results: dict[RunQuery, _Result] = {}
         self.by_key: dict[object, dict[_Result, None]] = {}
         self.changed_at = self.trail.changed_at

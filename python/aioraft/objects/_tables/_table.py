@@ -73,6 +73,7 @@ class Table(MutableMapping[K, V]):
         "_hint",
         "_home",
         "_is_list",
+        "_is_undoable",
         "_kept",
         "_keys_version",
         "_originals",
@@ -88,6 +89,8 @@ class Table(MutableMapping[K, V]):
         self._rows = Rows()
         self._record: Record | None = None
         """Tells the `Journal` of a change, with the key and its former value, while that row still has its place."""
+        self._is_undoable = False
+        """Otherwise a put saves the search for that value."""
         self._staged: Table[K, V] | None = None
         """During a restore: the rows of the snapshot that have been read so far."""
         self._home: Any = _UNFROZEN
@@ -126,7 +129,7 @@ class Table(MutableMapping[K, V]):
             self._utc_digest.put(self._rows, key, data)
         if self._originals is not None:
             self._originals.note_put(self._home.entry, key, data)
-        before = None if self._record is None else self._rows.get(key)
+        before = self._rows.get(key) if self._is_undoable else None
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
         if self._record is not None:
