@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Coroutine, Sequence
 from typing import Any, Protocol, TypeVar
 
-from .._classes._replicated import CommandCall, Home, QueryCall
+from .._classes._commands import CommandCall, QueryCall
+from .._classes._replicated import Home
 from ._jobs import Job, Terms
 
 __all__ = ["Leased", "QueueCalls"]

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 from ..._codec._results import result_decoder
 from ..._errors import ConfigError, JobError, ReadTimeoutError, safe_repr
 from ..._wire._transactions import RESULT_BYTES_MAX
-from .._classes._replicated import QueryCall
+from .._classes._commands import QueryCall
 from .._watching._query_watch import wait_until
 from .._watching._waiting import Limit
 from ._jobs import JobStatus
