@@ -8,14 +8,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import Any, Final
+from typing import Final
 
 from ..._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
 from ..._runtime import runtime
 from ..._wire._catalog import STAMP_MIN
-from ._job_results import ResultWriter
+from .._watching._waiting import Limit
+from ._calls import QueueCalls
 from ._jobs import Job
-from ._running_job import HeldJob
+from ._running_job import Finishing, HeldJob, log_of
 from ._state import SUSPECT, new_lease
 
 __all__ = ["Intake"]
@@ -38,9 +39,9 @@ class Intake:
     at an item that no handler has seen.
     """
 
-    def __init__(self, queue: Any, lease_s: float) -> None:
-        self._queue = queue  # a `Queue`, whose module imports this one
-        self._results = ResultWriter(queue)
+    def __init__(self, queue: QueueCalls, lease_s: float) -> None:
+        self._queue = queue
+        self._finishing = Finishing(queue)
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
         """By their leases, from `next` until `release`."""
@@ -50,7 +51,7 @@ class Intake:
         self._is_taking = False
         self._idle: dict[asyncio.Future[HeldJob | None], None] = {}
         """The other idle tasks, while one `_is_taking`."""
-        self._waiting: asyncio.Timeout | None = None
+        self._waiting = Limit(None)
         self._unreadable: set[str] = set()
         self._backlog = 0
         """How many ready jobs the last take has left."""
@@ -74,7 +75,7 @@ class Intake:
         try:
             if not await self._wait():
                 return None
-            jobs: list[HeldJob] = await self._queue._unless_cancelled(self._take())
+            jobs = await self._queue._unless_cancelled(self._take())
             for job in jobs:
                 self.jobs[job.lease] = job
                 if job.terms is not None and job.terms.is_suspect:
@@ -113,37 +114,25 @@ class Intake:
         del self.jobs[job.lease]
         if job is self._suspect:
             self._suspect = None
-            self._end_wait()
+            self._waiting.end()
 
     async def _wait(self) -> bool:
         """Return False if what to wait for has changed."""
         if self._backlog > _BATCH_MAX:  # a turn would cost a client a round trip
             return True
-        wait = asyncio.timeout(None)
-        try:
-            async with wait:
-                self._waiting = wait
-                if avoided := self.avoided:
-                    with contextlib.suppress(ConfigError):  # the host runs a former release
-                        await self._queue._until("_has_ready_without", None, "", avoided)
-                        return True
-                await self._queue._until("_has_ready", None, "")
-                return True
-        except TimeoutError:
-            if not wait.expired():
-                raise
-            return False
-        finally:
-            self._waiting = None
-
-    def _end_wait(self) -> None:
-        if self._waiting is not None and not self._waiting.expired():
-            self._waiting.reschedule(0)
+        async with self._waiting:
+            if avoided := self.avoided:
+                with contextlib.suppress(ConfigError):  # the host runs a former release
+                    await self._queue._wait_for_turn("_has_ready_without", None, avoided)
+                    return True
+            await self._queue._wait_for_turn("_has_ready", None)
+            return True
+        return False
 
     def _avoid(self, mark: str, seconds: float) -> None:
         def end() -> None:
             del self._pauses[mark]
-            self._end_wait()
+            self._waiting.end()
 
         if mark not in self._pauses:
             self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
@@ -151,7 +140,7 @@ class Intake:
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)
         backlog, self._backlog = self._backlog, 0
-        stamp = self._queue._home.log.current().generation(self._queue)
+        stamp = log_of(self._queue).current().generation(self._queue)
         if stamp >= STAMP_MIN or self._is_kept:
             try:
                 return await self._take_from_catalog(self.avoided, count, stamp)
@@ -176,7 +165,7 @@ class Intake:
             await self._refuse([*range(first, first + count)], None)
             return []
         return [
-            HeldJob(queue, Job(it, at), terms[at], asked_at, self._results, is_kept=True) for at, it in items.items()
+            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, is_kept=True) for at, it in items.items()
         ]
 
     async def _refuse(self, leases: list[int], stamp: int | None) -> None:
@@ -197,9 +186,9 @@ class Intake:
             terms, self._backlog, self._is_kept = await queue._describe_lease(taken[0].lease, stale=True, timeout=None)
         except ConfigError:  # the host runs a former release: guess that more jobs follow
             self._backlog = min(self._backlog + 2, _BATCH_MAX)
-            return HeldJob(queue, taken[0], None, asked_at, self._results, is_kept=False)
+            return HeldJob(queue, taken[0], None, asked_at, self._finishing, is_kept=False)
         return (
-            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._results, is_kept=self._is_kept)
+            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._finishing, is_kept=self._is_kept)
         )
 
     def _note_unreadable(self, error: UnreadableValueError) -> None:
