@@ -28,7 +28,7 @@ extension module `_core`. A folder imports only those below it, and its `__init_
 | `_log` | `Log`, through which all of these propose, query, wait and claim |
 | `_background`, `_memory` | loops that run handlers; the memory of the process and of the voters |
 | `_wire` | what passes between Python and the core, and between Python peers |
-| `_codec`, `_former` | the encoding of values; what only former releases need |
+| `_former`, `_codec` | what only former releases need; the encoding of values |
 | `_runtime`, `_system` | clocks, randomness, threads and the event loop; what differs between systems |
 | `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
 | `_field_docs` | shows the docstrings of fields in `help` |

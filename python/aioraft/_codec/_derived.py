@@ -2,7 +2,8 @@
 
 Former releases ran the hook at each read, and commands rely on that. A read no longer changes a field, so the hook runs
 when a command stores the record. It updates only a field that still has the value which it gives to the record's
-*origin*: the record before the command. Any other value is the command's own, unless the hook is `deterministic`.
+*origin*: the record before the command, or for a new one, with empty lists and dicts. Any other value is the command's
+own, unless the hook is `deterministic`.
 """
 
 from __future__ import annotations

@@ -1,1 +1,10 @@
-"""What only former releases need: the names of their `modules`, and the forms of their `errors`."""
+"""What only former releases need. Their data is translated here, so that other modules know today's forms only.
+
+Release c65567d6 has format 5, and a25c7c7c format 6. What needs a replica's classes is in `_replica._former`.
+
+| module | what |
+|---|---|
+| `modules`, `errors` | the names of their modules; the forms of their errors |
+| `snapshots`, `notes` | completes their snapshots, and keeps them from misreading ours; what their notes lack |
+| `digests` | keeps the digests of a state comparable with theirs |
+"""

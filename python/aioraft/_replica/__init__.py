@@ -6,6 +6,7 @@
 | `_route` | how the node's own calls use the copy |
 | `_objects`, `_compared_machine` | apply entries, with and without replicated objects |
 | `_contents`, `_builds` | the objects and their shapes; what each member's build knows |
+| `_views`, `_former` | run a method for the callers with one shape; what only former releases need |
 | `_transactions`, `_drafts` | apply transactions; show other states than the present one |
 | `_serving` | answers clients and operators |
 | `_checks`, `_lost_changes` | compare copies; in tests, find commands that do not store their change |

@@ -311,7 +311,7 @@ class Objects(StateMachine[Any]):
             self.copies.migrated = self._snapshot_codec.migrated
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
-            restore_watches(self.targets, staged.head or {}, continues=is_new and not self.copies.has_just_migrated)
+            restore_watches(self.targets, staged.head, continues=is_new and not self.copies.has_just_migrated)
             if self.agreement is not None:
                 self.agreement.gate.applied(())
                 self.agreement.registrar.share()

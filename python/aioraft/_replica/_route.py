@@ -21,11 +21,11 @@ from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
 from ._builds._agreement import Agreement
 from ._checks._replay import ReplayCheck
-from ._contents._views import ViewSignature
 from ._objects import Objects
 from ._serving._answers import Answers
 from ._serving._browsing import browse
 from ._serving._results import OWN
+from ._views import ViewSignature
 
 __all__ = ["LocalRoute"]
 

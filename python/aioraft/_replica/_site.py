@@ -16,6 +16,7 @@ from .._memory import Budget
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_core
 from ._contents._trials import Trials
+from ._former.unswitched import UnswitchedLogs
 
 __all__ = ["CopySite", "NodeCatalogs"]
 
@@ -31,21 +32,7 @@ class NodeCatalogs:
         self.lineages: dict[Lineage, None] = {}
         self.warnings: set[str] = set()
         self.trials = Trials()
-        self._unswitched: dict[Callable[[], bool], bool] = {}
-        self._count = 0
-        self._counted_with: tuple[bool, bool | None] | None = None
-
-    def report(self, node_core: Core, needs_switch: Callable[[], bool], *, is_unswitched: bool) -> None:
-        """Count a log anew for `aioraft status`. While it `is_unswitched`, its need also depends on the other logs."""
-        before = self._count
-        self._count -= self._unswitched.pop(needs_switch, False)
-        if is_unswitched:
-            self._count += self._unswitched.setdefault(needs_switch, needs_switch())
-        if self._unswitched and self._counted_with != (common := (self.is_in_use, self.is_new())):
-            self._counted_with, self._unswitched = common, {it: it() for it in self._unswitched}
-            self._count = sum(self._unswitched.values())
-        if self._count != before:
-            node_core.set_unswitched(self._count)
+        self.unswitched = UnswitchedLogs(lambda: (self.is_in_use, self.is_new()))
 
 
 @dataclasses.dataclass(slots=True)

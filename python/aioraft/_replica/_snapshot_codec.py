@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._codec._values import encoder
 from .._core import Entry
 from .._errors import ConfigError
-from .._state_machine import (
-    SnapshotData,
-    StateMachine,
-)
-from .._wire._catalog import TAGS_TABLE
+from .._former.snapshots import CATALOG_BARRIER, MIGRATION_BARRIER, export_barrier, originals_chunk
+from .._state_machine import SnapshotData, StateMachine
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._stored_types import types_of
 from ..objects._tables._originals import Originals
@@ -23,9 +20,6 @@ from ._shared_watches import save_watches
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
-
-if TYPE_CHECKING:
-    from .._state_machine import StateMachine
 
 __all__ = ["SnapshotCodec", "originals_of"]
 
@@ -72,9 +66,9 @@ class SnapshotCodec:
             name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
         }
         parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
-        # `aioraft export` of a former release would write tags as values. It refuses an object with an unknown table.
-        tagged = [name for name, it in sorted(self._catalog.held.items()) if it.lineage.may_have_tags]
-        parts.append([encoder()(("rows", name, TAGS_TABLE, (), ())) for name in tagged])
+        parts.append(
+            [export_barrier(name) for name, it in sorted(self._catalog.held.items()) if it.lineage.may_have_tags]
+        )
         for name, target in self._targets.items():
             initial = self._initial(name)
             fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
@@ -83,13 +77,13 @@ class SnapshotCodec:
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
         parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
-        if self._catalog.is_in_use:  # after the objects, since that export ends at the first unknown chunk
-            parts.append([encoder()(("catalog",))])  # former releases would misread the values: they refuse this
-        if self._known_commands.has_mends:  # former releases would apply later entries otherwise: they refuse this
+        if self._catalog.is_in_use:
+            parts.append([encoder()(CATALOG_BARRIER)])
+        if self._known_commands.has_mends:  # a barrier too: later entries depend on the mends
             parts.append([encoder()(("format 7", self._known_commands.salt))])
         parts.append(self._ledger.save())
         if self.count_migrations(None):
-            parts.append([encoder()(("migrated",))])  # the first release would misread the values: it refuses this
+            parts.append([encoder()(MIGRATION_BARRIER)])
         objects = chain.from_iterable(parts)
         if self._own is None:
             return objects
@@ -108,8 +102,8 @@ class SnapshotCodec:
 
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
-        self._catalog.restore((staged.head or {}).get("catalog", {}), staged.held)
-        entry = None if staged.head is None else self._restore_head(staged.head, staged.changed_fields())
+        self._catalog.restore(staged.head["catalog"], staged.held)
+        entry = self._restore_head(staged.head, staged.changed_fields()) if staged.has_objects else None
         self._known_commands.has_mends, self._known_commands.salt = staged.has_mends, staged.salt
         fields = staged.install(self._known_commands.initial_fields)
         machine, is_single_value = staged.machine, staged.is_single_value
@@ -156,9 +150,7 @@ def originals_of(target: Replicated) -> dict[str, Originals]:
 
 
 def _original_chunks(name: str, table: str, originals: Originals) -> Iterator[bytes]:
-    """Format 5 takes these for the history of an unknown object, and ignores them."""
-    parts = iter(originals.rows.snapshot().read, None)
-    return (encoder()(("transactions", "history", "/originals", (name, table, *part))) for part in parts)
+    return (originals_chunk(name, table, *part) for part in iter(originals.rows.snapshot().read, None))
 
 
 def _machine_chunks(snapshot: Any) -> Iterator[bytes]:

@@ -10,17 +10,18 @@ from .._codec._lineage import prefix_of
 from .._codec._migrations import TypeChanged
 from .._codec._values import decoder, encoder
 from .._errors import ConfigError, safe_repr
+from .._former.snapshots import read_chunks, todays_head
 from .._memory import is_half_used
 from .._runtime import runtime
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._stored_types import Upgrade, types_of, upgrade_of
-from ..objects._declarations import was_always_plain
 from ..objects._tables._kept import KeptValues
 from ..objects._tables._table import Table
 from ._builds._logged_types import later_builds
 from ._contents._catalog import Catalog
 from ._contents._fields import Fields, InitialFields, encode_migrated
 from ._contents._held import Held
+from ._former.unswitched import keeps_originals
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ._transactions._ledger import SavedLedger
 
@@ -46,8 +47,9 @@ class StagedSnapshot:
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
         self.has_mends, self.salt = False, b""
-        self.head: dict[str, Any] | None = None
-        """None if the snapshot is from a node without objects."""
+        self.head = todays_head({"nodes": {}})
+        self.has_objects = False
+        """False if the snapshot is from a node without objects. Its `head` names no entry then."""
         self.machine: Iterator[bytes] | None = None
         """The unread chunks, which belong to the application's state machine."""
         self.is_single_value = False
@@ -88,13 +90,13 @@ class StagedSnapshot:
         if _is(data, *_CHUNK):
             self.machine, self.is_single_value = iter([bytes(data)]), True
         elif (beginning := next(data, b"")).startswith(OBJECTS_MAGIC):
-            self.head = decoder(Any)(beginning[len(OBJECTS_MAGIC) :])
+            self.head, self.has_objects = todays_head(decoder(Any)(beginning[len(OBJECTS_MAGIC) :])), True
         else:
             self.machine = chain([beginning], data)
-        self.held = self._catalog.stage(catalog := (self.head or {}).get("catalog", {}))
+        self.held = self._catalog.stage(catalog := self.head["catalog"])
         self._targets = self._catalog.targets_with(self.held)
         self._tables += _tables_of(self._targets)
-        described, builds = ((self.head or {}).get("types", {}).get(part, {}) for part in ("own", "nodes"))
+        described, builds = self.head["types"]["own"], self.head["types"]["nodes"]
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}
         names |= {id(self._targets[name]): name for name in described if name in self._targets}
@@ -108,17 +110,17 @@ class StagedSnapshot:
                 name, target, upgrade_of(described.get(name), target._schema()), {}
             )
             later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
-            reader.links = (self.head or {}).get("originals", {}).get(name, {})
-            has_catalog = "held" in catalog or catalog.get("is_new", False)
-            reader.keeps_originals = has_catalog or not was_always_plain(target._schema())
+            reader.links = self.head["originals"].get(name, {})
+            has_catalog = "held" in catalog or catalog["is_new"]
+            reader.keeps_originals = keeps_originals(target._schema(), has_catalog=has_catalog)
             reader.may_drop = described.get(name) not in later
-        if self.head is not None:
+        if self.has_objects:
             yield from self._read_objects(data)
         for reader in self._readers.values():
             yield from reader.prepare_load()
 
     def _read_objects(self, chunks: Iterator[bytes]) -> Iterator[None]:
-        for content in map(decoder(Any), chunks):
+        for content in read_chunks(chunks):
             match content:
                 case ["object", name, alarm, changed]:
                     self._reader(name).alarm = alarm
@@ -129,7 +131,7 @@ class StagedSnapshot:
                         some = slice(start, start + _ROWS_AT_ONCE)
                         self._reader(name).read_rows(name, table, keys[some], values[some])
                         yield
-                case ["transactions", "history", "/originals", [name, table, keys, values]]:
+                case ["originals", name, table, keys, values]:
                     for start in range(0, len(keys), _ROWS_AT_ONCE):
                         some = slice(start, start + _ROWS_AT_ONCE)
                         self._reader(name).read_originals(table, keys[some], values[some])
@@ -141,8 +143,6 @@ class StagedSnapshot:
                     self.ledger.receipts.is_limited = False
                 case ["format 7", *salt]:
                     self.has_mends, self.salt = True, b"".join(salt)
-                case ["migrated" | "catalog"]:
-                    pass
                 case ["machine", is_single_value]:
                     self.machine, self.is_single_value = chunks, is_single_value
                     return
@@ -171,7 +171,6 @@ class _ObjectReader:
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
         self.keeps_originals = False
-        """False for the ready-made objects of a former release, whose dropped fields never return."""
         self.links: Mapping[str, Any] = {}
         """The shapes of the `Originals` of each table."""
         self._name = name

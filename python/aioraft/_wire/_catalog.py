@@ -30,8 +30,6 @@ _STAMP_FACTOR: Final = 16
 NAME_BYTES_MAX: Final = 220
 """Beside a longer name, the header of an entry has no room for a stamp."""
 
-TAGS_TABLE: Final = "(tagged values)"
-"""An empty table that marks, in a snapshot, an object whose values former releases would misread."""
 
 UNCHECKED: Final = 1
 """Added to a stamp, which is even, by a caller without types. Its host checks its values."""

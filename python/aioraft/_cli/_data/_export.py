@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 from aioraft import _core
 from aioraft._codec._json import to_json
 from aioraft._errors import RaftError
+from aioraft._former.notes import lists_class
+from aioraft._former.snapshots import read_chunks, todays_head
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
@@ -93,19 +95,17 @@ class _BackupObjects:
         """
         from aioraft._codec._values import decoder
         from aioraft._replica._snapshots import OBJECTS_MAGIC
-        from aioraft._wire._catalog import TAGS_TABLE
 
         from ._export_values import ExportedValues
 
-        decode = decoder(Any)
         first_chunk = next(chunks, b"")
         if not first_chunk.startswith(OBJECTS_MAGIC):
             raise CommandError(
                 f"{error_prefix} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED
             )
-        header = decode(first_chunk[len(OBJECTS_MAGIC) :])
+        header = todays_head(decoder(Any)(first_chunk[len(OBJECTS_MAGIC) :]))
         self._now = now_ns / 1e9
-        self._described: dict[str, bytes] = header.get("types", {}).get("own", {})
+        self._described: dict[str, bytes] = header["types"]["own"]
         self._changed_fields: dict[str, set[str]] = {}
         """The fields that do not have their initial values, by the names of their objects."""
         self.targets: dict[str, Replicated] = {}
@@ -113,7 +113,7 @@ class _BackupObjects:
         versions_by_name: dict[str, Any] = {}
         for versions in header["nodes"].values():
             versions_by_name |= versions
-        catalog = header.get("catalog", {})
+        catalog = header["catalog"]
         self._held = {name: ExportedValues(*it) for name, it in catalog.get("held", {}).items()}
         self.names = {*versions_by_name, *self._held} - {*catalog.get("dropped", ())}
         for name in sorted(self.names):
@@ -122,13 +122,11 @@ class _BackupObjects:
             else:
                 self._create_target(name, versions_by_name[name])
             self._fill(name, header["new"].get(name, {}))
-        for chunk in chunks:
-            match decode(chunk):
+        for chunk in read_chunks(chunks):
+            match chunk:
                 case ["object", name, _, fields]:
                     self._fill(name, fields)
                     self._changed_fields[name] = set(fields)
-                case ["rows", _, table, *_] if table == TAGS_TABLE:
-                    pass
                 case ["rows", name, table, keys, values]:
                     self._fill(name, {}, table)
                     if name in self.targets:
@@ -137,20 +135,16 @@ class _BackupObjects:
                     break
 
     def _create_target(self, name: str, versions: Any) -> None:
-        """Add the object `name` to `targets` if it is of a ready-made class.
-
-        The class is recognised by its commands: `versions` must list exactly those of one of its releases.
-        """
+        """Add the object `name` to `targets` if it is of a ready-made class, as its commands show."""
         from aioraft._codec._values import builtin
         from aioraft._wire._catalog import GENERATION
         from aioraft.objects._classes._methods import Methods
 
         # Each migration of a value's type lists all commands again, with higher versions.
         versions = {name: {at: it for at, it in known.items() if at < GENERATION} for name, known in versions.items()}
-        for kind_name, kind in KINDS.items():
-            target = ready_made_class(kind_name)()
-            now = Methods({"": target}).versions()[""]
-            if versions == {it: now[it] for it in now if it in versions or it not in kind.later_commands}:
+        for kind in KINDS:
+            target = ready_made_class(kind)()
+            if lists_class(versions, kind, Methods({"": target}).versions()[""]):
                 target._name = name
                 for table in getattr(target, "_value_tables", ()):
                     getattr(target, table)._read = builtin

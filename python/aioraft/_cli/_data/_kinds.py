@@ -54,8 +54,6 @@ class Kind:
     """Whether a second import of a line would add its item once more."""
     served_with: tuple[Any, ...] | None
     """Its type arguments in `aioraft serve`; None if that does not offer it."""
-    later_commands: tuple[str, ...] = ()
-    """The commands that it lacks on nodes of the first release. Its state is the same there."""
 
 
 def is_whole(value: object, least: int) -> bool:
@@ -158,7 +156,6 @@ KINDS: Final = {
         put=lambda row: ("put", row),
         put_many=lambda items: ("update", {"items": dict(items)}),
         served_with=(Any,),
-        later_commands=("increment", "delete_prefix", "replace"),
     ),
     "List": Kind(
         keys=("value",),
@@ -185,7 +182,6 @@ KINDS: Final = {
         typed=("put", {"value": 0}),
         appends=True,
         served_with=(Any,),
-        later_commands=("_put_exported", "_take_as"),
     ),
     "Set": Kind(
         keys=("value",),

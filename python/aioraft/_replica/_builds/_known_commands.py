@@ -114,7 +114,7 @@ class KnownCommands:
     def restore(self, saved: dict[str, Any], changed: Mapping[str, Iterable[str]]) -> None:
         """Replace everything by what a snapshot contains. `changed` has the fields that it stores of each object."""
         self.nodes, self._draws = saved["nodes"], (0, 0)
-        self.catalog.uses.restore(saved.get("catalog", {}), self.catalog.held, self.nodes)
+        self.catalog.uses.restore(saved["catalog"]["uses"], self.catalog.held)
         self.agreed.clear()
-        self.types.restore(saved.get("types", {}).get("nodes", {}))
-        self.initial_fields.restore(saved["new"], saved.get("types", {}).get("new", {}), changed)
+        self.types.restore(saved["types"]["nodes"])
+        self.initial_fields.restore(saved["new"], saved["types"]["new"], changed)

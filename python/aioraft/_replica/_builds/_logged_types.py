@@ -23,7 +23,7 @@ from ...objects._classes._stored_types import (
     types_of,
     upgrade_of,
 )
-from ...objects._declarations import was_always_plain
+from .._former.unswitched import keeps_originals
 
 if TYPE_CHECKING:
     from ...objects._classes._methods import Method
@@ -178,7 +178,7 @@ class LoggedTypes:
         own = self.own[method.target._name]
         later = later_builds(self._builds.get(method.target._name, {}), node, own)
         later = [it for it in later if upgrade_of(it, schema).takes_other_values(method.key)]
-        tables = schema.tables if has_catalog or not was_always_plain(schema) else ()
+        tables = schema.tables if keeps_originals(schema, has_catalog=has_catalog) else ()
         richer = {table: shape for it in reversed(upgrades) for table in tables if (shape := it.richer_rows(table))}
         if refusal is None and not conversions and not later and not richer:
             return decode

@@ -36,8 +36,8 @@ from .._contents._held import Held
 from .._contents._lookup import Lookup
 from .._contents._own_classes import why_no_heir, why_unreadable
 from .._contents._trials import Trial
-from .._contents._views import ViewSignature
 from .._site import CopySite
+from .._views import ViewSignature
 from ._field_changes import FieldChanges
 from ._known_commands import KnownCommands
 
@@ -91,7 +91,7 @@ class Registrar:
         site = self._site
         if site.node_core.stopped is None:
             is_unswitched = self.has_caught_up and site.core.stopped is None and bool(self._catalog.unswitched)
-            site.catalogs.report(site.node_core, self._needs_switch, is_unswitched=is_unswitched)
+            site.catalogs.unswitched.report(site.node_core, self._needs_switch, is_unswitched=is_unswitched)
 
     def _needs_switch(self) -> bool:
         if all(map(self.is_awaited, self._catalog.unswitched)):

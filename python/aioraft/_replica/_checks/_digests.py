@@ -10,12 +10,12 @@ from zlib import crc32
 from ..._codec._offsets import in_utc
 from ..._codec._shapes import form, shape_of
 from ..._codec._values import has_floats
+from ..._former.digests import revision_of
 from ..._state_machine import StateMachine
 from ...objects._classes._replicated import Replicated, Schema
 from ...objects._classes._stored_types import types_of
 from .._contents._fields import Fields
 from ._comparison import Digests, value_digest
-from ._replay import REVISED
 
 __all__ = ["ObjectDigests"]
 
@@ -97,9 +97,8 @@ def _may_gain_floats(schema: Schema, name: str) -> bool:
 @functools.cache
 def _form(schema: Schema, name: str, *, is_check: bool) -> int:
     """Digests are comparable if this is equal. A migration of the class may change a value and keep its type."""
-    shape = shape_of(schema.hints[name])
-    # Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
-    is_revised = shape.has_hooks or any(part.has_hidden_fields for part in shape.walk())
-    is_revised |= not is_check and _may_gain_floats(schema, name)
+    revision = revision_of(
+        shape_of(schema.hints[name]), compares_floats=not is_check and _may_gain_floats(schema, name)
+    )
     vouched = crc32(" ".join(types_of(schema).vouched.get(name, ())).encode())
-    return (form(schema.hints[name]) ^ vouched) + types_of(schema).version - 1 + is_revised * REVISED
+    return (form(schema.hints[name]) ^ vouched) + types_of(schema).version - 1 + revision

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
 from ..._errors import WrongLoopError
+from ..._former.digests import parts_for_check, parts_in_check
 from ..._runtime import runtime
 from ..._runtime._pacing import UNREACHABLE_INDEX, JobQueue
 
@@ -27,11 +28,8 @@ if TYPE_CHECKING:
     from ..._core import Core
     from ._comparison import Digests, StateComparison
 
-__all__ = ["REVISED", "CheckSchedule", "ReplayCheck"]
+__all__ = ["CheckSchedule", "ReplayCheck"]
 
-REVISED: Final = 2**40
-"""Added to the number of a part's type if former releases have another digest for the same commands. A check has these
-parts under a key that those releases ignore, since they would take them for changed types."""
 
 _CHECK_PAUSE_S: Final = 0.5
 """From a change of the state to its check, unless checks take long."""
@@ -199,8 +197,7 @@ class ReplayCheck:
         check = json.loads(stored)
         start = min(self._starts)
         ours, _ = self._digests()
-        parts: Digests = check.get("parts", {}) | check.get("revised", {})
-        theirs = {part: it for part, it in parts.items() if part not in ours or ours[part][0] != it[0] + REVISED}
+        theirs = parts_in_check(check, ours)
         # The digest of a part changes with its declared type.
         comparable = [part for part in sorted(theirs) if part in ours and ours[part][0] == theirs[part][0]]
         describe = self._machine.copies.describe_part
@@ -277,8 +274,7 @@ class ReplayCheck:
             keep = [start for start in sorted(self._starts) if start < durable][-1:]
             self._starts = {start: at for start, at in self._starts.items() if start >= durable or start in keep}
         check = {
-            "parts": {part: digest for part, digest in parts.items() if digest[0] < REVISED},
-            "revised": {part: digest for part, digest in parts.items() if digest[0] >= REVISED},
+            **parts_for_check(parts),
             "complete": self.is_complete and bool(parts),
             "results": {start: self._results_since(start, results) for start in self._starts},
             "spans": {start: round(self._changed_at_s - first_s, 1) for start, first_s in self._first_changes.items()},

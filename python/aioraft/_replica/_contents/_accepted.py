@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import functools
 import zlib
-from collections.abc import Container, Mapping
+from collections.abc import Container
 from typing import Any, Final
 
 from ..._codec._defaults import without_moments
+from ..._former.notes import ANY_DEFAULTS
 from ..._wire._catalog import Declaration
 from ..._wire._notes import Note
-from ._held import Held
 
 __all__ = ["AcceptedBuilds", "digest_of_defaults"]
 
 _VARIANTS_MAX: Final = 3
 """A shape that has run with so many sets of defaults may have others in every process. All are accepted then."""
-
-_UNKNOWN: Final = -1
-"""The digest of a build under format 6, which may have had any defaults."""
 
 
 @functools.lru_cache(1024)
@@ -45,11 +42,11 @@ class AcceptedBuilds:
 
     def _accepts(self, name: str, stamp: int, digest: int) -> bool:
         known = self._digests.get(name, {}).get(stamp, ())
-        return digest in known or _UNKNOWN in known or len(known) >= _VARIANTS_MAX
+        return digest in known or ANY_DEFAULTS in known or len(known) >= _VARIANTS_MAX
 
     def judged(self, name: str) -> list[int]:
         """Return the stamps that nodes have run since format 7, and not before."""
-        return [stamp for stamp, digests in self._digests.get(name, {}).items() if _UNKNOWN not in digests]
+        return [stamp for stamp, digests in self._digests.get(name, {}).items() if ANY_DEFAULTS not in digests]
 
     def last_of(self, name: str, node: int) -> int | None:
         """Return the stamp of a node's last accepted build."""
@@ -63,10 +60,10 @@ class AcceptedBuilds:
 
     def receive(self, note: Note) -> None:
         for name, (stamp, _) in note.get("stamps", {}).items():
-            digest = note.get("defaults", {}).get(name, _UNKNOWN)
+            digest = note.get("defaults", {}).get(name, ANY_DEFAULTS)
             self._claims.setdefault(name, {})[note["node"]] = stamp, digest
-            if digest == _UNKNOWN:
-                self._digests.setdefault(name, {})[stamp] = [_UNKNOWN]
+            if digest == ANY_DEFAULTS:
+                self._digests.setdefault(name, {})[stamp] = [ANY_DEFAULTS]
             self._settle(name)
 
     def accept(self, name: str, declaration: Declaration) -> None:
@@ -90,13 +87,5 @@ class AcceptedBuilds:
     def save(self) -> Any:
         return self._digests, self._running, self._claims
 
-    def restore(
-        self, saved: Any, held: Mapping[str, Held], stamps: Mapping[int, Mapping[str, tuple[int, int]]]
-    ) -> None:
-        """`saved` is None in a snapshot of format 6."""
-        if saved is not None:
-            self._digests, self._running, self._claims = saved
-            return
-        self._digests = {name: {stamp: [_UNKNOWN] for stamp in it.lineage.numbers} for name, it in held.items()}
-        self._running = {name: {node: it[name][0] for node, it in stamps.items() if name in it} for name in held}
-        self._claims = {}
+    def restore(self, saved: Any) -> None:
+        self._digests, self._running, self._claims = saved

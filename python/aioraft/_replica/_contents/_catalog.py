@@ -15,7 +15,8 @@ from ..._errors import ConfigError
 from ..._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Mend, Registration
 from ..._wire._notes import Note
 from ...objects._classes._replicated import Replicated, schema_of
-from ...objects._declarations import declaration_of, held_class, is_plain, was_always_plain
+from ...objects._declarations import declaration_of, held_class, is_plain
+from .._former.unswitched import shared_decoded
 from ._accepted import AcceptedBuilds
 from ._fields import InitialFields, read_fields
 from ._held import Held, link_of
@@ -27,16 +28,6 @@ __all__ = ["Catalog", "has_rows"]
 
 def has_rows(target: Replicated) -> bool:
     return any(getattr(target, table) for table in target._schema().tables)
-
-
-def _shared_decoded(declared: Mapping[str, Replicated]) -> set[str]:
-    """Return the objects that another one refers to, and whose values format 6 has decoded for that one's commands."""
-    referred = {id(value) for it in declared.values() for value in vars(it).values()}
-    return {
-        name
-        for name, it in declared.items()
-        if id(it) in referred and hasattr(it, "_value_tables") and not was_always_plain(it._schema())
-    }
 
 
 class Catalog:
@@ -59,7 +50,7 @@ class Catalog:
         """Whether no former release has written into the log."""
         names = Counter(map(id, declared.values()))
         self._with_one_name = {name: it for name, it in declared.items() if names[id(it)] == 1}
-        shared = _shared_decoded(declared)
+        shared = shared_decoded(declared)
         self.plain: dict[str, Declaration] = {
             name: declaration
             for name, it in self._with_one_name.items()
@@ -239,13 +230,13 @@ class Catalog:
 
     def restore(self, saved: Mapping[str, Any], held: dict[str, Held]) -> None:
         before, changed = dict(self.targets), {*self.held, *held, *self.dropped, *saved.get("dropped", ())}
-        self.is_new, self.is_in_use, self.stamps = saved.get("is_new", False), "held" in saved, saved.get("stamps", {})
+        self.is_new, self.is_in_use, self.stamps = saved["is_new"], "held" in saved, saved["stamps"]
         self.limits, self.noted_at = saved.get("limits", {}), saved.get("noted_at", 0)
         for name, it in (*self.held.items(), *held.items()):
             it.set_limits(Limits(*saved.get("caches", {}).get(name, NO_LIMITS)))
         for name, members in saved.get("members", {}).items():
             held[name].update(held[name].lineage, tuple(members))
-        self.accepted.restore(saved.get("accepted"), held, self.stamps)
+        self.accepted.restore(saved["accepted"])
         self.held, self.dropped = held, set(saved.get("dropped", ()))
         self._update_targets()
         for name in sorted(changed):

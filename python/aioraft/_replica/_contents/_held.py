@@ -15,8 +15,8 @@ from ...objects._classes._replicated import Replicated, Schema, schema_of
 from ...objects._declarations import declaration_of, held_class, key_hint, value_hint
 from ...objects._tables._kept import KeptValues, value_in
 from ...objects._tables._table import Table
-from ._former_callers import FormerView
-from ._views import UntypedView, View
+from .._former.callers import FormerView
+from .._views import UntypedView, View
 
 __all__ = ["Held", "link_of"]
 

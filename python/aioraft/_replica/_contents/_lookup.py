@@ -19,10 +19,10 @@ from ...objects._classes._methods import Method, Methods
 from ...objects._classes._replicated import Replicated
 from ...objects._classes._signature import Signature
 from ...objects._classes._stored_types import types_of
+from .._views import View, ViewSignature
 from ._catalog import Catalog, has_rows
 from ._held import Held, link_of
 from ._own_classes import check_caller, decoding
-from ._views import View, ViewSignature
 
 __all__ = ["Lookup", "ObjectGoneError", "name_in", "unknown_method_error"]
 

@@ -5,11 +5,11 @@ No entry depends on this. Format 6 leaves it out of its snapshots, so the rows o
 
 from __future__ import annotations
 
-import zlib
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Mapping
 from typing import Any, Final
 
-from ..._wire._notes import Note, Versions
+from ..._former.notes import digest_of_commands
+from ..._wire._notes import Note
 from ...objects._classes._replicated import Replicated
 from ._held import Held
 
@@ -24,10 +24,6 @@ def _uses_of(held: Held | None) -> list[str]:
     return sorted({*getattr(target, "_catalog_uses", ()), *by_rows})
 
 
-def _digest(commands: Iterable[str]) -> int:
-    return zlib.crc32(" ".join(sorted(commands)).encode())
-
-
 class Uses:
     def __init__(self) -> None:
         self._accepted: set[tuple[str, int]] = set()
@@ -38,7 +34,7 @@ class Uses:
     def receive(self, note: Note, held: Mapping[str, Held], plain_before: Container[str] | None) -> None:
         """`plain_before` is from the same node's previous note, if there is one."""
         for name, commands in note["knows"].items():
-            found = name, _digest(commands)
+            found = name, digest_of_commands(commands)
             if not note.get("heeds_uses"):
                 if name not in note.get("stamps", ()):
                     self._former.add(found)
@@ -49,7 +45,9 @@ class Uses:
                 self._former.discard(found)  # it would admit a class with a new field, which has the same commands
 
     def why_refused(self, name: str, held: Held, heir: Replicated) -> str | None:
-        if (name, _digest(heir._schema().listed)) in self._accepted | self._former or not (uses := _uses_of(held)):
+        if (name, digest_of_commands(heir._schema().listed)) in self._accepted | self._former or not (
+            uses := _uses_of(held)
+        ):
             return None
         return (
             f"{name!r} would lose what the application uses: {', '.join(uses)}. A {held.kind} with commands or fields "
@@ -62,13 +60,8 @@ class Uses:
         used = {name: found for name, it in sorted(held.items()) if (found := _uses_of(it))}
         return {"accepted": sorted(self._accepted), "former": sorted(self._former), "used": used}
 
-    def restore(self, saved: Mapping[str, Any], held: Mapping[str, Held], nodes: Mapping[int, Versions]) -> None:
-        """`saved` is the whole catalog of a snapshot."""
-        own = saved.get("uses", {})
-        self._accepted = {(name, digest) for name, digest in own.get("accepted", ())}
-        self._former = {(name, digest) for name, digest in own.get("former", ())}
-        for node, knows in () if own else nodes.items():
-            plain = saved.get("stamps", {}).get(node, ())
-            self._former |= {(name, _digest(it)) for name, it in knows.items() if name not in plain}
+    def restore(self, saved: Mapping[str, Any], held: Mapping[str, Held]) -> None:
+        self._accepted = {(name, digest) for name, digest in saved["accepted"]}
+        self._former = {(name, digest) for name, digest in saved["former"]}
         for name, it in held.items():
-            vars(it.target)["_catalog_uses"] = tuple(own.get("used", {}).get(name, ()))
+            vars(it.target)["_catalog_uses"] = tuple(saved["used"].get(name, ()))

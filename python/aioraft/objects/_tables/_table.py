@@ -8,11 +8,12 @@ from itertools import islice
 from typing import Any, Final, TypeVar
 
 from ..._codec._derived import Deriver, deriver_of
-from ..._codec._offsets import UtcDigest, UtcListDigest, in_utc, row_number
+from ..._codec._offsets import in_utc, row_number
 from ..._codec._shapes import shape_of
 from ..._codec._values import decoder, has_floats, writer
 from ..._core import RowParts, Rows
 from ..._errors import ConfigError
+from ..._former.digests import UtcDigest, UtcListDigest
 from ._history import History
 from ._kept import KeptValues, value_in
 from ._originals import Originals

@@ -12,21 +12,21 @@ import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Union, cast
 
-from ..._codec._lineage import NIL, Lineage, is_tagged, prefix_of, split, tagged
-from ..._codec._losses import SCALARS, losses
-from ..._codec._lowering import unchanged
-from ..._codec._shapes import Shape
-from ..._codec._translation import WHOLE, Manner, Misfit, NeedsReader
-from ..._codec._values import builtin, decoder, encoder, raw, trusting_writer
-from ..._wire._outcomes import Encoded
-from ...objects._classes._replicated import Schema
-from ...objects._classes._signature import Signature
-from ...objects._collections._numbers import Numbers
-from ...objects._collections._ready_made import Set
-from ...objects._collections._unknown_keys import MembersSignature
-from ...objects._collections._value_signature import ENVELOPE, Envelope, ValueSignature, each_value
-from ...objects._declarations import declaration_of
-from ...objects._tables._kept import TOKEN, unreadable_error
+from .._codec._lineage import NIL, Lineage, is_tagged, prefix_of, split, tagged
+from .._codec._losses import SCALARS, losses
+from .._codec._lowering import unchanged
+from .._codec._shapes import Shape
+from .._codec._translation import WHOLE, Manner, Misfit, NeedsReader
+from .._codec._values import builtin, decoder, encoder, raw, trusting_writer
+from .._wire._outcomes import Encoded
+from ..objects._classes._replicated import Schema
+from ..objects._classes._signature import Signature
+from ..objects._collections._numbers import Numbers
+from ..objects._collections._ready_made import Set
+from ..objects._collections._unknown_keys import MembersSignature
+from ..objects._collections._value_signature import ENVELOPE, Envelope, ValueSignature, each_value
+from ..objects._declarations import declaration_of
+from ..objects._tables._kept import TOKEN, unreadable_error
 
 __all__ = ["UntypedView", "View", "ViewSignature"]
 

@@ -10,7 +10,7 @@ from ..._codec._pairing import is_map, member_of, over_parts
 from ..._codec._shapes import TAG, UNSET_KEY, Shape
 from ..._codec._translation import Manner
 from ..._codec._values import builtin, encoder
-from ._views import UntypedView
+from .._views import UntypedView
 
 __all__ = ["FormerView"]
 
