@@ -51,11 +51,6 @@ class FieldChanges:
             raise TypeError(f"{refusal}; nothing was sent")
         self._warn_once(f"in a client, {problem}")
 
-    def refusal_in_group(self, name: str, stamp: int) -> str | None:
-        """A group's node goes on, so its calls are refused. Also its queries, which would return the wrong default."""
-        held = self._catalog.held[name]
-        return self.refusal(name, held) if self._site.is_group and held.own and held.own.stamp == stamp else None
-
     def _unclear(
         self,
         name: str,
@@ -109,8 +104,8 @@ class FieldChanges:
         noted, lineage = self._known.nodes, held.lineage
         if not lineage.removing or held.kind not in _OVERWRITING or not noted.keys() >= {*self._serving()}:
             return ()
-        users = [self._catalog.stamps.get(it, {}) for it in self._site.members() if name in noted.get(it, ())]
-        numbers = {lineage.numbers.get(it.get(name, (0, 0))[0], -1) for it in users}
+        users = [it for it in self._site.members() if name in noted.get(it, ())]
+        numbers = {lineage.numbers.get(self._catalog.stamp_on(it, name), -1) for it in users}
         return tuple(sorted(numbers)) if numbers <= lineage.removing else ()
 
     # Warnings
@@ -130,7 +125,7 @@ class FieldChanges:
         """A refusal would keep a class in its union for ever: some member has it until the last one is replaced."""
         lineage = held.with_shapes(self._lookup.path(held, own))
         for node in self._serving():
-            if (writer := lineage.numbers.get(self._catalog.stamps.get(node, {}).get(name, (0, 0))[0])) is not None:
+            if (writer := lineage.numbers.get(self._catalog.stamp_on(node, name))) is not None:
                 for missing in lineage.translation((writer,), lineage.numbers[own.stamp]).missing_classes:
                     self._warn_once(
                         f"other members may still add a {missing} to {name!r}, which this build cannot read: unless "

@@ -53,13 +53,8 @@ Serving: TypeAlias = Callable[[], list[int]]
 
 class Registrar:
     def __init__(self, site: CopySite, known: KnownCommands, lookup: Lookup, serving: Serving) -> None:
-        self._site, self._known, self._catalog, self._lookup, self._serving = (
-            site,
-            known,
-            known.catalog,
-            lookup,
-            serving,
-        )
+        self._site, self._known, self._catalog = site, known, known.catalog
+        self._lookup, self._serving = lookup, serving
         self._fields = FieldChanges(site, known, lookup, serving)
         self._proposed: dict[bytes, asyncio.Future[Any]] = {}
         self._trials: dict[str, Trial] = {}
@@ -68,11 +63,8 @@ class Registrar:
         self._too_large: ProposalTooLargeError | None = None
         self.has_caught_up = False
         """Whether this run's note is applied. Before that, the catalog may be outdated."""
-        lookup.is_awaited, lookup.members, lookup.refusal = self.is_awaited, site.members, self._fields.refusal_in_group
-        lookup.judge_client = self._fields.judge_client
-        if site.is_group:
-            lookup.relatives = site.catalogs.lineages
-        else:
+        lookup.attach(self, site.catalogs.lineages if site.is_group else ())
+        if not site.is_group:
             site.catalogs.is_new = self._is_new
         self.share()
 
@@ -109,12 +101,25 @@ class Registrar:
     def is_awaited(self, name: str) -> bool:
         """Whether an object of this build is empty, and is to enter the catalog before its first command."""
         catalog = self._catalog
-        if name not in catalog.plain or name in catalog.held or self._too_large or has_rows(catalog.targets[name]):
+        if self._too_large or not catalog.may_enter(name):
             return False
         others = [
             it for it, knows in self._known.nodes.items() if name in knows and name not in catalog.stamps.get(it, ())
         ]
         return self._is_wanted() is not False and not (others and self._site.members().keys() & others)
+
+    def running_stamps(self, name: str) -> set[int]:
+        return {self._catalog.stamp_on(node, name) for node in self._site.members()}
+
+    def judge_client(self, name: str, declaration: Declaration) -> None:
+        self._fields.judge_client(name, declaration)
+
+    def refusal_in_group(self, name: str, stamp: int) -> str | None:
+        """A group's node goes on, so its calls are refused. Also its queries, which would return the wrong default."""
+        held = self._catalog.held[name]
+        return (
+            self._fields.refusal(name, held) if self._site.is_group and held.own and held.own.stamp == stamp else None
+        )
 
     def strays(self) -> list[str]:
         """Return the objects with rows that are outside of the catalog, though the log needs no switch, and all members
@@ -126,11 +131,7 @@ class Registrar:
         return [
             name
             for name in catalog.unswitched
-            if has_rows(catalog.targets[name])
-            and all(
-                catalog.stamps.get(node, {}).get(name, (0, 0))[0] == catalog.plain[name].stamp
-                for node in self._site.members()
-            )
+            if has_rows(catalog.targets[name]) and self.running_stamps(name) <= {catalog.plain[name].stamp}
         ]
 
     # Commands
@@ -146,7 +147,7 @@ class Registrar:
         if stamp >= STAMP_MIN and stamp not in (held := self._catalog.held[name]).lineage.numbers:
             self._request_shape(name, held, stamp)
             return [self._site.id]
-        if self.has_caught_up and (refusal := self._fields.refusal_in_group(name, stamp)) is not None:
+        if self.has_caught_up and (refusal := self.refusal_in_group(name, stamp)) is not None:
             raise FatalError(refusal, False)
         return (behind := self.behind(method)) and [node for node in self._serving() if node in behind]
 
@@ -182,11 +183,11 @@ class Registrar:
 
     def _still_plain(self, name: str) -> list[int]:
         """Return the members that could not take an object out of the catalog."""
-        stamps, numbers = self._catalog.stamps, self._catalog.held[name].lineage.numbers
+        numbers = self._catalog.held[name].lineage.numbers
         return [
             node
             for node in self._serving()
-            if name not in self._known.nodes.get(node, ()) or stamps.get(node, {}).get(name, (0, 0))[0] in numbers
+            if name not in self._known.nodes.get(node, ()) or self._catalog.stamp_on(node, name) in numbers
         ]
 
     def _request_shape(self, name: str, held: Held, stamp: int) -> None:
@@ -341,8 +342,7 @@ class Registrar:
 
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
         for node in self._serving():
-            stamp, _ = self._catalog.stamps.get(node, {}).get(name, (0, 0))
-            if (problem := held.why_writes_misread(lineage, stamp)) is not None:
+            if (problem := held.why_writes_misread(lineage, self._catalog.stamp_on(node, name))) is not None:
                 return f"this build could not read what the build of node {node} writes to {name!r}: {problem}"
         return None
 

@@ -83,6 +83,14 @@ class Catalog:
     def unswitched(self) -> list[str]:
         return [name for name in self.plain if name not in self.held]
 
+    def may_enter(self, name: str) -> bool:
+        """Whether an object of this build is outside, and needs no switch because it is empty."""
+        return name in self.plain and name not in self.held and not has_rows(self.targets[name])
+
+    def stamp_on(self, node: int, name: str) -> int:
+        """Return the stamp with which a member declares an object; 0 if its note has none."""
+        return self.stamps.get(node, {}).get(name, (0, 0))[0]
+
     def widest_limits(self, name: str, members: Iterable[int]) -> Limits:
         """A cache drops nothing that the build of some member would keep (rule E11)."""
         limits = self.own_limits.get(name, NO_LIMITS)
@@ -110,7 +118,7 @@ class Catalog:
         for name, held in self.held.items():
             if name in note["knows"]:
                 held.set_limits(held.limits.widened(limits.get(name, NO_LIMITS)))
-                held.add_member(stamps.get(name, (0, 0))[0])
+                held.add_member(self.stamp_on(note["node"], name))
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Container, Iterable
+from typing import Final, Protocol
 
 from ..._codec._descent import mended
 from ..._codec._keys import why_keys_misread
@@ -20,7 +20,7 @@ from ...objects._classes._replicated import Replicated
 from ...objects._classes._signature import Signature
 from ...objects._classes._stored_types import types_of
 from .._views import View, ViewSignature
-from ._catalog import Catalog, has_rows
+from ._catalog import Catalog
 from ._held import Held, link_of
 from ._own_classes import check_caller, decoding
 
@@ -55,6 +55,15 @@ def _declaration_of(held: Held, link: Link) -> Declaration:
     return Declaration(held.kind, held.keys, link.stamp, described, link.generation)
 
 
+class Judge(Protocol):
+    """What only a running copy knows: the `Registrar`."""
+
+    def is_awaited(self, name: str) -> bool: ...
+    def running_stamps(self, name: str) -> Container[int]: ...
+    def judge_client(self, name: str, declaration: Declaration) -> None: ...
+    def refusal_in_group(self, name: str, stamp: int) -> str | None: ...
+
+
 class Lookup:
     def __init__(self, catalog: Catalog, methods: Methods) -> None:
         """`methods` are those of this build's classes, which run for the objects outside of the catalog."""
@@ -64,16 +73,17 @@ class Lookup:
         self._commands: dict[bytes, Method] = {}
         self._queries: dict[tuple[str, str, int], tuple[Replicated, Signature]] = {}
         self._own_queries: dict[tuple[str, str], Signature] = {}
-        self.relatives: dict[Lineage, None] = {}
+        self.relatives: Iterable[Lineage] = ()
         """The lineages of this node's other groups."""
-        self.is_awaited: Callable[[str], bool] = lambda name: (
-            name in catalog.unswitched and not has_rows(catalog.targets[name])
-        )
-        """Whether an object outside of the catalog is empty, and about to enter it."""
-        self.members: Callable[[], Iterable[int]] = tuple
-        self.refusal: Callable[[str, int], str | None] = lambda name, stamp: None
-        self.judge_client: Callable[[str, Declaration], None] = lambda name, declaration: None
+        self._judge: Judge | None = None
         self.wrap_query: Callable[[Replicated, str, Signature], Signature] = lambda target, query, signature: signature
+
+    def attach(self, judge: Judge, relatives: Iterable[Lineage]) -> None:
+        self._judge, self.relatives = judge, relatives
+
+    def is_awaited(self, name: str) -> bool:
+        """Whether an object outside of the catalog is empty, and about to enter it."""
+        return self._catalog.may_enter(name) if self._judge is None else self._judge.is_awaited(name)
 
     def forget(self) -> None:
         """The catalog has changed."""
@@ -142,8 +152,8 @@ class Lookup:
             return declaration.stamp + is_untyped * UNCHECKED if is_open else declaration.generation
         if is_untyped and declaration.kind == held.kind:
             return held.usual.stamp + UNCHECKED
-        if held.matches(declaration) and declaration != held.own:
-            self.judge_client(name, declaration)
+        if self._judge is not None and held.matches(declaration) and declaration != held.own:
+            self._judge.judge_client(name, declaration)
         if declaration.stamp in (*held.lineage.numbers, held.usual.stamp):
             return declaration.stamp
         lineage = held.with_shapes(self.path(held, declaration))
@@ -174,10 +184,13 @@ class Lookup:
 
     def _before_removal(self, held: Held, declaration: Declaration) -> list[Declaration]:
         """Return another parent for a shape that has a field which a canary has removed, and a member still uses."""
-        if declaration.stamp in held.lineage.numbers or held.current not in held.lineage.removing:
+        if (
+            self._judge is None
+            or declaration.stamp in held.lineage.numbers
+            or held.current not in held.lineage.removing
+        ):
             return []
-        lineage, stamps = held.lineage.mended(), self._catalog.stamps
-        running = {stamps.get(node, {}).get(held.target._name, (0, 0))[0] for node in self.members()}
+        lineage, running = held.lineage.mended(), self._judge.running_stamps(held.target._name)
         for number, link in enumerate(lineage.links):
             if link.stamp in running and lineage.extended(link_of(declaration, number)).takes_back(held.current):
                 return [_declaration_of(held, link)]
@@ -251,7 +264,7 @@ class Lookup:
         target, held = self.target(name), self._catalog.held.get(name)
         signature, is_lasting = target._schema().queries.get(query), generation < STAMP_MIN
         if held is not None and signature is not None:
-            if (refusal := self.refusal(name, generation)) is not None:
+            if self._judge is not None and (refusal := self._judge.refusal_in_group(name, generation)) is not None:
                 raise ConfigError(refusal)
             view = self._view(name, held, generation, held.usual.stamp)
             is_own = getattr(target.__class__, query) is not getattr(held.schema.cls, query, None)
