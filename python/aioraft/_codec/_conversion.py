@@ -21,15 +21,16 @@ from ._migrations import Migrations, TypeChanged, base_with_migration
 from ._pairing import (
     Place,
     Step,
+    by_member,
     change_message,
     counterpart,
     is_map,
     may_fit,
-    member_of,
     moved_members,
+    namesake,
     over_parts,
     over_records,
-    part_of,
+    paired_parts,
     remedy_for,
     remedy_for_added,
     swap_message,
@@ -40,7 +41,7 @@ from ._stored_fields import Showing, as_subclass, with_beyond, without_shown
 from ._traits import declared_fields, traits_in
 from ._values import builtin, checked_decoder, encoder, writer
 
-__all__ = ["Conversion", "first_version_of", "migrate", "newer_version_message"]
+__all__ = ["Conversion", "first_version_of", "migrate", "migrate_type", "newer_version_message"]
 
 
 def first_version_of(shape: Shape) -> Shape:
@@ -84,7 +85,7 @@ class Conversion:
         self._new, self._what, self._named, self._is_sure = new, what, named, is_sure
         self._is_loose = is_loose
         self._steps: dict[tuple[Shape, Shape | None, bool], Step] = {}
-        self._checked: set[Callable[[Any], Any]] = set()
+        self._checked: set[Step] = set()
         self._step = self._plan(old, new, (what, None), is_loose=is_loose)
 
     @property
@@ -120,9 +121,7 @@ class Conversion:
 
     def _plan(self, old: Shape, new: Shape | None, place: Place, *, is_loose: bool) -> Step:
         if is_loose and old.kind != "union":
-            members = [] if new is None else new.members
-            same = (it for it in members if it.kind == old.kind and old.name in ("", it.name))
-            new = next(same, self._named.get(old.name))
+            new = namesake(old, new, self._named)
             is_loose = new is None or not new.name
         key = old, new, is_loose
         if key not in self._steps:
@@ -133,13 +132,13 @@ class Conversion:
     def _plan_pair(self, old: Shape, new: Shape | None, place: Place, *, is_loose: bool) -> Step:
         if new is None or is_loose:
             if old.kind == "union":
-                return _by_member(old, {it: self._plan(it, new, place, is_loose=True) for it in old.members})
+                return by_member(old, {it: self._plan(it, new, place, is_loose=True) for it in old.members})
             return self._plan_parts(old, new, place, is_loose=True)
         if old.kind == "Any" and new.kind != "Any":
             self._doubts.append(change_message(old, new, place))
             return self._plan(first_version_of(new), new, place, is_loose=False)
         if old.kind == "union" or new.kind == "union":
-            return _by_member(old, {it: self._plan_member(old, it, new, place) for it in old.members})
+            return by_member(old, {it: self._plan_member(old, it, new, place) for it in old.members})
         if new.version != old.version and not self._is_sure:
             return unchanged
         if new.version > old.version:
@@ -216,8 +215,7 @@ class Conversion:
 
     def _plan_parts(self, old: Shape, new: Shape | None, place: Place, *, is_loose: bool) -> Step:
         steps: dict[str, Step] = {}
-        for position, (key, part) in enumerate(old.parts.items()):
-            new_part = None if new is None else part_of(new, old, key, position)
+        for key, (part, new_part) in paired_parts(old, new).items():
             if new is not None and old.name and new.is_record:
                 place = f"{new.name}.{key}", new
             steps[key] = self._plan(part, new_part, place, is_loose=is_loose or new_part is None)
@@ -244,15 +242,7 @@ class Conversion:
                     replaced |= value
                 showing = Showing(value, listed, is_exact=version == old.version)
                 is_last = is_outermost and version + 1 == new.version
-                result = migrate(
-                    showing,
-                    new.name,
-                    new.migrations,
-                    version,
-                    self._checked,
-                    is_secret=new.has_secrets,
-                    is_last=is_last,
-                )
+                result = migrate_type(showing, new, version, self._checked, is_last=is_last)
                 if is_record and is_map(result) and (base := base_with_migration(new.cls, version + 1)) is not None:
                     result = as_subclass(result, value, shape_of(base), new)
                 value, shown = result, shown | showing.keys
@@ -283,8 +273,8 @@ class Conversion:
             self._doubts.append(
                 f"the declaration of {new} has changed: {remedy_for(place[1] if not new.name else new)}"
             )
-        if new.kind == "enum":
-            return self._plan_enum_check(old, new)
+        if new.kind == "enum" and (moved := moved_members(old, new)) is not None and self._is_sure:
+            return [self._refuse(*moved)]
         return self._plan_field_checks(old, new) if new.is_record else []
 
     def _plan_field_checks(self, old: Shape, new: Shape) -> list[Step]:
@@ -332,10 +322,6 @@ class Conversion:
                 checks.append(self._refuse(message, functools.partial(_lacks, key)))
         return checks
 
-    def _plan_enum_check(self, old: Shape, new: Shape) -> list[Step]:
-        found = moved_members(old, new)
-        return [self._refuse(*found)] if found is not None and self._is_sure else []
-
     def _refuse(self, message: str, applies: Callable[[Any], bool], *, sure: bool = True) -> Step:
         """Return a step that refuses the values to which a change `applies`. Unless `sure`, there may be none."""
         self._has_steps = True
@@ -354,7 +340,7 @@ def migrate(
     name: str,
     migrations: Migrations,
     version: int,
-    checked: set[Any],
+    checked: set[Step],
     *,
     is_secret: bool,
     is_last: bool,
@@ -385,6 +371,10 @@ def migrate(
         with contextlib.suppress(TypeError, ValueError, OverflowError):  # a hidden value does not fit its new place
             showing.add_moved(result, builtin(_encode_result(listing.call(function))))
     return result
+
+
+def migrate_type(showing: Showing, own: Shape, version: int, checked: set[Step], *, is_last: bool) -> Any:
+    return migrate(showing, own.name, own.migrations, version, checked, is_secret=own.has_secrets, is_last=is_last)
 
 
 def _failure(error: Exception) -> str:
@@ -442,13 +432,3 @@ def _labelling(step: Step, member: Shape, label: str) -> Step:
         return {TAG: label, VALUE_KEY: value}
 
     return labelled
-
-
-def _by_member(union: Shape, steps: dict[Shape, Step]) -> Step:
-    """Return the step that passes each value to the step of its member."""
-
-    def step(value: Any) -> Any:
-        member, bare = member_of(union, value)
-        return value if member is None else steps[member](bare)
-
-    return step if union.kind == "union" else steps[union]

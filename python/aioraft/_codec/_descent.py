@@ -14,7 +14,7 @@ import hashlib
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ._pairing import counterpart, is_map, part_of
+from ._pairing import counterpart, is_map, paired_parts
 from ._shapes import Origin, Past, Shape, dump, load
 from ._traits import add_traits, traits_in
 from ._values import builtin, encoder
@@ -154,7 +154,7 @@ def matching_records(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
                 yield one, other
             parts = [(one.parts[stored], other.parts[key]) for stored, key in matching_keys(one, other).items()]
         else:
-            parts = [(it, part_of(other, one, key, place)) for place, (key, it) in enumerate(one.parts.items())]
+            parts = [*paired_parts(one, other).values()]
         pairs.extend((it, found) for it, found in parts if found and it.parts and (it, found) not in pairs)
 
 
@@ -172,7 +172,7 @@ def _pairs(old: Shape, new: Shape, seen: set[Shape]) -> Iterator[tuple[Shape, Sh
         if old.is_record and new.is_record:
             parts = [(old.parts[former], new.parts[key]) for key, former in _former_keys(old, new).items()]
         else:
-            parts = [(it, part_of(new, old, key, place)) for place, (key, it) in enumerate(old.parts.items())]
+            parts = [*paired_parts(old, new).values()]
         if old.version < new.version:  # a migration may have moved a type to another field
             named = {it.name: it for it in new.walk() if it.name}
             parts += [(it, named.get(it.name)) for it in old.walk()]

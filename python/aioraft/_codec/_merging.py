@@ -20,7 +20,7 @@ from ._values import builtin, encoder
 
 __all__ = ["BlockedEdit", "Editing", "Merging", "combined", "removed_by"]
 
-Fields: TypeAlias = Set[tuple[Shape, str]]
+FieldSet: TypeAlias = Set[tuple[Shape, str]]
 
 
 class BlockedEdit(Misfit):
@@ -28,7 +28,7 @@ class BlockedEdit(Misfit):
         super().__init__(f"this build has no field {field}, and has changed an item of a list that has it", field)
 
 
-def removed_by(members: Sequence[Shape], stored: Shape) -> Fields:
+def removed_by(members: Sequence[Shape], stored: Shape) -> FieldSet:
     """Return the fields in a stored shape whose removal each of these shapes declares (rule E14)."""
     found = list[set[tuple[Shape, str]]]()
     for member in members:
@@ -92,7 +92,7 @@ class Merging:
     value itself if nothing has to stay.
     """
 
-    def __init__(self, rivals: Rivals, removed: Fields = frozenset(), *, keeps_defaults: bool = False) -> None:
+    def __init__(self, rivals: Rivals, removed: FieldSet = frozenset(), *, keeps_defaults: bool = False) -> None:
         """`keeps_defaults`: a field also stays if it has its default, which a later build may declare otherwise."""
         self._rivals, self._removed, self._keeps_defaults = rivals, removed, keeps_defaults
         self._strict = Merging(rivals, removed) if keeps_defaults else self

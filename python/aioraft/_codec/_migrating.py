@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from ._conversion import migrate
+from ._conversion import migrate_type
 from ._descent import fields_in, fingerprint, matching_keys
 from ._lowering import unchanged
 from ._migrations import TypeChanged, base_with_migration, retired
@@ -18,8 +18,9 @@ from ._pairing import (
     counterpart,
     is_map,
     moved_members,
+    namesake,
     over_records,
-    part_of,
+    paired_parts,
     remedy_for,
     without,
 )
@@ -43,7 +44,7 @@ class Migrating(Translation):
         """`declared` has this build's own shape for each part of `new`."""
         self._declared = declared
         self._named = {it.name: it for it in declared if it.name}
-        self._checked: set[Callable[[Any], Any]] = set()
+        self._checked: set[Step] = set()
         self.narrowings: list[str] = []
         """The changes that some values of `old` do not survive, and that a migration would mend."""
         super().__init__(old, new, rivals, manner)
@@ -139,9 +140,11 @@ class Migrating(Translation):
                 if is_record := is_map(value) and last.get(version, old).kind == "record":
                     replaced |= (value := without(value, TAG, UNSET_KEY))
                 showing = Showing(value, last.get(version, old), is_exact=version in (*last, old.version))
-                result = self._run(showing, own, version, is_last=is_outermost and version == versions[-1])
+                result = migrate_type(
+                    showing, own, version, self._checked, is_last=is_outermost and version == versions[-1]
+                )
                 if may_reuse and (former := showing.with_former_fields()) is not None:
-                    meant = self._run(former, own, version, is_last=False)
+                    meant = migrate_type(former, own, version, self._checked, is_last=False)
                     result = showing.with_present_fields(meant, result, last.get(version + 1, new))
                 if new.past.added and is_map(result):
                     result = without(result, *_left_out(showing.returned, value if is_record else {}, own, new))
@@ -161,23 +164,13 @@ class Migrating(Translation):
 
         return step
 
-    def _run(self, showing: Showing, own: Shape, version: int, *, is_last: bool) -> Any:
-        return migrate(
-            showing, own.name, own.migrations, version, self._checked, is_secret=own.has_secrets, is_last=is_last
-        )
-
     def _with_present_parts(self, old: Shape, new: Shape | None, made: dict[Shape, Shape]) -> Shape:
         if old not in made:
             made[old] = dataclasses.replace(old, parts={})
-            for position, (key, part) in enumerate(old.parts.items()):
-                beside = new if new is None or old.kind == "union" else part_of(new, old, key, position)
+            for key, (part, paired) in paired_parts(old, new).items():
+                beside = new if old.kind == "union" else paired
                 if part.kind != "union":
-                    same = (
-                        it
-                        for it in (beside.members if beside else ())
-                        if it.kind == part.kind and part.name in ("", it.name)
-                    )
-                    beside = next(same, self._named.get(part.name))
+                    beside = namesake(part, beside, self._named)
                 is_named = beside is not None and beside.name and part.kind != "union"
                 made[old].parts[key] = beside if beside and is_named else self._with_present_parts(part, beside, made)
         return made[old]

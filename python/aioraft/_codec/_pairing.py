@@ -6,7 +6,7 @@ Replicas decide by this what an entry stores (`_merging`), so later releases mus
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 from typing import Any, Final, TypeAlias
 
 from ._lowering import as_key, unchanged
@@ -15,15 +15,17 @@ from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 __all__ = [
     "Place",
     "Step",
+    "by_member",
     "change_message",
     "counterpart",
     "is_map",
     "may_fit",
     "member_of",
     "moved_members",
+    "namesake",
     "over_parts",
     "over_records",
-    "part_of",
+    "paired_parts",
     "places_in",
     "remedy_for",
     "remedy_for_added",
@@ -117,8 +119,18 @@ def counterpart(union: Shape, old: Shape, new: Shape) -> Shape | None:
     return None
 
 
-def part_of(new: Shape, old: Shape, key: str, position: int) -> Shape | None:
-    """Return the part of `new` that takes the values of a part of `old`."""
+def namesake(old: Shape, beside: Shape | None, named: Mapping[str, Shape]) -> Shape | None:
+    """Return today's form of a type in a migration's argument: a member of the type `beside` it, or one of `named`."""
+    members = () if beside is None else beside.members
+    return next((it for it in members if it.kind == old.kind and old.name in ("", it.name)), named.get(old.name))
+
+
+def paired_parts(old: Shape, new: Shape | None) -> dict[str, tuple[Shape, Shape | None]]:
+    """Return each part of `old` by its key, with the part of `new` that takes its values."""
+    return {key: (it, new and _part_of(new, old, key, at)) for at, (key, it) in enumerate(old.parts.items())}
+
+
+def _part_of(new: Shape, old: Shape, key: str, position: int) -> Shape | None:
     if new.kind == "list" and _FAMILIES.get(old.kind) == "array":
         return new.parts["0"]
     if new.kind == old.kind and (key in new.parts or new.kind != "row"):
@@ -133,6 +145,16 @@ def without(record: Any, *keys: str) -> Any:
     for key in keys:
         record.pop(key, None)
     return record
+
+
+def by_member(union: Shape, steps: dict[Shape, Step]) -> Step:
+    """Return the step that passes each value to the step of its member."""
+
+    def step(value: Any) -> Any:
+        member, bare = member_of(union, value)
+        return value if member is None else steps[member](bare)
+
+    return step if union.kind == "union" else steps[union]
 
 
 def over_parts(old: Shape, steps: dict[str, Step]) -> Step:

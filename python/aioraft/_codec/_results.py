@@ -23,7 +23,7 @@ from ._pairing import Place, Step, is_map, member_of, places_in
 from ._shapes import TAG, UNSET_KEY, Shape, shape_of
 from ._stored_fields import with_present_keys
 from ._translation import WHOLE, Manner
-from ._values import PLAIN, builtin, decoder, encoder, raw, writer
+from ._values import PLAIN, builtin, decoder, encoder, raw, untyped_writer, writer
 
 __all__ = [
     "STAMP_BYTES",
@@ -86,7 +86,7 @@ def marked(result: object) -> tuple[bytes, set[Stamped]]:
             _INSTANCES if kind is list else _INSTANCE, codec[0][:STAMP_BYTES] + codec[1](value)
         )
 
-    data = _untyped_writer()(mark(result))
+    data = untyped_writer()(mark(result))
     return _MARKED + data if shapes else data, shapes
 
 
@@ -96,11 +96,6 @@ def _codec_of(kind: type, is_list: bool) -> tuple[Stamped, Callable[[object], by
         return None
     hint = types.GenericAlias(list, kind) if is_list else kind
     return _stamped(shape_of(kind)), writer(hint)
-
-
-@functools.cache
-def _untyped_writer() -> Callable[[object], bytes]:
-    return writer(Any)
 
 
 def _is_part(value: Any) -> bool:

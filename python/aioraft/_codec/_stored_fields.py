@@ -16,7 +16,7 @@ __all__ = ["Showing", "as_subclass", "former_names", "with_beyond", "with_presen
 _UNKNOWN: Final = Shape("Any")
 
 
-class Fields(dict[Any, Any]):
+class _Record(dict[Any, Any]):
     """A record in today's form. The keys `beyond` that are found by name, but are neither listed nor encoded."""
 
     __slots__ = ("beyond", "successors")
@@ -51,7 +51,7 @@ def with_beyond(record: Any, beyond: dict[str, Any], successors: dict[str, str |
     """Return a record that also finds these keys."""
     if not (beyond and is_map(record)):
         return record
-    fields = Fields(record)
+    fields = _Record(record)
     fields.beyond = getattr(record, "beyond", {}) | beyond
     fields.successors = getattr(record, "successors", {}) | successors
     return fields
@@ -237,7 +237,7 @@ def _copied(value: Any) -> Any:
     if not is_map(value):
         return value
     copy = {key: _copied(it) if isinstance(it, (dict, list)) else it for key, it in value.items()}
-    if value.__class__ is not Fields:
+    if value.__class__ is not _Record:
         return copy
     renamed = {key: copy[it] for key, it in value.successors.items() if it in copy}  # an edit in place counts for both
     return with_beyond(copy, _copied(value.beyond) | renamed, value.successors)

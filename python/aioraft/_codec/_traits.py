@@ -40,7 +40,7 @@ def _traits_of(shape: Shape) -> Traits:
             traits["removed"] = removed
         if shape.style != "model" and hook_of(shape.cls):
             traits["derives"] = True
-    if shape.style == "model" and shape.cls.model_config.get("extra") == "allow":
+    if shape.has_extra:
         traits["unknown"] = "kept"
     if shape.style == "struct" and shape.cls.__struct_config__.forbid_unknown_fields:
         traits["unknown"] = "refused"

@@ -17,13 +17,13 @@ from ._offsets import Zoned
 from ._pairing import (
     Place,
     Step,
+    by_member,
     change_message,
     counterpart,
     may_fit,
-    member_of,
     moved_members,
     over_parts,
-    part_of,
+    paired_parts,
     remedy_for,
     remedy_for_added,
     swap_message,
@@ -134,8 +134,7 @@ class Translation:
             return self._refuse(self.refusals[-1], place)
         if not old.parts:
             return self._plan_scalar(old, new, place)
-        parts = {key: (it, part_of(new, old, key, at) or _ANY) for at, (key, it) in enumerate(old.parts.items())}
-        steps = {key: self._plan(*pair, place) for key, pair in parts.items()}
+        steps = {key: self._plan(it, part or _ANY, place) for key, (it, part) in paired_parts(old, new).items()}
         step = unchanged if all(it is unchanged for it in steps.values()) else over_parts(old, steps)
         return step if has_same_form else self._checking(step, old, new, place)
 
@@ -159,12 +158,7 @@ class Translation:
             self.refusals.append(change_message(old, new, place))
         if not old.labels and all(it is unchanged for it in steps.values()):
             return unchanged
-
-        def step(value: Any) -> Any:
-            member, bare = member_of(old, value)
-            return value if member is None else steps[member](bare)
-
-        return step
+        return by_member(old, steps)
 
     def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
         if (found := counterpart(union, old, new)) is None:

@@ -37,6 +37,7 @@ __all__ = [
     "plain_types",
     "raw",
     "trusting_writer",
+    "untyped_writer",
     "writer",
 ]
 
@@ -183,6 +184,11 @@ def writer(hint: Any, levels_max: int = _LEVELS_MAX, *, keeps_unset: bool = Fals
     With `keeps_unset`, a pydantic model keeps its `model_fields_set`. Otherwise equal models are encoded alike.
     """
     return _writer(hint, Lowering(keeps_unset=keeps_unset).of(shape_of(hint)), levels_max)
+
+
+@functools.cache
+def untyped_writer() -> Callable[[object], bytes]:
+    return writer(Any)
 
 
 def trusting_writer(hint: Any) -> Callable[[object], bytes]:

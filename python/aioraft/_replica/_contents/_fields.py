@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from ..._codec._migrations import TypeChanged
-from ..._codec._values import checked_decoder, decoder, encoder, writer
+from ..._codec._values import checked_decoder, decoder, encoder, untyped_writer, writer
 from ..._errors import describe_type
 from ...objects._classes._replicated import Replicated
 from ...objects._classes._stored_types import Described, Upgrade, types_of, upgrade_of
@@ -28,13 +27,8 @@ def write_fields(target: Replicated) -> Fields:
             encoded[name] = write_field(getattr(target, name))
         except (TypeError, ValueError, OverflowError) as error:
             raise _unreadable_field_error(target, name, error) from None
-    encoded[_SAVED_KEY] = _saved_writer()(target.save())
+    encoded[_SAVED_KEY] = untyped_writer()(target.save())
     return encoded
-
-
-@functools.cache
-def _saved_writer() -> Callable[[object], bytes]:
-    return writer(Any)
 
 
 def check_fields(target: Replicated, names: Iterable[str]) -> None:
