@@ -24,9 +24,7 @@ from .._errors import (
     describe_type,
     safe_repr,
 )
-from .._log._claims import (
-    Claims,
-)
+from .._log._claims import Claims
 from .._log._commits import Commits
 from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
@@ -71,6 +69,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     """
 
     _cluster: str
+    _address: str | None = None
+    _has_left_groups = False
+    """Whether `aclose` has begun to end the sessions in groups."""
     _is_process_ending = False
     """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
 
@@ -84,11 +85,6 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         elif not isinstance(config, Config):
             raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
         self._config = config
-        self._begin_unstarted()
-
-    def _begin_unstarted(self) -> None:
-        self._address: str | None = None
-        self._has_left_groups = False  # whether `aclose` has begun to end the sessions in groups
 
     # Start and end
 
@@ -102,7 +98,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
     def _renew(self) -> None:
         """Let a closed node or client start again, for an application that is started twice in one process."""
-        self._begin_unstarted()
+        self._address, self._has_left_groups = None, False
 
     async def _wait_for_kind(self, kind: str) -> None:
         """A worker waits until the node in its process has this kind of groups."""
@@ -191,15 +187,24 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
             await (asyncio.gather(*closing) if closing[1:] else closing[0])
         return max(0.0, self._config.close_timeout - (runtime.monotonic() - began))
 
-    def _raise_if_lost(self, own_locks: list[str]) -> None:
-        """Raise `LockLostError` if `own_locks`, the locks of the task that called `aclose`, is not empty."""
-        if own_locks:
-            raise LockLostError(
-                f"{' and '.join(own_locks)} is lost: the task that holds it has closed {self._display_name}"
-            )
+    async def _close_with_groups(
+        self, close_groups: Callable[[], Awaitable[list[str]]], starting: asyncio.Task[object] | None = None
+    ) -> None:
+        """Close a node or client. `close_groups` ends its sessions in groups, and returns the locks lost by that."""
+        own_locks, began = self._release_own_locks(), runtime.monotonic()
+        try:
+            await self._loops.close()
+            self._has_left_groups = True
+            own_locks += await close_groups()
+        except BaseException:  # it closes even if this call is cancelled
+            self._close_core(self._config.close_timeout)
+            raise
+        await self._close_log(own_locks, runtime.monotonic() - began, starting)
 
-    async def _begin_to_close(self, spent_s: float = 0.0) -> asyncio.Future[None] | None:
-        """Release locks and refuse new calls; return a future that is done when the core is closed.
+    async def _close_log(
+        self, own_locks: list[str], spent_s: float, starting: asyncio.Task[object] | None = None
+    ) -> None:
+        """Release locks, close the core, and cancel `starting`. Raises `LockLostError` if the caller had `own_locks`.
 
         `spent_s` is subtracted from `Config.close_timeout`: the caller has used these seconds, or needs them itself.
         """
@@ -214,7 +219,15 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 remaining_s = max(0.0, remaining_s - (runtime.monotonic() - began))
         finally:
             closed = self._close_core(remaining_s)
-        return closed
+        if starting is not None:
+            starting.cancel()
+            await asyncio.wait([starting])
+        if closed is not None:
+            await closed
+        if own_locks:
+            raise LockLostError(
+                f"{' and '.join(own_locks)} is lost: the task that holds it has closed {self._display_name}"
+            )
 
     def _background_calls(self) -> set[asyncio.Task[None]]:
         """Return the calls of replicated objects that continue although their callers were cancelled."""

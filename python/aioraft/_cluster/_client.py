@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from .. import _core
 from .._codec._hints import msgspec
@@ -13,17 +13,15 @@ from .._config import Config, Duration, check_cluster, check_socket_path, check_
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
 from .._log._route import Route
-from .._runtime import runtime
 from .._runtime._pacing import paced_calls
 from .._session._session import Session
 from .._wire._metrics import Metrics
 from ..objects._classes._replicated import Replicated
 from ._calls import Calls
+from ._groups import ClientGroups, RemoteGroup, close_all
 
 __all__ = ["Client", "connect"]
 
-if TYPE_CHECKING:
-    from ._groups import ClientGroups, RemoteGroup
 
 S = TypeVar("S")
 
@@ -167,22 +165,8 @@ class Client(Calls[Any]):
         calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
         the client closes. For a task that holds a lock itself, see `Node.aclose`.
         """
-        own_locks, began = self._release_own_locks(), runtime.monotonic()
         self._session.has_ended = True
-        try:
-            await self._loops.close()
-            self._has_left_groups = True
-            if self._groups:
-                from ._groups import close_all
-
-                own_locks += await close_all(self._open_groups())
-        except BaseException:  # the client closes even if this call is cancelled
-            self._close_core(self._config.close_timeout)
-            raise
-        closed = await self._begin_to_close(runtime.monotonic() - began)
-        if closed is not None:
-            await closed
-        self._raise_if_lost(own_locks)
+        await self._close_with_groups(lambda: close_all(self._open_groups()))
 
     def _routes(self) -> list[Route]:
         return [self._session, *(group.session for group in self._open_groups())]
@@ -212,8 +196,6 @@ class Client(Calls[Any]):
         `make` is the same as on the nodes, and determines the class of `Group.state`. The data stays on the nodes.
         Another call with the same arguments returns the same object, with its connections. Raises `ConfigError`.
         """
-        from ._groups import ClientGroups  # needed only by programs with groups
-
         for groups in self._groups:
             if (groups._kind, groups._make) == (kind, make):
                 return groups

@@ -11,7 +11,7 @@ import shutil
 import socket
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Never, Required, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Never, Protocol, Required, TypeVar, Unpack, overload
 
 from .._config import (
     Config,
@@ -35,23 +35,25 @@ from .._replica._objects import Objects
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
-from .._state_machine import (
-    StateMachine,
-    claim,
-    has_make_durable,
-    has_snapshot,
-    is_durable,
-    read_durable_applied,
-)
+from .._state_machine import StateMachine, claim, has_make_durable, has_snapshot, is_durable, read_durable_applied
 from .._wire._metrics import Metrics
-from .._wire._questions import HasCode, ListContents, NodeQuestion, Operate
+from .._wire._questions import (
+    HasCode,
+    HasCopies,
+    HasGroup,
+    LifetimeOfKeys,
+    ListContents,
+    NodeQuestion,
+    Operate,
+    WhyStopped,
+)
 from .._wire._status import GroupInfo, GroupOrder
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
 from ._inventory import Inventory
-from ._policy import PolicySettings, check_policy, hand_over
+from ._policy import PolicySettings, Standing, check_policy
 from ._start import (
     Place,
     Seeds,
@@ -68,7 +70,7 @@ from ._start import (
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
 
-__all__ = ["Node"]
+__all__ = ["Host", "Node"]
 
 R = TypeVar("R")
 S = TypeVar("S")
@@ -113,6 +115,13 @@ class _JoinSettings(_Settings, total=False):
     name: Required[str]
     seeds: Required[Sequence[str]]
     bootstrap_expect: int | None
+
+
+class Host(Protocol):
+    """The worker that runs a node of `Node.from_env`."""
+
+    def answer(self, question: Operate | HasCode) -> object: ...
+    def on_core(self, core: Core, *, has_joined: bool) -> None: ...
 
 
 @paced_calls
@@ -227,29 +236,25 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._listen = check_listen(own_address if listen is None else listen)
         self._advertise = advertise
         self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
-        self._metadata = check_metadata(metadata)
+        published = check_metadata(metadata)
         is_seed = self._seeds is not None and self._seeds.is_seed
         if policy := check_policy(
             metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after, is_seed=is_seed
         ):
-            self._metadata = check_metadata({**(metadata or {}), **policy})
-        self._hands_over = voters is not None
-        self._leaves = self._leaves_on_close = self._config.leave_on_close and not is_seed
+            published = check_metadata({**(metadata or {}), **policy})
+        self._leaves_on_close = self._config.leave_on_close and not is_seed
+        self._standing = Standing(metadata=published, hands_over=voters is not None, leaves=self._leaves_on_close)
         self._joins_anew = voters is not None or forget_after is not None or self._leaves_on_close
-        if self._metadata is not None and self._seeds is not None:
-            if "name" in self._metadata:
+        if published is not None and self._seeds is not None:
+            if "name" in published:
                 raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
-            check_metadata({**self._metadata, "name": self._seeds.name})  # the size limit includes the name
+            check_metadata({**published, "name": self._seeds.name})  # the size limit includes the name
         self._is_starting = False
         self._checks: CheckSchedule | None = None
         self._members_check: asyncio.Task[None] | None = None
         self._reminders: asyncio.Task[None] | None = None
-        self._is_memory_meant = False  # set by aioraft.testing
-        self._faults: Faults | None = None  # set by aioraft.testing
-        self._operate: Callable[[Operate], object] = lambda _: None  # set by a `Worker`
-        self._has_code: Callable[[dict[str, str]], bool] = lambda _: False  # likewise
-        self._on_core: Callable[[Node[Any], Core, bool], None] = lambda node, core, is_new: None  # see `MachineRun`
-        self._lends_vote = False  # likewise
+        self._faults: Faults | None = None
+        self._host: Host | None = None
         self._blueprint = Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
             self._state_machine: StateMachine[R] = state_machine
@@ -331,7 +336,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
             return
         super()._renew()
-        self._leaves = self._leaves_on_close
+        self._standing.leaves = self._leaves_on_close
         self._reset_state(self._blueprint)
         self._begin_log()
 
@@ -346,10 +351,20 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._groups.inherit(former)
         self._checks = None
         if former.before_start is not None:
-            self._add_test_checks()
+            self._use_in_test(self._faults)
 
-    def _add_test_checks(self) -> None:
-        """Turn on, before the start, the checks that cost too much for production."""
+    def _use_in_worker(self, host: Host) -> Standing:
+        """Call this before the start."""
+        self._host = host
+        return self._standing
+
+    def _leave_if(self, leave: bool) -> None:
+        if leave:
+            self._standing.leaves = True
+
+    def _use_in_test(self, faults: Faults | None = None) -> None:
+        """Turn on, before the start, the checks that cost too much for production. A `Cluster` gives its `faults`."""
+        self._faults = faults
         find_lost_changes(self._state_machine)
         self._groups.before_start = find_lost_changes
 
@@ -384,7 +399,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._is_starting = False
         log_listening(self._id, self._cluster, self.address, insecure=self._config.insecure)
         if self._data_dir is None:
-            log_memory_storage(self._id, is_meant=self._is_memory_meant)
+            log_memory_storage(self._id, is_meant=self._faults is not None)
         if not has_snapshot(self._state_machine):
             log_no_compaction(self._id)
         if self._seeds is None and not self._members.keys() <= self.members().keys():
@@ -528,7 +543,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 objects=True,
                 faults=self._faults,
                 client_socket=self._client_socket,
-                metadata=self._metadata,
+                metadata=self._standing.metadata,
                 own_socket=not isinstance(self._listen, socket.socket),
                 durable=is_durable(self._state_machine),
                 bookmarks=has_make_durable(self._state_machine),
@@ -541,7 +556,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._event_loop = asyncio.get_running_loop()
         try:
             self._address = await core.start()
-            self._on_core(self, core, place is not None and place.is_new and place.is_final)
+            if self._host is not None:
+                self._host.on_core(core, has_joined=place is not None and place.is_new and place.is_final)
             replica.attach()
             self._groups.attach(replica)
             self._inventory.attach()
@@ -556,11 +572,21 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise
 
     def _answer(self, question: NodeQuestion) -> object:
-        if isinstance(question, ListContents):
-            return self._inventory.answer(question.ticket)
-        if isinstance(question, HasCode):
-            return self._has_code(question.code)
-        return self._operate(question) if isinstance(question, Operate) else self._groups.answer(question)
+        match question:
+            case HasCode():
+                return self._host is not None and self._host.answer(question)
+            case Operate():
+                return None if self._host is None else self._host.answer(question)
+            case ListContents(ticket):
+                return self._inventory.answer(ticket)
+            case WhyStopped(group):
+                return self._groups.why_stopped(group)
+            case HasGroup(kind, name):
+                return self._groups.routes.route(kind, name) is not None
+            case HasCopies():
+                return self._groups.has_copies()
+            case LifetimeOfKeys():
+                return self._config.key_lifetime
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         began = runtime.monotonic()
@@ -601,30 +627,15 @@ class Node(ReplicaCalls[R], ChangesMembers):
         discovery = self._discovery
         if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
             raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
-        self._leaves |= leave
+        self._leave_if(leave)
         try:
             await self._loops.rejoining.close()
-            leave, lend = self._leaves, self._lends_vote
-            if (leave or lend or self._hands_over) and self._running is not None and not self._is_starting:
-                await hand_over(self._running, self._id, leave=leave, lend=lend, timeout=self._config.close_timeout)
+            if self._running is not None and not self._is_starting:
+                await self._standing.hand_over(self._running, self._id, self._config.close_timeout)
         except asyncio.CancelledError:
             self._close_core(self._config.close_timeout)
             raise
-        own_locks, began = self._release_own_locks(), runtime.monotonic()
-        try:
-            await self._loops.close()
-            self._has_left_groups = True
-            own_locks += await self._groups.close_remote()
-        except BaseException:  # the node closes even if this call is cancelled
-            self._close_core(self._config.close_timeout)
-            raise
-        closed = await self._begin_to_close(runtime.monotonic() - began)
-        if discovery is not None:
-            discovery.cancel()
-            await asyncio.wait([discovery])
-        if closed is not None:
-            await closed
-        self._raise_if_lost(own_locks)
+        await self._close_with_groups(self._groups.close_remote, discovery)
 
     # Groups
 

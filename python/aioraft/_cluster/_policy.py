@@ -4,6 +4,7 @@ node's metadata (src/core/engine/policy.rs).
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 from collections.abc import Mapping
 from typing import TypedDict
@@ -12,11 +13,11 @@ from .._config import Duration, as_seconds, check_text
 from .._core import Core
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, safe_repr
 
-__all__ = ["DRAIN_KEY", "PolicySettings", "check_policy", "hand_over"]
+__all__ = ["PolicySettings", "Standing", "check_policy"]
 
 _log = logging.getLogger("aioraft.node")
 
-DRAIN_KEY = "aioraft.drain"
+_DRAIN_KEY = "aioraft.drain"
 _KEYS = (
     "aioraft.voters",
     "aioraft.zone",
@@ -24,7 +25,7 @@ _KEYS = (
     "aioraft.forget_after",
     "aioraft.seed",
     "aioraft.departure",
-    DRAIN_KEY,
+    _DRAIN_KEY,
     "aioraft.lends_vote",
 )
 _VOTERS_MAX = 15
@@ -73,14 +74,37 @@ def check_policy(
     return {key: str(value) for key, value in values if value is not None}
 
 
-async def hand_over(core: Core, node_id: int, *, leave: bool, lend: bool, timeout: float) -> None:
-    """Wait until other members have taken a node's votes. The node closes in any case, so a failure is only logged."""
-    try:
-        await core.hand_over(leave, lend, timeout)
-    except WrongLoopError:
-        raise
-    except (NodeClosedError, FatalError):
-        pass  # the node has ended already
-    except RaftError as error:
-        what = "may still be a member" if leave else "may still have a vote"
-        _log.warning("%s", f"node {node_id} closes, and {what}: {error}", extra={"aioraft": {"node": node_id}})
+@dataclasses.dataclass(slots=True, kw_only=True)
+class Standing:
+    """What a node tells its cluster at each start of its core, and when it closes. A worker may change that."""
+
+    metadata: dict[str, str] | None
+    hands_over: bool
+    """Whether the cluster chooses its voters, and so takes this node's votes before it closes."""
+    leaves: bool
+    lends_vote: bool = False
+
+    @property
+    def drain(self) -> str | None:
+        return (self.metadata or {}).get(_DRAIN_KEY)
+
+    @drain.setter
+    def drain(self, drain: str | None) -> None:
+        metadata = self.metadata or {}
+        if drain is not None:
+            self.metadata = {**metadata, _DRAIN_KEY: drain}
+        elif _DRAIN_KEY in metadata:
+            self.metadata = {key: value for key, value in metadata.items() if key != _DRAIN_KEY} or None
+
+    async def hand_over(self, core: Core, node_id: int, timeout: float) -> None:
+        """Wait until other members have taken the votes. The node closes in any case, so a failure is only logged."""
+        what = "may still be a member" if self.leaves else "may still have a vote"
+        try:
+            if self.leaves or self.lends_vote or self.hands_over:
+                await core.hand_over(self.leaves, self.lends_vote, timeout)
+        except WrongLoopError:
+            raise
+        except (NodeClosedError, FatalError):
+            pass  # the node has ended already
+        except RaftError as error:
+            _log.warning("%s", f"node {node_id} closes, and {what}: {error}", extra={"aioraft": {"node": node_id}})

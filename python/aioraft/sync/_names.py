@@ -15,19 +15,7 @@ import typing
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import TracebackType
-from typing import (
-    TYPE_CHECKING,
-    Any,
-    Generic,
-    Literal,
-    Never,
-    Self,
-    TypeVar,
-    TypeVarTuple,
-    Unpack,
-    cast,
-    overload,
-)
+from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from .. import objects
 from .._cluster import _calls, _client, _groups, _node, _workers
@@ -697,7 +685,7 @@ class Node(_ReplicaCalls[R]):
 
     def close(self, *, leave: bool = False) -> None:
         """Close the node, as `aioraft.Node.aclose` does. With `leave`, the cluster removes it for good."""
-        self._wrapped_node._leaves |= leave
+        self._wrapped_node._leave_if(leave)
         super().close()
 
     @staticmethod

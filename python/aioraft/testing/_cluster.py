@@ -124,10 +124,10 @@ class Cluster(Generic[R]):
 
     def groups(self, number: int, kind: str) -> Groups[Any]:
         """Return the groups of this kind on node `number`: `await cluster.groups(1, "rooms").open("lobby")`."""
-        kinds = self._nodes[self._check_id(number)]._groups._kinds
+        kinds = self._nodes[self._check_id(number)]._groups.kinds
         if kind not in kinds:
             raise ValueError(f"node {number} has no groups of the kind {kind!r}: name it in the cluster's groups=")
-        return kinds[kind]
+        return kinds[kind].groups
 
     @property
     def seed(self) -> int:
@@ -202,9 +202,7 @@ class Cluster(Generic[R]):
             cluster=_CLUSTER_NAME,
             config=self._config,
         )
-        node._faults = self._faults
-        node._is_memory_meant = True
-        node._add_test_checks()
+        node._use_in_test(self._faults)
         node._loops.test_time = self._time
         for kind, given in self._groups.items():
             make, replicas = (given, None) if callable(given) else given

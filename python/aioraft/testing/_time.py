@@ -139,9 +139,9 @@ class ClusterTime:
     def _logs(self) -> list[int]:
         found = {0}
         for node in self._live_nodes():
-            for kind, groups in node._groups._kinds.items():
+            for kind, groups in node._groups.kinds.items():
                 for group, name, _ in node._groups.routes.of_kind(kind):
-                    groups._make_state(name)
+                    groups.make_state(name)
                     found.add(group)
         return sorted(found)
 

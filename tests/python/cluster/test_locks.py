@@ -327,7 +327,7 @@ async def test_a_restart_frees_no_lock_that_the_same_process_may_still_use(
         token = (await asyncio.create_task(cluster.nodes[0].lock("one", ttl=3600).__aenter__())).token
         await cluster.crash(1)
         again = cluster._make_node(1)
-        again._metadata = {"start": "2"}
+        again._standing.metadata = {"start": "2"}
         monkeypatch.setattr(cluster, "_make_node", lambda _: again)
         await cluster.restart(1)
         # A restarted node proposes the release of its old locks, if at all, before it proposes its new metadata. So

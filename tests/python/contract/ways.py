@@ -201,7 +201,7 @@ class Group(InGroup, FromEnv):
     labels = ("group", "remote group")
 
     async def snapshot(self):
-        await self.node._node._groups._kinds["shops"]["acme"].snapshot()  # a worker has no call for this
+        await self.node._node._groups.kinds["shops"].groups["acme"].snapshot()  # a worker has no call for this
 
 
 class GroupOfNode(InGroup, Node):

@@ -11,21 +11,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from ... import _core
 from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, resolve_timeout
-from ..._errors import (
-    AppliedWithoutResultError,
-    ConfigError,
-    FatalError,
-    NodeClosedError,
-    ReadTimeoutError,
-    safe_repr,
-)
+from ..._errors import AppliedWithoutResultError, ConfigError, FatalError, NodeClosedError, ReadTimeoutError, safe_repr
 from ..._log._claims import Leftovers
 from ..._log._route import Route
 from ..._replica._replica import Placement, Replica
 from ..._runtime._pacing import JobQueue, paced_calls
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
-from ..._wire._questions import HasCopies, HasGroup, LifetimeOfKeys, WhyStopped
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from ...objects._classes._replicated import Replicated
 from .._calls import Calls
@@ -54,26 +46,9 @@ _log = logging.getLogger("aioraft.groups")
 class Groups(Generic[S]):
     """The groups of one kind on a node, by their names. Made by `Node.groups`."""
 
-    def __init__(self, node_groups: NodeGroups, kind: str, make: Callable[[], S], replicas: int) -> None:
+    def __init__(self, kind: Kind[S]) -> None:
         """See `Node.groups`."""
         self._kind = kind
-        self._make = make
-        self._replicas = replicas
-        self._begin(node_groups)
-
-    def _begin(self, node_groups: NodeGroups) -> None:
-        """Begin without copies and connections, also when the node starts again or joins anew."""
-        self._node_groups = node_groups
-        self._routes = node_groups.routes
-        self._connections = Connections(node_groups.node, _SESSION_TTL_S, self._kind, self._make)
-        self._open: dict[str, Replica] = {}
-        self._single_objects: set[str] = set()
-        """The copies whose state is one replicated object."""
-        self._handles: dict[str, Handle[S]] = {}
-        self._uninitialized_ids: dict[str, int] = {}
-        """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
-        node may start with thousands of groups."""
-        self._failed: dict[str, Exception] = {}
 
     async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
         """Return the group called `name`. If there is none, create it.
@@ -92,23 +67,9 @@ class Groups(Generic[S]):
         - `FatalError`: the node has stopped, or the replay of its copy gives another state than it had.
         - `NodeClosedError`.
         """
-        self._check_name(name)
-        seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
-        again = f"{self._kind} {name!r} may still be created: call open() again"
-        async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
-            while True:
-                core = self._node_groups.core  # raises if the node has ended, also for a group that exists
-                if self._replicas:
-                    await self._node_groups.catch_up()
-                if (group := await self._find(name)) is not None:
-                    if isinstance(copy := group._log.nearest, Replica) and copy.replay is not None:
-                        await _wait_for_replay(copy.replay)
-                    return group
-                if (error := self._failed.get(name)) is not None:
-                    cause = error.__cause__ or error
-                    raise ConfigError(f"{self._kind} {name!r} has no state on this node: {error}") from cause
-                with contextlib.suppress(AppliedWithoutResultError):
-                    check_group_id(await core.create(self._kind, name, self._replicas))
+        check_text("the name of a group", name)
+        seconds = resolve_timeout(timeout, self._kind.node_groups.node.config.propose_timeout)
+        return await self._kind.open(name, seconds)
 
     async def remove(self, name: str, *, force: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Remove the group called `name` with its whole state, on all nodes. Does nothing if there is none.
@@ -132,120 +93,157 @@ class Groups(Generic[S]):
         - `NotCommittedError`: the members that it names must be upgraded first.
         - `ConfigError`, `NodeClosedError`, `FatalError`.
         """
-        self._check_name(name)
-        seconds = resolve_timeout(timeout, self._node_groups.node.config.propose_timeout)
-        await remove_group(self._node_groups.core, self._kind, name, seconds, force=force)
+        check_text("the name of a group", name)
+        seconds = resolve_timeout(timeout, self._kind.node_groups.node.config.propose_timeout)
+        await remove_group(self._kind.node_groups.core, self._kind.name, name, seconds, force=force)
 
     def __getitem__(self, name: str) -> Group[S]:
         """Return the group called `name`. Raises KeyError if this node has no copy of it."""
-        if (group := self._get(name)) is None or group._log.nearest.is_remote:
+        if (group := self._kind.get(name)) is None or group._log.nearest.is_remote:
             raise KeyError(name)
         return group
 
     def __iter__(self) -> Iterator[str]:
         """Iterate over the names of all groups of this kind that this node knows."""
-        return iter([name for _, name, _ in self._routes.of_kind(self._kind) if name not in self._failed])
+        return iter(
+            [name for _, name, _ in self._kind.routes.of_kind(self._kind.name) if name not in self._kind.failed]
+        )
 
     def __len__(self) -> int:
-        return max(0, self._routes.count(self._kind) - len(self._failed))  # another thread may see a removal half done
+        # Another thread may see a removal half done.
+        return max(0, self._kind.routes.count(self._kind.name) - len(self._kind.failed))
 
     def __contains__(self, name: object) -> bool:
-        if not isinstance(name, str) or not is_utf8(name) or name in self._failed:
+        if not isinstance(name, str) or not is_utf8(name) or name in self._kind.failed:
             return False
-        return self._routes.route(self._kind, name) is not None
+        return self._kind.routes.route(self._kind.name, name) is not None
 
     def __repr__(self) -> str:
-        return f"<aioraft.Groups {self._kind!r}: {len(self)}>"
+        return f"<aioraft.Groups {self._kind.name!r}: {len(self)}>"
 
-    def _check_name(self, name: object) -> None:
-        check_text("the name of a group", name)
 
-    def _get(self, name: str) -> Handle[S] | None:
+class Kind(Generic[S]):
+    """A node's copies, sessions and handles for the groups of one kind."""
+
+    def __init__(self, node_groups: NodeGroups, name: str, make: Callable[[], S], replicas: int) -> None:
+        self.name, self._make, self.replicas = name, make, replicas
+        self.groups = Groups(self)
+        self.begin(node_groups)
+
+    def begin(self, node_groups: NodeGroups) -> None:
+        """Begin without copies and connections, also when the node starts again or joins anew."""
+        self.node_groups = node_groups
+        self.routes = node_groups.routes
+        self.connections = Connections(node_groups.node, _SESSION_TTL_S, self.name, self._make)
+        self.copies: dict[str, Replica] = {}
+        self._single_objects: set[str] = set()
+        """The copies whose state is one replicated object."""
+        self.handles: dict[str, Handle[S]] = {}
+        self._uninitialized_ids: dict[str, int] = {}
+        """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
+        node may start with thousands of groups."""
+        self.failed: dict[str, Exception] = {}
+
+    async def open(self, name: str, seconds: float | None) -> Handle[S]:
+        again = f"{self.name} {name!r} may still be created: call open() again"
+        async with outcome_timeout(seconds, again, lambda: self.connections.obstacle(name)):
+            while True:
+                core = self.node_groups.core  # raises if the node has ended, also for a group that exists
+                if self.replicas:
+                    await self.node_groups.catch_up()
+                if (group := await self.find(name)) is not None:
+                    if isinstance(copy := group._log.nearest, Replica) and copy.replay is not None:
+                        await _wait_for_replay(copy.replay)
+                    return group
+                if (error := self.failed.get(name)) is not None:
+                    cause = error.__cause__ or error
+                    raise ConfigError(f"{self.name} {name!r} has no state on this node: {error}") from cause
+                with contextlib.suppress(AppliedWithoutResultError):
+                    check_group_id(await core.create(self.name, name, self.replicas))
+
+    def get(self, name: str) -> Handle[S] | None:
         """Return the handle of a group, unless that needs a new connection."""
-        self._make_state(name)
-        if (handle := self._handles.get(name)) is not None and handle.is_open:
+        self.make_state(name)
+        if (handle := self.handles.get(name)) is not None and handle.is_open:
             return handle
-        return self._new_handle(name, self._open[name]) if name in self._open else None
+        return self._new_handle(name, self.copies[name]) if name in self.copies else None
 
     def _new_handle(self, name: str, route: Replica | RemoteGroup[S]) -> Handle[S]:
         is_object = name in self._single_objects if isinstance(route, Replica) else route._is_object
-        handle = self._handles[name] = Handle(
-            self._node_groups.node, self._kind, name, route, self._staying_copy, self._session_for, is_object=is_object
+        handle = self.handles[name] = Handle(
+            self.node_groups.node, self.name, name, route, self._staying_copy, self._session_for, is_object=is_object
         )
         handle._moving.on_change()
         return handle
 
-    async def _find(self, name: str) -> Handle[S] | None:
+    async def find(self, name: str) -> Handle[S] | None:
         """Return the handle of a group, or None if there is no such group."""
-        if (route := self._routes.route(self._kind, name)) is None:
+        if (route := self.routes.route(self.name, name)) is None:
             return None
         group_id, is_remote, is_here_first = route
-        if (handle := self._get(name)) is not None or not is_remote:
+        if (handle := self.get(name)) is not None or not is_remote:
             return handle
-        remote = await self._connections.get(name, group_id, self._addresses(is_here_first))
-        if remote is None or self._routes.name_of(remote.group_id) is None:
+        remote = await self.connections.get(name, group_id, self._addresses(is_here_first))
+        if remote is None or self.routes.name_of(remote.group_id) is None:
             return None
-        handle = self._handles.get(name)
+        handle = self.handles.get(name)
         return handle if handle is not None and handle.is_open else self._new_handle(name, remote)
 
     def _staying_copy(self, name: str, group_id: int) -> Replica | None:
         """Return this node's copy of a group, unless it is moving away."""
-        route, copy = self._routes.route(self._kind, name), self._open.get(name)
+        route, copy = self.routes.route(self.name, name), self.copies.get(name)
         stays = route is not None and route[:2] == (group_id, False)
         return copy if stays and copy is not None and not copy.has_moved else None
 
     def _session_for(self, name: str, group_id: int) -> RemoteGroup[S]:
         """Return a session in a group. Its calls wait until it is connected."""
-        route = self._routes.route(self._kind, name)
+        route = self.routes.route(self.name, name)
         if route is None or route[0] != group_id:
             raise FatalError("the group was removed, with its state", False)
-        return self._connections.get_at_once(name, group_id, self._addresses(route[2]))
+        return self.connections.get_at_once(name, group_id, self._addresses(route[2]))
 
-    def _on_change(self, name: str) -> None:
-        if (handle := self._handles.get(name)) is not None and handle.is_open:
+    def on_change(self, name: str) -> None:
+        if (handle := self.handles.get(name)) is not None and handle.is_open:
             handle._moving.on_change()
 
     def _addresses(self, is_here_first: bool) -> list[str]:
-        node = self._node_groups.first.site
+        node = self.node_groups.first.site
         addresses = [peer.address for peer in node.status().peers]
         if is_here_first and (own := node.members().get(node.id)) is not None:
             addresses.insert(0, own.address)
         return [address for address in addresses if address]
 
-    def _add_copy(self, group_id: int, name: str) -> Callable[[], None]:
+    def add_copy(self, group_id: int, name: str) -> Callable[[], None]:
         """Record that this node has got a copy of a group. Return the job that makes its state."""
         self._uninitialized_ids[name] = group_id
-        return functools.partial(self._make_state, name)
+        return functools.partial(self.make_state, name)
 
-    def _all_open(self) -> list[Route]:
-        return [*self._open.values(), *(it.session for it in self._remote())]
+    def all_open(self) -> list[Route]:
+        return [*self.copies.values(), *(it.session for it in self.connections.all_open())]
 
-    def _remote(self) -> list[RemoteGroup[S]]:
-        return self._connections.all_open()
-
-    def _make_state(self, name: str) -> None:
+    def make_state(self, name: str) -> None:
         """Make the state of a group, unless that was done."""
         group_id = self._uninitialized_ids.pop(name, None)
         if group_id is None:
             return
         try:
             state: Any = make_state(self._make)
-            self._open[name] = self._node_groups.start(machine_of(state), group_id, self._kind, name)
+            self.copies[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
             if isinstance(state, Replicated):
                 self._single_objects.add(name)
-            self._on_change(name)
+            self.on_change(name)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
         except Exception as error:
-            self._failed[name] = error
-            _log.exception("%s %r has no state on this node: %s", self._kind, name, error)
+            self.failed[name] = error
+            _log.exception("%s %r has no state on this node: %s", self.name, name, error)
 
-    def _forget(self, name: str) -> None:
-        if self._open.pop(name, None) is not None:
+    def forget(self, name: str) -> None:
+        if self.copies.pop(name, None) is not None:
             self._single_objects.discard(name)
-            self._node_groups.first.copies.forget_group(f"{self._kind}/{name}")
+            self.node_groups.first.copies.forget_group(f"{self.name}/{name}")
         self._uninitialized_ids.pop(name, None)
-        self._failed.pop(name, None)
+        self.failed.pop(name, None)
 
 
 class NodeGroups:
@@ -258,7 +256,7 @@ class NodeGroups:
         self.node = node
         self._core: _core.Groups | None = None
         self._slices: JobQueue | None = None
-        self._kinds: dict[str, Groups[Any]] = {}
+        self.kinds: dict[str, Kind[Any]] = {}
         self.routes = _core.GroupRoutes()
         """This node's view of the cluster's table of groups."""
         self.leftovers: dict[int, Leftovers] = {}
@@ -274,8 +272,8 @@ class NodeGroups:
         self._core = _core.Groups(first.started_core())
         self._slices = JobQueue(asyncio.get_running_loop())
         self._core.follow(self._on_group_changed, self._on_rebuilt)
-        for kind, groups in self._kinds.items():
-            self._core.offer(kind, groups._replicas)
+        for kind, of_kind in self.kinds.items():
+            self._core.offer(kind, of_kind.replicas)
 
     @property
     def core(self) -> _core.Groups:
@@ -302,14 +300,14 @@ class NodeGroups:
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""
         check_kind(kind, make, replicas)
-        if kind in self._kinds:
+        if kind in self.kinds:
             raise ConfigError(f"groups({kind!r}) was called before: reuse what that call returned")
-        groups = Groups(self, kind, make, replicas or 0)
-        self.allow(kind, groups._replicas)
-        self._kinds[kind] = groups  # only now: a worker on another thread may be waiting for `has_kind`
+        of_kind = Kind(self, kind, make, replicas or 0)
+        self.allow(kind, of_kind.replicas)
+        self.kinds[kind] = of_kind  # only now: a worker on another thread may be waiting for it
         known = self.routes.of_kind(kind)
-        self._make_states([groups._add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
-        return groups
+        self._make_states([of_kind.add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
+        return of_kind.groups
 
     def allow(self, kind: str, replicas: int) -> None:
         """Let clients create groups of this kind."""
@@ -317,19 +315,16 @@ class NodeGroups:
             with contextlib.suppress(NodeClosedError, FatalError):
                 self._core.offer(kind, replicas)
 
-    def has_kind(self, kind: str) -> bool:
-        return kind in self._kinds
-
     def inherit(self, former: NodeGroups) -> None:
         """Take over the `Groups` of a closed node, which the application still has, without their copies."""
-        self._kinds = dict(former._kinds)
-        for groups in self._kinds.values():
-            groups._begin(self)
+        self.kinds = dict(former.kinds)
+        for of_kind in self.kinds.values():
+            of_kind.begin(self)
 
     def handles(self) -> list[Handle[Any]]:
         """Return those that the application has not closed."""
         return [
-            it for groups in self._kinds.values() for it in groups._handles.values() if not it._log.route.is_closing
+            it for of_kind in self.kinds.values() for it in of_kind.handles.values() if not it._log.route.is_closing
         ]
 
     def continue_handles(self, handles: list[Handle[Any]]) -> None:
@@ -338,7 +333,7 @@ class NodeGroups:
             with contextlib.suppress(FatalError):  # the group was removed meanwhile
                 handle._moving.continue_on_new_member()
                 # If the application has opened the group again by now, the former handle stays with its session.
-                if self._kinds[handle.kind]._handles.setdefault(handle.name, handle) is handle:
+                if self.kinds[handle.kind].handles.setdefault(handle.name, handle) is handle:
                     handle._moving.on_change()
 
     def start(self, machine: StateMachine[Any], group_id: int, kind: str, name: str) -> Replica:
@@ -347,22 +342,11 @@ class NodeGroups:
         if self.before_start is not None:
             self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
-        placement = Placement(first, group_id, f"{kind}/{name}", not self._kinds[kind]._replicas, leftovers)
+        placement = Placement(first, group_id, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers)
         copy = Replica(machine, display_name(kind, name), first.config, placement)
         copy.open(first.node, functools.partial(table.open, group_id, copy.name))
         copy.attach()
         return copy
-
-    def answer(self, question: WhyStopped | HasGroup | HasCopies | LifetimeOfKeys) -> object:
-        match question:
-            case WhyStopped(group):
-                return self.why_stopped(group)
-            case HasGroup(kind, name):
-                return self.routes.route(kind, name) is not None
-            case HasCopies():
-                return self.has_copies()
-            case LifetimeOfKeys():
-                return self.node.config.key_lifetime
 
     async def list_groups(
         self, kind: str | None, search: str, order: GroupOrder, limit: int
@@ -392,23 +376,19 @@ class NodeGroups:
     def metrics(self) -> tuple[GroupMetrics, ...]:
         """Return the metrics for each kind of group. Any thread may call this."""
 
-        def metrics_of(groups: Groups[Any]) -> GroupMetrics:
-            led = sum(group.site.core.leads for group in list(groups._open.values()))
-            return GroupMetrics(kind=groups._kind, known=len(groups), led=led)
+        def metrics_of(of_kind: Kind[Any]) -> GroupMetrics:
+            led = sum(group.site.core.leads for group in list(of_kind.copies.values()))
+            return GroupMetrics(kind=of_kind.name, known=len(of_kind.groups), led=led)
 
-        return tuple(metrics_of(groups) for groups in list(self._kinds.values()))
+        return tuple(metrics_of(of_kind) for of_kind in list(self.kinds.values()))
 
     def __iter__(self) -> Iterator[Route]:
         """Iterate over the copies and sessions that this node has."""
-        return iter([group for groups in self._kinds.values() for group in groups._all_open()])
+        return iter([group for of_kind in self.kinds.values() for group in of_kind.all_open()])
 
     async def close_remote(self) -> list[str]:
         """End the connections to groups on other nodes; return the calling task's locks that are lost as a result."""
-        remote = [group for groups in self._kinds.values() for group in groups._remote()]
-        if not remote:
-            return []
-
-        return await close_all(remote)
+        return await close_all([group for of_kind in self.kinds.values() for group in of_kind.connections.all_open()])
 
     def _make_states(self, jobs: list[Callable[[], None]]) -> None:
         if self._slices is not None:
@@ -420,46 +400,46 @@ class NodeGroups:
         """Called by the core when a group was created or removed, or when its copy moves here or away."""
         if kind is None or name is None:
             self.leftovers.pop(group_id, None)
-            if (removed := self.routes.remove(group_id)) is not None and removed[0] in self._kinds:
-                self._kinds[removed[0]]._forget(removed[1])
-                self._kinds[removed[0]]._handles.pop(removed[1], None)
+            if (removed := self.routes.remove(group_id)) is not None and removed[0] in self.kinds:
+                self.kinds[removed[0]].forget(removed[1])
+                self.kinds[removed[0]].handles.pop(removed[1], None)
             return
         must_open = self.routes.record(group_id, kind, name, has_copy, is_leaving)
-        if (groups := self._kinds.get(kind)) is None:
+        if (of_kind := self.kinds.get(kind)) is None:
             return
         if must_open:
-            self._make_states([groups._add_copy(group_id, name)])
+            self._make_states([of_kind.add_copy(group_id, name)])
         elif must_open is not None:
-            groups._forget(name)
-        groups._on_change(name)
+            of_kind.forget(name)
+        of_kind.on_change(name)
 
     def _on_rebuilt(self, group_id: int) -> None:
         """Called by the core when a failed copy has got the state of a healthy one (rule G9)."""
         copy, found = self.copy_of(group_id), self.routes.name_of(group_id)
         if copy is not None and found is not None and copy.can_be_rebuilt:
             _log.warning("this node's failed copy of %s continues with the state of a healthy one", copy.name)
-            groups, name = self._kinds[found[0]], found[1]
-            groups._forget(name)
-            self._make_states([groups._add_copy(group_id, name)])
+            of_kind, name = self.kinds[found[0]], found[1]
+            of_kind.forget(name)
+            self._make_states([of_kind.add_copy(group_id, name)])
 
     def copies(self) -> list[tuple[tuple[str, str], Replica]]:
         """Return this node's copies, each with the kind and name of its group."""
-        return [((kind, name), copy) for kind, groups in self._kinds.items() for name, copy in groups._open.items()]
+        return [((kind, name), copy) for kind, of_kind in self.kinds.items() for name, copy in of_kind.copies.items()]
 
     async def find(self, path: str) -> Group[Any] | None:
         """As `Groups.open` for KIND/NAME, but it creates no group."""
-        for kind, groups in self._kinds.items():
-            if path.startswith(f"{kind}/") and (name := path[len(kind) + 1 :]) in groups:
+        for kind, of_kind in self.kinds.items():
+            if path.startswith(f"{kind}/") and (name := path[len(kind) + 1 :]) in of_kind.groups:
                 try:
                     async with asyncio.timeout(self.node.config.read_timeout):
-                        return await groups._find(name)
+                        return await of_kind.find(name)
                 except TimeoutError as error:
                     raise ReadTimeoutError(f"no node with a copy of {path!r} has answered in time") from error
         return None
 
     def copy_of(self, group_id: int) -> Replica | None:
         found = self.routes.name_of(group_id)
-        return self._kinds[found[0]]._open.get(found[1]) if found is not None and found[0] in self._kinds else None
+        return self.kinds[found[0]].copies.get(found[1]) if found is not None and found[0] in self.kinds else None
 
 
 async def _wait_for_replay(replay: ReplayCheck) -> None:

@@ -10,13 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
 
-from ..._errors import (
-    ConfigError,
-    FatalError,
-    LockLostError,
-    NodeClosedError,
-    RaftError,
-)
+from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._former.errors import says_copy_stopped
 from ..._replica._objects import Objects
 from ..._runtime import runtime
@@ -38,7 +32,7 @@ _OBSTACLE_POLL_S: Final = 0.1
 """How often a connection that is not established yet checks why."""
 
 _SWEEP_THRESHOLD_MIN: Final = 16
-"""`Connections._sweep` looks for ended connections only if there are at least this many."""
+"""`Connections._add` looks for ended connections only if there are at least this many."""
 
 
 @paced_calls
@@ -131,10 +125,7 @@ class RemoteGroup(Group[S]):
     async def _close(self, spent_s: float) -> None:
         own_locks = self._release_own_locks()
         self._forget(self)
-        closed = await self._begin_to_close(spent_s)
-        if closed is not None:
-            await closed
-        self._raise_if_lost(own_locks)
+        await self._close_log(own_locks, spent_s)
 
     @property
     def group_id(self) -> int:
@@ -189,13 +180,12 @@ class Connections(Generic[S]):
                     return None
                 except asyncio.CancelledError:
                     if group.obstacle is not None:
-                        self._obstacles[name] = f"{group._display_name} cannot be used: {group.obstacle}"
+                        self._obstacles[name] = f"{group.session.name} cannot be used: {group.obstacle}"
                     raise
                 if self._home._has_left_groups:  # nothing else would end this session, or release its locks
                     await group.close_with_home()
-                    raise NodeClosedError(f"{group._display_name} cannot be opened: its node or client is closing")
-                self._sweep()
-                self._open[name] = group
+                    raise NodeClosedError(f"{group.session.name} cannot be opened: its node or client is closing")
+                self._add(group)
             return group
 
     def get_at_once(self, name: str, group_id: int, addresses: list[str]) -> RemoteGroup[S]:
@@ -204,8 +194,7 @@ class Connections(Generic[S]):
         if group is None or group.group_id != group_id:
             group = self._new(name, group_id)
             group.begin_to_connect(addresses)
-            self._sweep()
-            self._open[name] = group
+            self._add(group)
         return group
 
     def _new(self, name: str, group_id: int) -> RemoteGroup[S]:
@@ -213,11 +202,12 @@ class Connections(Generic[S]):
         check_state(state)
         return RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
 
-    def _sweep(self) -> None:
-        """Forget ended connections, such as to removed groups, each time the number of connections has doubled."""
+    def _add(self, group: RemoteGroup[S]) -> None:
+        """Also forget ended connections, such as to removed groups, each time the number of connections has doubled."""
         if len(self._open) >= self._sweep_at:
             self._open = {group.name: group for group in self.all_open()}
             self._sweep_at = max(2 * len(self._open), _SWEEP_THRESHOLD_MIN)
+        self._open[group.name] = group
 
     def all_open(self) -> list[RemoteGroup[S]]:
         return [group for group in self._open.values() if group.is_open]
@@ -225,5 +215,7 @@ class Connections(Generic[S]):
 
 async def close_all(groups: list[RemoteGroup[Any]]) -> list[str]:
     """Close connections before the node or client ends; return the calling task's locks that are lost as a result."""
+    if not groups:
+        return []
     results = await asyncio.gather(*(group.close_with_home() for group in groups), return_exceptions=True)
     return [str(error) for error in results if isinstance(error, LockLostError)]

@@ -14,7 +14,7 @@ from ..._replica._blueprint import Blueprint
 from ..._runtime import runtime
 from ..._state_machine import StateMachine
 from ...objects._declarations import ready_made_base
-from .._groups._of_node import check_kind
+from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
 from ._digest import digest_of
 from ._environment import Defaults, Environment, read_environment
@@ -152,11 +152,11 @@ class Build:
         machine: Any = next((it.make_machine() for it in self._parts if it.make_machine is not None), None)
         node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)
         if runtime.is_under_test():
-            node._add_test_checks()
+            node._use_in_test()
         return node
 
-    def offer_kinds(self, node: Node[Any], *, is_apart: bool) -> dict[str, str]:
-        """Give `node` the kinds of groups that it lacks, which needs no new start. Return the code of all kinds.
+    def offer_kinds(self, groups: NodeGroups, *, is_apart: bool) -> dict[str, str]:
+        """Give a node the kinds of groups that it lacks, which needs no new start. Return the code of all kinds.
 
         A node that `is_apart` from the application's loop gets only ready-made classes.
         """
@@ -164,9 +164,9 @@ class Build:
         for part in self._parts:
             for kind, (make, replicas) in part.kinds.copy().items():
                 if is_apart and not _is_ready_made(make):
-                    node._groups.allow(kind, replicas or 0)  # the other workers then wait for the node's move
-                elif not node._groups.has_kind(kind):
-                    node._groups.of_kind(kind, make, replicas)
+                    groups.allow(kind, replicas or 0)  # the other workers then wait for the node's move
+                elif kind not in groups.kinds:
+                    groups.of_kind(kind, make, replicas)
         return code
 
 

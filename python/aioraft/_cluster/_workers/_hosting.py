@@ -10,12 +10,15 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ..._config import parse_address, parse_ip
+from ..._core import Core
 from ..._errors import NodeClosedError
 from ..._runtime import runtime
 from ..._runtime._pacing import wait_uninterrupted
 from ..._wire._members import members_from_status
+from ..._wire._questions import HasCode, Operate
 from .._notice import Notice
 from ._declaration import Build
+from ._machine_run import MachineRun
 from ._operations import Operations
 from ._seat import Seat
 from ._session_marks import end_sessions_of_killed
@@ -28,27 +31,37 @@ _log: Final = logging.getLogger("aioraft.node")
 
 
 class Hosting:
-    def __init__(self, build: Build, seat: Seat, settings: dict[str, Any], *, has_peers: bool, is_apart: bool) -> None:
+    def __init__(
+        self, build: Build, seat: Seat, run: MachineRun, settings: dict[str, Any], *, has_peers: bool, is_apart: bool
+    ) -> None:
         """`is_apart`: this is the node's own thread, on which the application's code must not run."""
         self._build, self._seat, self._settings, self._has_peers = build, seat, settings, has_peers
-        self._is_apart = is_apart
+        self._run, self._is_apart = run, is_apart
         self._published: Notice | None = None
         self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
-        self.node._operate = self._operations.answer
-        self.node._has_code = lambda code: code.items() <= seat.card.code.items()
+        self.standing = self.node._use_in_worker(self)
+        self.standing.drain = run.drain
         self.offer_kinds()
+
+    def answer(self, question: Operate | HasCode) -> object:
+        if isinstance(question, HasCode):
+            return question.code.items() <= self._seat.card.code.items()
+        return self._operations.answer(question)
+
+    def on_core(self, core: Core, *, has_joined: bool) -> None:
+        self._run.on_core(self.standing, core, has_joined=has_joined)
 
     def offer_kinds(self) -> None:
         self._build.refresh()
-        self._seat.publish(code=self._build.offer_kinds(self.node, is_apart=self._is_apart) | self._seat.card.code)
+        self._seat.publish(
+            code=self._build.offer_kinds(self.node._groups, is_apart=self._is_apart) | self._seat.card.code
+        )
         if self._is_apart and self._build.runs_own_code and not self._must_move.done():
             self._must_move.set_result(None)
 
-    async def run(
-        self, on_start: Callable[[], None], on_poll: Callable[[], None], on_cancel: Callable[[], None]
-    ) -> None:
+    async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
         """Return when the node belongs to another worker or loop, and is closed. Raises the errors of the node."""
         running = asyncio.create_task(self._run_node(on_start))
         try:
@@ -57,14 +70,15 @@ class Hosting:
                 if self._must_move.done() or self._seat.is_asked_for():
                     heir = "its application's event loop" if self._must_move.done() else "another worker"
                     _log.info("process %d passes the node on to %s", runtime.pid(), heir)
-                    self.node._leaves = False  # the member stays
+                    self.standing.leaves = False  # the member stays
                     return
                 self.offer_kinds()
                 self._publish()
                 on_poll()
             running.result()
         except asyncio.CancelledError:
-            on_cancel()
+            if self._seat.card.has_started:
+                self._run.lend_if_last(self._seat.name, self.standing)
             raise
         finally:
             running.cancel()

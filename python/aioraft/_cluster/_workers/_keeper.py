@@ -18,6 +18,7 @@ from ..._runtime._other_loops import post, run_on_thread
 from ..._session._session import Session
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
+from .._policy import Standing
 from ._choice import Card, chosen
 from ._declaration import Build
 from ._directory import is_log_locked, prepare_directory
@@ -99,6 +100,10 @@ class Keeper:
         hosting = self._hosting
         return hosting.node if hosting is not None and self._seat.card.has_started else None
 
+    def _standing(self) -> Standing | None:
+        hosting = self._hosting
+        return hosting.standing if hosting is not None and self._seat.card.has_started else None
+
     def offer_kinds(self) -> None:
         """Any thread may call this."""
 
@@ -110,7 +115,7 @@ class Keeper:
 
     async def wait_for_kind(self, kind: str) -> None:
         """Wait while a node runs here that has yet to get this kind of groups, and so would refuse to create one."""
-        while (hosting := self._hosting) is not None and not hosting.node._groups.has_kind(kind):  # noqa: ASYNC110
+        while (hosting := self._hosting) is not None and kind not in hosting.node._groups.kinds:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S / 10)
 
     async def aclose(self) -> None:
@@ -120,7 +125,7 @@ class Keeper:
             try:
                 if not self.task.done():
                     timeout = self._settings["config"].close_timeout
-                    await self._run.prepare_close(self._seat.name, lambda: self.node, timeout)
+                    await self._run.prepare_close(self._seat.name, self._standing, timeout)
             finally:
                 self.task.cancel()
         await asyncio.wait([self.task])
@@ -145,9 +150,13 @@ class Keeper:
             began = self._loop.time()
             try:
                 self._hosting = Hosting(
-                    self._build, self._seat, self._settings, has_peers=self._has_peers, is_apart=self._is_apart
+                    self._build,
+                    self._seat,
+                    self._run,
+                    self._settings,
+                    has_peers=self._has_peers,
+                    is_apart=self._is_apart,
                 )
-                self._run.attach(self._hosting.node)
                 if self._obstacles is not None:
                     self._obstacles.check_room()
                 await self._host(self._hosting)
@@ -174,7 +183,7 @@ class Keeper:
 
         try:
             begin_beside()
-            await hosting.run(self._on_running, review, lambda: self._run.lend_if_last(self._seat.name, self.node))
+            await hosting.run(self._on_running, review)
         finally:
             if beside and beside[0].cancel():
                 await asyncio.wait(beside)

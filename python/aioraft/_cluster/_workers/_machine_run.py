@@ -10,14 +10,13 @@ import contextlib
 import os
 import pathlib
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from ..._core import Core
 from ..._errors import RaftError
 from ..._runtime import runtime
-from .._node import Node
 from .._notice import FOLDER, Notice
-from .._policy import DRAIN_KEY
+from .._policy import Standing
 from ._held_file import HeldFile, read_all, remove
 from ._seat import living_cards
 
@@ -41,12 +40,12 @@ class MachineRun:
         self._closing: HeldFile | None = None
         self._forget_if_over()
 
-    def attach(self, node: Node[Any]) -> None:
-        """Let a node continue this run. Call it before the node's start."""
-        _start_with(node, next((it for it in reversed(_DRAINS) if self._has(it)), None))
-        node._on_core = self._on_core
+    @property
+    def drain(self) -> str | None:
+        """With which the next node of this run starts."""
+        return next((it for it in reversed(_DRAINS) if self._has(it)), None)
 
-    async def prepare_close(self, card: str, node_here: Callable[[], Node[Any] | None], timeout: float) -> None:
+    async def prepare_close(self, card: str, node_here: Callable[[], Standing | None], timeout: float) -> None:
         """If a new member's last workers close, have its node lend its vote. They may have to take it over for that."""
         if not self._may_lend():
             return
@@ -64,9 +63,9 @@ class MachineRun:
                 return
             await asyncio.sleep(_POLL_S)
 
-    def lend_if_last(self, card: str, node: Node[Any] | None) -> None:
+    def lend_if_last(self, card: str, node: Standing) -> None:
         """As `prepare_close`, without a wait: a loop that ends without `aclose` only cancels its tasks."""
-        if node is not None and self._may_lend() and not self._do_others_stay(card):
+        if self._may_lend() and not self._do_others_stay(card):
             self._lend(node)
 
     def close(self) -> None:
@@ -77,19 +76,18 @@ class MachineRun:
             self._closing.close()
         self._forget_if_over()
 
-    def _on_core(self, node: Node[Any], core: Core, has_joined: bool) -> None:
-        if has_joined and not node._hands_over:
+    def on_core(self, node: Standing, core: Core, *, has_joined: bool) -> None:
+        if has_joined and not node.hands_over:
             with contextlib.suppress(OSError):
                 self._path(_JOINED).touch()
         self._watch = asyncio.create_task(self._record_drains(node, core))
 
-    async def _record_drains(self, node: Node[Any], core: Core) -> None:
-        recorded = (node._metadata or {}).get(DRAIN_KEY)
+    async def _record_drains(self, node: Standing, core: Core) -> None:
+        recorded = node.drain
         with contextlib.suppress(RaftError):  # the core has ended
             while True:
                 _, leaves = await core.watch_drain(recorded)
-                drain = _DRAINS[leaves[0]] if leaves else None
-                _start_with(node, drain)  # it may join anew
+                drain = node.drain = _DRAINS[leaves[0]] if leaves else None  # it may join anew
                 try:
                     self._record(drain)
                     recorded = drain
@@ -107,8 +105,8 @@ class MachineRun:
         notice = Notice.read(self._data_dir) if self._has(_JOINED) else None
         return notice is not None and len(notice.members) > _TOLERANT_VOTERS
 
-    def _lend(self, node: Node[Any]) -> None:
-        node._lends_vote = True
+    def _lend(self, node: Standing) -> None:
+        node.lends_vote = True
         remove(str(self._path(_JOINED)))
 
     def _do_others_stay(self, card: str) -> bool:
@@ -134,12 +132,3 @@ class MachineRun:
 
     def _path(self, fact: str) -> pathlib.Path:
         return pathlib.Path(self._data_dir, FOLDER, f"run.{fact}")
-
-
-def _start_with(node: Node[Any], drain: str | None) -> None:
-    """Set the drain of the node's next core."""
-    metadata = node._metadata or {}
-    if drain is not None:
-        node._metadata = {**metadata, DRAIN_KEY: drain}
-    elif DRAIN_KEY in metadata:
-        node._metadata = {key: value for key, value in metadata.items() if key != DRAIN_KEY} or None

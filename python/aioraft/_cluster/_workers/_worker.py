@@ -6,15 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
-from ..._config import (
-    DEFAULT_TIMEOUT,
-    Duration,
-    Timeout,
-    check_cluster,
-    check_id,
-    check_timeout,
-    resolve_timeout,
-)
+from ..._config import DEFAULT_TIMEOUT, Duration, Timeout, check_cluster, check_id, check_timeout, resolve_timeout
 from ..._errors import (
     ConfigError,
     MembershipTimeoutError,
@@ -153,8 +145,8 @@ class Worker(Client, ChangesMembers):
                 await keeper.aclose()
 
     def _leave_if(self, leave: bool) -> None:
-        if leave and (node := self._node) is not None:
-            node._leaves = True
+        if (node := self._node) is not None:
+            node._leave_if(leave)
 
     async def ready(self, *, timeout: Duration | None = None) -> None:
         """As `Node.ready`, for the machine's node. Until it has returned once, it raises what `start` would have

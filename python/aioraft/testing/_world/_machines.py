@@ -97,8 +97,8 @@ class Machine:
     async def stop(self, *, leave: bool = False) -> None:
         """Stop all processes. With `leave`, the node closes as by `aclose(leave=True)`."""
         self._is_on = False
-        if leave and self.node is not None:
-            self.node._leaves = True
+        if self.node is not None:
+            self.node._leave_if(leave)
         await asyncio.gather(*(it.stop() for it in self.processes))
 
     def cut_power(self) -> None:
