@@ -7,7 +7,8 @@ has which command.
 |---|---|
 | `_cluster`, `_data`, `_disk`, `_holding`, `_server` | the commands, by their subjects |
 | `_command`, `_parser`, `_output`, `_files` | what a command is and how it ends; arguments; tables and notices; files |
-| `_connect`, `_nearby` | how a command reaches a cluster; finds the node of the application in the current folder |
+| `_connect`, `_client` | how a command reaches a cluster as an operator; as a client |
+| `_nearby` | finds the node of the application in the current folder |
 
 A command writes its result to standard output, as a table or, with `--json`, for scripts. If it fails, it raises a
 `CommandError`: one sentence for standard error, and an exit status that says what kind of error it is.

@@ -15,21 +15,20 @@ import itertools
 import json
 import math
 import os
+import pathlib
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import AsyncGenerator, Generator, Iterator
-from typing import TYPE_CHECKING, Any, NoReturn, TypeAlias, TypedDict, cast
+from typing import Any, NoReturn, TypeAlias, TypedDict, cast
 
 import aioraft
 from aioraft._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
-from ._output import columns, sections
+from ._output import columns, plural, sections, write_result
 from ._parser import count, seconds
-
-if TYPE_CHECKING:
-    import pathlib
 
 __all__ = ["COMMANDS", "run_node"]
 
@@ -49,7 +48,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     report = measure(arguments)
-    sys.stdout.write(json.dumps(report, indent=2) + "\n" if arguments.json else sections(_report_sections(report)))
+    write_result(arguments, report, *sections(_report_sections(report)), indent=2)
     return ExitStatus.OK
 
 
@@ -72,7 +71,7 @@ COMMANDS = (_BENCH,)
 
 def _report_sections(report: BenchReport) -> Iterator[tuple[str, list[str]]]:
     shape = f"{report['in_flight']} in flight, {report['value_bytes']} bytes each, for {report['seconds']:g} s"
-    yield "load", [f"{report['nodes']} node{'s' if report['nodes'] != 1 else ''}, {shape}"]
+    yield "load", [f"{plural(report['nodes'], 'node')}, {shape}"]
     yield (
         "disk",
         [f"append + fdatasync takes {report['fdatasync_ms']['p50']:.2f} ms (median of an otherwise idle disk)"],
@@ -101,9 +100,6 @@ _LAST_OUTPUT_CHARACTERS = 500
 
 def measure(arguments: argparse.Namespace) -> BenchReport:
     """Start a cluster, put it under load, and stop it. Raises CommandError."""
-    import pathlib  # most commands do not need these modules
-    import tempfile
-
     load_config(arguments.config)  # here, so that a mistake is reported once and not by every node
     # Ctrl-C raises KeyboardInterrupt, so that the folder and the processes are removed before this process ends.
     previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -424,12 +420,9 @@ class Latencies:
 
     def histogram_ms(self) -> list[tuple[float, int]]:
         """Return upper bounds, each twice the one before, and the number of latencies in each range."""
-        return list(self._octaves())
-
-    def _octaves(self) -> Iterator[tuple[float, int]]:
         octaves: dict[int, int] = {}
         for bucket, bucket_count in self._counts.items():
             octave = bucket // _BUCKETS_PER_OCTAVE
             octaves[octave] = octaves.get(octave, 0) + bucket_count
-        for octave in range(min(octaves, default=0), max(octaves, default=-1) + 1):
-            yield 2 ** (octave + 1) * 1000.0, octaves.get(octave, 0)
+        span = range(min(octaves, default=0), max(octaves, default=-1) + 1)
+        return [(2 ** (octave + 1) * 1000.0, octaves.get(octave, 0)) for octave in span]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import argparse
-import sys
+import shlex
 from collections.abc import Iterator, Mapping
 from typing import Final, TypeAlias
 
 from ._command import ExitStatus, Subcommand
 from ._index import commands
+from ._output import write_lines
 
 __all__ = ["COMMANDS"]
 
@@ -27,7 +28,7 @@ def _print_completion(arguments: argparse.Namespace) -> ExitStatus:
         parser = argparse.ArgumentParser()
         command.add_arguments(parser)
         options_by_command[command.name] = (command.summary, [it for it in parser._actions if it.option_strings])
-    sys.stdout.write("".join(f"{line}\n" for line in _SCRIPTS[arguments.shell](options_by_command)))
+    write_lines(_SCRIPTS[arguments.shell](options_by_command))
     return ExitStatus.OK
 
 
@@ -61,15 +62,9 @@ def _bash(commands: _Commands) -> Iterator[str]:
     yield "complete -o bashdefault -o default -F _aioraft aioraft"
 
 
-def _quoted(text: str) -> str:
-    import shlex  # `aioraft --help` imports this module too, and does not need it
-
-    return shlex.quote(text)
-
-
 def _zsh(commands: _Commands) -> Iterator[str]:
     def described(text: str, description: str) -> str:
-        return _quoted(f"{text}:{description}")
+        return shlex.quote(f"{text}:{description}")
 
     yield "#compdef aioraft"
     yield "_aioraft() {"
@@ -100,12 +95,12 @@ def _zsh(commands: _Commands) -> Iterator[str]:
 
 def _fish(commands: _Commands) -> Iterator[str]:
     for name, (summary, options) in commands.items():
-        yield f"complete -c aioraft -f -n __fish_use_subcommand -a {name} -d {_quoted(summary)}"
+        yield f"complete -c aioraft -f -n __fish_use_subcommand -a {name} -d {shlex.quote(summary)}"
         for it in options:
             flags = " ".join(f"-l {text[2:]}" if text[:2] == "--" else f"-s {text[1:]}" for text in it.option_strings)
             value_flags = "" if it.nargs == 0 else f" -x -a '{_choices(it)}'" if it.choices else " -r"
             condition = f"'__fish_seen_subcommand_from {name}'"
-            yield f"complete -c aioraft -n {condition} {flags}{value_flags} -d {_quoted(_short_help(it))}"
+            yield f"complete -c aioraft -n {condition} {flags}{value_flags} -d {shlex.quote(_short_help(it))}"
 
 
 _SCRIPTS: Final = {"bash": _bash, "fish": _fish, "zsh": _zsh}

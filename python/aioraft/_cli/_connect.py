@@ -1,39 +1,30 @@
-"""How a command reaches a cluster: its options for that, operators' requests, and clients."""
+"""How a command reaches a cluster: its options for that, and operators' requests."""
 
 from __future__ import annotations
 
 import argparse
-import contextlib
 import functools
 import os
-from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
 
 from aioraft import _core
-from aioraft._config import TLS, Config, check_cluster
-from aioraft._errors import ConfigError, NodeClosedError, Outcome, RaftError
+from aioraft._config import TLS, check_cluster
+from aioraft._errors import ConfigError
 from aioraft._wire._admin import AdminError
 
 from ._command import CommandError, ExitStatus
 from ._parser import Parser, check_argument, node_address, seconds
 
-if TYPE_CHECKING:
-    from aioraft._cluster._client import Client
-    from aioraft._cluster._groups import Group
-
 __all__ = [
-    "add_client_arguments",
     "add_cluster_arguments",
     "add_group_argument",
     "add_node_arguments",
+    "add_timeout_argument",
     "admin_client_factory",
     "call_cluster",
-    "client_addresses",
-    "client_config",
-    "connect_client",
-    "exit_status_of",
-    "has_group",
-    "open_group",
+    "exit_status_of_admin",
+    "parse_cluster",
     "parse_group",
     "tls_from_arguments",
 ]
@@ -49,13 +40,7 @@ _STATUS_BY_ERROR_KIND = {
     "turned-away": ExitStatus.UNREACHABLE,
     "lost": ExitStatus.UNKNOWN,
     "unknown": ExitStatus.UNKNOWN,
-    "refused": ExitStatus.REFUSED,
-    "not-leader": ExitStatus.REFUSED,
     "timed-out": ExitStatus.TIMED_OUT,
-    "closed": ExitStatus.REFUSED,
-    "unsupported": ExitStatus.REFUSED,
-    "forming": ExitStatus.REFUSED,
-    "retired": ExitStatus.REFUSED,
 }
 
 
@@ -96,7 +81,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
     parser.add_argument(
         "--cluster",
         metavar="NAME",
-        type=_parse_cluster,
+        type=parse_cluster,
         default=os.environ.get("AIORAFT_CLUSTER") or cluster,
         help="the cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
@@ -110,36 +95,20 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         parser.add_argument(f"--tls-{option}", metavar="FILE", default=default, help=f"{what} (default: {variable})")
 
 
+def add_timeout_argument(parser: argparse.ArgumentParser, default: float, what: str) -> None:
+    parser.add_argument(
+        "--timeout", metavar="SECONDS", type=seconds, default=default, help=f"{what} (default: %(default)g)"
+    )
+
+
 def add_node_arguments(parser: argparse.ArgumentParser, *, timeout: float, json: bool = True) -> None:
     """Add the options of commands for operators: those of `add_cluster_arguments`, `--timeout` and `--json`."""
     add_cluster_arguments(parser, role="admin", addresses=_parse_addresses)
-    parser.add_argument(
-        "--timeout",
-        metavar="SECONDS",
-        type=seconds,
-        default=timeout,
-        help="give up on a node after this time (default: %(default)g)",
-    )
+    add_timeout_argument(parser, timeout, "give up on a node after this time")
     if json:
         parser.add_argument(
             "--json", action="store_true", help="print one JSON object, whose keys are in docs/reference/json.md"
         )
-
-
-def add_client_arguments(parser: argparse.ArgumentParser, *, timeout: float) -> None:
-    """Add the options of commands that connect as a client: `--timeout`, and those of `add_cluster_arguments`."""
-    parser.add_argument(
-        "--timeout",
-        metavar="SECONDS",
-        type=seconds,
-        default=timeout,
-        help="give up after this time (default: %(default)g)",
-    )
-    add_cluster_arguments(parser, role="client", addresses=client_addresses)
-
-
-def client_config(arguments: argparse.Namespace) -> Config:
-    return Config(tls=tls_from_arguments(arguments), propose_timeout=arguments.timeout, read_timeout=arguments.timeout)
 
 
 def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClient, float], T], *, changes: bool) -> T:
@@ -163,14 +132,7 @@ def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClien
 
 def exit_status_of_admin(error: AdminError) -> ExitStatus:
     """Return the exit status for an error of an operator's request."""
-    return _STATUS_BY_ERROR_KIND[error.kind]
-
-
-def exit_status_of(error: Exception) -> ExitStatus:
-    """Return the exit status for an error of a client's call."""
-    if isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
-        return ExitStatus.UNKNOWN
-    return ExitStatus.TIMED_OUT if isinstance(error, TimeoutError) else ExitStatus.REFUSED
+    return _STATUS_BY_ERROR_KIND.get(error.kind, ExitStatus.REFUSED)
 
 
 def admin_client_factory(arguments: argparse.Namespace) -> Callable[[str], _core.AdminClient]:
@@ -225,76 +187,8 @@ def _parse_addresses(text: str) -> list[str]:
     return [node_address(part.strip()) for part in text.split(",")]
 
 
-def _parse_cluster(text: str) -> str:
+def parse_cluster(text: str) -> str:
     return check_argument(lambda: check_cluster(text))
-
-
-def client_addresses(text: str) -> list[str]:
-    """Parse the addresses of nodes, with commas between them."""
-    from aioraft._cluster._client import _check_addresses  # only clients need this module and its imports
-
-    return check_argument(lambda: _check_addresses([part.strip() for part in text.split(",")]))
-
-
-@contextlib.asynccontextmanager
-async def connect_client(
-    arguments: argparse.Namespace, config: Config, seconds: float = 30.0, *, is_stale: bool = False
-) -> AsyncGenerator[Client]:
-    """Connect to the cluster as a client. Raises CommandError if no node accepts it within `seconds`.
-
-    With `is_stale`, the client only makes stale queries of the node that it reaches. It does not wait for a session,
-    which needs a majority.
-    """
-    import asyncio  # only clients need it
-
-    from aioraft._cluster._client import connect
-
-    client = connect(arguments.nodes, cluster=arguments.cluster, config=config)
-    if is_stale:
-        started = client._start_for_stale_queries(keeps_host=True)
-        try:
-            yield client
-        except RaftError as error:
-            refusal = started.exception() if started.done() else None
-            if refusal is None and not isinstance(error, TimeoutError):
-                raise
-            raise CommandError(str(refusal or error), ExitStatus.UNREACHABLE) from error
-        finally:
-            await client.aclose()
-        return
-    try:
-        async with asyncio.timeout(seconds):
-            await client.start()
-    except TimeoutError as error:
-        raise CommandError(
-            f"no node has answered for {seconds:g} s, or there is no leader", ExitStatus.UNREACHABLE
-        ) from error
-    except (ConfigError, NodeClosedError) as error:
-        raise CommandError(str(error), ExitStatus.UNREACHABLE) from error
-    try:
-        yield client
-    finally:
-        await client.aclose()
-
-
-async def open_group(client: Client, group: tuple[str, str], make: Callable[[], T], *, creates: bool) -> Group[T]:
-    """Open the group of `--group`. Raises CommandError if there is none, unless the command `creates` it."""
-    kind, name = group
-    if not creates and not await has_group(client, group):
-        raise CommandError(f"there is no group {f'{kind}/{name}'!r}: `aioraft groups` lists all", ExitStatus.REFUSED)
-    return await client.groups(kind, make).open(name)
-
-
-async def has_group(client: Client, group: tuple[str, str]) -> bool:
-    """Raises CommandError if the node cannot tell."""
-    from aioraft._wire._questions import HasGroup  # only clients need it
-
-    try:
-        return bool(await client._session.ask(HasGroup(*group), bool, client.config.read_timeout, stale=False))
-    except ValueError as error:
-        raise CommandError(
-            "the node runs a release that cannot look up a group: upgrade it", ExitStatus.REFUSED
-        ) from error
 
 
 def add_group_argument(parser: argparse._ActionsContainer) -> None:

@@ -1,13 +1,26 @@
-"""Formats results and notices for people."""
+"""Formats and writes results and notices."""
 
 from __future__ import annotations
 
+import argparse
 import contextlib
+import json
 import sys
 import time
 from collections.abc import Iterable, Sequence
 
-__all__ = ["NOT_EXECUTABLE", "columns", "local_time", "printable", "report_not_run", "sections", "write_notice"]
+__all__ = [
+    "NOT_EXECUTABLE",
+    "columns",
+    "local_time",
+    "plural",
+    "printable",
+    "report_not_run",
+    "sections",
+    "write_lines",
+    "write_notice",
+    "write_result",
+]
 
 
 def columns(rows: Iterable[Sequence[object]]) -> list[str]:
@@ -24,15 +37,19 @@ def columns(rows: Iterable[Sequence[object]]) -> list[str]:
     return lines
 
 
-def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> str:
+def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
     """Put lines to the right of their titles; a title without lines is left out."""
     parts = [(title, lines) for title, lines in parts if lines]
     width = max(len(title) for title, _ in parts)
-    text = ""
-    for title, lines in parts:
-        for number, line in enumerate(lines):
-            text += f"{title if number == 0 else '':{width}}  {printable(line)}\n"
-    return text
+    return [
+        f"{'' if number else title:{width}}  {printable(line)}"
+        for title, lines in parts
+        for number, line in enumerate(lines)
+    ]
+
+
+def plural(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def local_time(unix_s: float | None) -> str:
@@ -42,6 +59,15 @@ def local_time(unix_s: float | None) -> str:
 def printable(text: str) -> str:
     """Escape control characters: text from outside could contain commands for the terminal."""
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
+
+
+def write_lines(lines: Iterable[str]) -> None:
+    sys.stdout.write("".join(f"{line}\n" for line in lines))
+
+
+def write_result(arguments: argparse.Namespace, as_json: object, *lines: str, indent: int | None = None) -> None:
+    """Write a command's result for people, or with `--json` for scripts."""
+    write_lines([json.dumps(as_json, indent=indent)] if arguments.json else lines)
 
 
 def write_notice(source: str, text: object) -> None:

@@ -251,7 +251,7 @@ async def test_redirects_are_limited_and_the_error_names_a_leader_that_refuses(
 async def test_tables_escape_control_characters() -> None:
     (line,) = _output.columns([(1, "a\x1b[2Jb\nc", "ä")])
     assert line == "1  a\\x1b[2Jb\\nc  ä"
-    assert _output.sections([("one", ["a\rb"])]) == "one  a\\rb\n"
+    assert _output.sections([("one", ["a\rb"])]) == ["one  a\\rb"]
 
 
 async def test_snapshot_is_taken_on_the_node_that_is_asked(raft_cluster: RaftCluster) -> None:

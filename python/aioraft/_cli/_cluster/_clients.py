@@ -4,31 +4,21 @@ from __future__ import annotations
 
 import argparse
 import functools
-import json
-import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple, TypedDict, cast
+from typing import NamedTuple, TypedDict
 
+from aioraft import _core
 from aioraft._log._claims import holder_from_core
 from aioraft._wire._admin import AdminError
 
 from .._command import ExitStatus, Subcommand
-from .._connect import (
-    add_node_arguments,
-    call_cluster,
-)
-from .._output import columns, printable
+from .._connect import add_node_arguments, call_cluster
+from .._output import columns, printable, write_result
 from ._locks import HOLDERS_MAX, HeldIn, fetch_group_holders
+from ._members import status_and_members
 from ._others import ask_others
 
-if TYPE_CHECKING:
-    from aioraft import _core
-
-    from ._members import Members, NodeStatus
-
-__all__ = [
-    "COMMANDS",
-]
+__all__ = ["COMMANDS"]
 
 
 _FAILURE = "does not say which clients it has"
@@ -70,7 +60,7 @@ class _NodeClients(NamedTuple):
 
 def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
     def query_all(client: _core.AdminClient, timeout: float) -> tuple[dict[int, _NodeClients], list[HeldIn], bool]:
-        status, members = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
+        status, members = status_and_members(client, timeout)
         rows, is_truncated = client.locks(HOLDERS_MAX, "", timeout)
         query = functools.partial(_clients_of, has_groups=bool(status["groups"] and status["groups"]["known"]))
         answers = {status["id"]: query(client, timeout)} | ask_others(
@@ -83,13 +73,10 @@ def _show_clients(arguments: argparse.Namespace) -> ExitStatus:
     clients = _merge_clients(answers, held + in_groups)
     is_truncated = is_truncated or has_more or any(answer.is_truncated for answer in answers.values())
     errors = [f"node {node} {answer.error}" for node, answer in answers.items() if answer.error]
-    if arguments.json:
-        lines = [json.dumps({"clients": clients, "more": is_truncated, "troubles": errors}, indent=2)]
-    else:
-        lines = columns(_table_of_clients(clients)) if clients else ["no client is known"]
-        lines += ["and perhaps more: the list is truncated"] if is_truncated else []
-        lines += [printable(error) for error in errors]
-    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    lines = columns(_table_of_clients(clients)) if clients else ["no client is known"]
+    lines += ["and perhaps more: the list is truncated"] if is_truncated else []
+    result = {"clients": clients, "more": is_truncated, "troubles": errors}
+    write_result(arguments, result, *lines, *map(printable, errors), indent=2)
     return ExitStatus.OK
 
 

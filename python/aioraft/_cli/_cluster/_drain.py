@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import json
-import sys
 import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+from aioraft import _core
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster
-from .._output import printable
-
-if TYPE_CHECKING:
-    from aioraft import _core
+from .._output import printable, write_result
 
 __all__ = ["COMMANDS"]
 
@@ -57,14 +54,13 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
         status = ExitStatus.REFUSED if state["failed"] else ExitStatus.TIMED_OUT
         raise CommandError(f"node {node} {what}: {detail}", status)
     if arguments.cancel:
-        line = json.dumps({"cancelled": node}) if arguments.json else f"node {node} is not drained, and may vote"
-    elif arguments.json:
-        line = json.dumps({"drained": node, "keeps_votes": bool(detail)})
+        line = f"node {node} is not drained, and may vote"
     elif detail:
         line = f"node {node} has handed over what it can, and must come back with its data directory: {detail}"
     else:
         line = f"node {node} is drained: nothing needs its vote"
-    sys.stdout.write(f"{line}\n")
+    result = {"cancelled": node} if arguments.cancel else {"drained": node, "keeps_votes": bool(detail)}
+    write_result(arguments, result, line)
     return ExitStatus.OK
 
 

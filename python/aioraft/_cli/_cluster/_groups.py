@@ -4,24 +4,18 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import json
-import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple, cast
 
+from aioraft import _core
 from aioraft._errors import format_bytes
 from aioraft._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_group
-from .._output import columns, printable
+from .._output import columns, printable, write_result
 from .._parser import count
+from ._members import Members, NodeStatus, status_and_members
 from ._others import ask_others
-
-if TYPE_CHECKING:
-    from aioraft import _core
-
-    from ._members import Members, NodeStatus
 
 __all__ = ["COMMANDS"]
 
@@ -38,13 +32,6 @@ def _groups_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--force", action="store_true", help="remove it without a majority of its copies")
     add_node_arguments(parser, timeout=10)
-
-
-class _NodeGroups(NamedTuple):
-    """The groups that one node knows."""
-
-    node: int
-    rows: list[GroupRow]
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
@@ -69,7 +56,7 @@ def _remove_group(arguments: argparse.Namespace) -> ExitStatus:
         advice = "A removal needs a majority of the group's copies. If that is lost for good, add --force"
         raise CommandError(f"{error}. {advice}", error.status) from error
     path = "/".join(group)
-    sys.stdout.write(json.dumps({"removed": path}) + "\n" if arguments.json else f"group {path!r} is removed\n")
+    write_result(arguments, {"removed": path}, f"group {path!r} is removed")
     return ExitStatus.OK
 
 
@@ -78,40 +65,28 @@ def _show_groups(arguments: argparse.Namespace) -> ExitStatus:
         return client.groups(arguments.kind, arguments.name, timeout)
 
     def query_first_node(client: _core.AdminClient, timeout: float) -> tuple[list[GroupRow], NodeStatus, Members]:
-        return (
-            query(client, timeout),
-            cast("NodeStatus", client.status(timeout)),
-            cast("Members", client.members(timeout)),
-        )
+        return query(client, timeout), *status_and_members(client, timeout)
 
     rows, status, members = call_cluster(arguments, query_first_node, changes=False)
-    answers, errors = [_NodeGroups(status["id"], rows)], list[str]()
+    others, errors = dict[int, list[GroupRow]](), list[str]()
     if any(copy is None for *_, copy in rows) or ((health := status.get("group_health")) and health["failed"]):
         others, errors = ask_others(arguments, members, status["id"], query, "does not list its groups")
-        answers += [_NodeGroups(*it) for it in others.items()]
-    groups = sorted(_merge_groups(answers), key=_SORT_KEYS[arguments.sort])
+    groups = sorted(_merge_groups(status["id"], rows, others), key=_SORT_KEYS[arguments.sort])
     shown = groups[: arguments.limit]
-    if arguments.json:
-        result = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": errors}
-        lines = [json.dumps(result, indent=2)]
-    else:
-        lines = (
-            columns(_table_of_groups(shown))
-            if shown
-            else ["there is no such group" if arguments.kind or arguments.name else "there are no groups"]
-        )
-        lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
-        lines += [printable(error) for error in errors]
-    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    none = "there is no such group" if arguments.kind or arguments.name else "there are no groups"
+    lines = columns(_table_of_groups(shown)) if shown else [none]
+    lines += [f"and {len(groups) - len(shown)} more"] if len(shown) < len(groups) else []
+    result = {"groups": [dataclasses.asdict(it) for it in shown], "found": len(groups), "troubles": errors}
+    write_result(arguments, result, *lines, *map(printable, errors), indent=2)
     return ExitStatus.OK
 
 
-def _merge_groups(answers: Sequence[_NodeGroups]) -> list[GroupInfo]:
-    """Return the groups of the first answer. Each has the figures of a failed copy, or else of the first copy."""
-    groups_by_id = {row[0]: group_info_from_core(row, answers[0].node) for row in answers[0].rows}
-    for answer in answers[1:]:
-        for row in answer.rows:
-            known, other = groups_by_id.get(row[0]), group_info_from_core(row, answer.node)
+def _merge_groups(asked: int, rows: list[GroupRow], others: dict[int, list[GroupRow]]) -> list[GroupInfo]:
+    """Return the groups of the node `asked`. Each has the figures of a failed copy, or else of the first copy."""
+    groups_by_id = {row[0]: group_info_from_core(row, asked) for row in rows}
+    for node, its_rows in others.items():
+        for row in its_rows:
+            known, other = groups_by_id.get(row[0]), group_info_from_core(row, node)
             if known is not None and (known.node is None or (other.has_failed and not known.has_failed)):
                 groups_by_id[row[0]] = other
     return list(groups_by_id.values())

@@ -4,27 +4,18 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import json
-import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TypeAlias, cast
 
+from aioraft import _core
 from aioraft._log._claims import LockHolder, holder_from_core
 from aioraft._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import (
-    add_group_argument,
-    add_node_arguments,
-    call_cluster,
-)
-from .._output import columns, printable
+from .._connect import add_group_argument, add_node_arguments, call_cluster
+from .._output import columns, printable, write_result
+from ._members import Members, NodeStatus
 from ._others import ask_others
-
-if TYPE_CHECKING:
-    from aioraft import _core
-
-    from ._members import Members, NodeStatus
 
 __all__ = ["COMMANDS", "HOLDERS_MAX", "HeldIn", "fetch_group_holders"]
 
@@ -71,18 +62,13 @@ def _show_locks(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.group is None:
         in_groups, has_more, errors = fetch_group_holders(arguments, arguments.text)
         held, is_truncated = held + in_groups, is_truncated or has_more
-    if arguments.json:
-        locks = [{**dataclasses.asdict(it), "group": group} for group, it in held]
-        lines = [
-            json.dumps({"locks": locks, "more": is_truncated} | ({"troubles": errors} if errors else {}), indent=2)
-        ]
-    else:
-        none = f"no lock with {arguments.text!r} in its name is held" if arguments.text else "no lock is held"
-        has_groups = len(held) > len(own)
-        lines = columns(row if has_groups else row[1:] for row in _table_of_locks(held)) if held else [none]
-        lines += ["and more: the list is truncated"] if is_truncated else []
-        lines += [printable(error) for error in errors]
-    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    none = f"no lock with {arguments.text!r} in its name is held" if arguments.text else "no lock is held"
+    has_groups = len(held) > len(own)
+    lines = columns(row if has_groups else row[1:] for row in _table_of_locks(held)) if held else [none]
+    lines += ["and more: the list is truncated"] if is_truncated else []
+    locks = [{**dataclasses.asdict(it), "group": group} for group, it in held]
+    result = {"locks": locks, "more": is_truncated} | ({"troubles": errors} if errors else {})
+    write_result(arguments, result, *lines, *map(printable, errors), indent=2)
     return ExitStatus.OK
 
 
@@ -164,8 +150,8 @@ def _release(arguments: argparse.Namespace) -> ExitStatus:
         lambda client, timeout: client.release(name, holder.token, arguments.with_others, timeout, arguments.group),
         changes=True,
     )
-    released = json.dumps({"released": dataclasses.asdict(holder)}, indent=2)
-    sys.stdout.write(f"{released if arguments.json else f'{what} is released; it was held by {holder}'}\n")
+    result = {"released": dataclasses.asdict(holder)}
+    write_result(arguments, result, f"{what} is released; it was held by {holder}", indent=2)
     return ExitStatus.OK
 
 

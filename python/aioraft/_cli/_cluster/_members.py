@@ -5,22 +5,18 @@ others act on it.
 from __future__ import annotations
 
 import argparse
-import json
-import sys
-from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, TypeAlias, TypedDict, cast
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeAlias, TypedDict, cast
 
+from aioraft import _core
 from aioraft._errors import format_bytes
 from aioraft._wire._admin import AdminError
 from aioraft._wire._status import MemoryStatus, failures_tolerated
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
-from .._output import columns, sections
+from .._output import columns, plural, sections, write_result
 from .._parser import member, node_address, node_id
-
-if TYPE_CHECKING:
-    from aioraft import _core
 
 __all__ = [
     "COMMANDS",
@@ -32,9 +28,19 @@ __all__ = [
     "NodeStatus",
     "Peer",
     "StatusAnswer",
+    "fetch_members",
     "resolve_member_ids",
     "role_of",
+    "status_and_members",
 ]
+
+
+def fetch_members(arguments: argparse.Namespace) -> Members:
+    return cast("Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False))
+
+
+def status_and_members(client: _core.AdminClient, timeout: float) -> tuple[NodeStatus, Members]:
+    return cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
 
 
 def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
@@ -43,15 +49,14 @@ def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     status = call_cluster(arguments, _fetch_status, changes=False)
-    text = json.dumps(status, indent=2) + "\n" if arguments.json else sections(_status_sections(status))
-    sys.stdout.write(text)
+    write_result(arguments, status, *sections(_status_sections(status)), indent=2)
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     return ExitStatus.PROBLEM_FOUND if is_troubled else ExitStatus.OK
 
 
 def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
-    status, membership = cast("NodeStatus", client.status(timeout)), cast("Members", client.members(timeout))
+    status, membership = status_and_members(client, timeout)
     voters = [it for it in membership["members"] if it["votes"]]
     connected = sum(it["connected"] for it in voters)
     in_groups = None if status["group_health"] is None else status["group_health"]["failures_tolerated"]
@@ -81,7 +86,7 @@ Ends with status 1 if the node knows of no leader, or if any group of the cluste
 
 
 def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
-    starts = f"started {status['boot']} time{'s' if status['boot'] != 1 else ''}"
+    starts = f"started {plural(status['boot'], 'time')}"
     yield "node", [f"{status['id']} of cluster {status['cluster']!r} at {status['address']}, {starts}"]
     yield "version", [f"aioraft {status['version']}"]
     yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
@@ -170,11 +175,8 @@ def _format_ms(nanoseconds: int) -> str:
 
 
 def _show_members(arguments: argparse.Namespace) -> ExitStatus:
-    membership = cast(
-        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
-    )
-    lines = [json.dumps(membership, indent=2)] if arguments.json else columns(_table_of_members(membership))
-    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    membership = fetch_members(arguments)
+    write_result(arguments, membership, *columns(_table_of_members(membership)), indent=2)
     return ExitStatus.OK
 
 
@@ -352,10 +354,8 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 def _add(arguments: argparse.Namespace) -> ExitStatus:
     existing = _find_existing_member(arguments)
     number = arguments.id if existing is None else existing["id"]
-    (added,) = _change_members(arguments, [("add", number, arguments.address, dict(arguments.metadata))])
-    if not arguments.json:
-        sys.stdout.write(f"node {added} {_added_message(arguments.address, added, existing)}\n")
-    return ExitStatus.OK
+    change: _Change = "add", number, arguments.address, dict(arguments.metadata)
+    return _change_members(arguments, [change], lambda added: _added_message(arguments.address, added, existing))
 
 
 def _added_message(address: str, number: int, existing: Member | None) -> str:
@@ -372,9 +372,7 @@ def _find_existing_member(arguments: argparse.Namespace) -> Member | None:
 
     Raises CommandError if another member has its id, or a connected one has its address.
     """
-    membership = cast(
-        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
-    )
+    membership = fetch_members(arguments)
     for it in membership["members"]:
         if it["id"] == arguments.id:
             if it["address"] == arguments.address:
@@ -406,28 +404,15 @@ def _ids_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=30)
 
 
-def _promote(arguments: argparse.Namespace) -> ExitStatus:
-    return _change_each(arguments, "promote", "votes now")
-
-
-def _demote(arguments: argparse.Namespace) -> ExitStatus:
-    return _change_each(arguments, "demote", "is a learner now, and does not vote")
-
-
-def _remove(arguments: argparse.Namespace) -> ExitStatus:
-    return _change_each(arguments, "remove", "is no longer a member, and its id is never used again")
-
-
 def _change_each(arguments: argparse.Namespace, action: str, success_text: str) -> ExitStatus:
-    wanted = resolve_member_ids(arguments, arguments.ids)
-    ids = _change_members(arguments, [(action, number, "", {}) for number in wanted], force=arguments.force)
-    if not arguments.json:
-        sys.stdout.write("".join(f"node {number} {success_text}\n" for number in ids))
-    return ExitStatus.OK
+    changes: list[_Change] = [(action, number, "", {}) for number in resolve_member_ids(arguments, arguments.ids)]
+    return _change_members(arguments, changes, lambda _: success_text, force=arguments.force)
 
 
-def _change_members(arguments: argparse.Namespace, changes: list[_Change], *, force: bool = False) -> list[int]:
-    """Make the changes together, and return the ids of the members."""
+def _change_members(
+    arguments: argparse.Namespace, changes: list[_Change], describe: Callable[[int], str], *, force: bool = False
+) -> ExitStatus:
+    """Make the changes together, and `describe` what has become of each member."""
     try:
         index, ids = call_cluster(
             arguments, lambda client, timeout: client.change(changes, timeout, force), changes=True
@@ -435,9 +420,8 @@ def _change_members(arguments: argparse.Namespace, changes: list[_Change], *, fo
     except CommandError as error:
         # The leader's message names the Python argument `force`; here the option is `--force`.
         raise CommandError(str(error).replace("; force makes", "; --force makes"), error.status) from error
-    if arguments.json:
-        sys.stdout.write(json.dumps({"ids": ids, "index": index}) + "\n")
-    return ids
+    write_result(arguments, {"ids": ids, "index": index}, *(f"node {it} {describe(it)}" for it in ids))
+    return ExitStatus.OK
 
 
 def _parse_key_value(text: str) -> tuple[str, str]:
@@ -463,7 +447,7 @@ def _transfer(arguments: argparse.Namespace) -> ExitStatus:
             f"node {leader} leads, not node {to}: another leadership transfer came first", ExitStatus.REFUSED
         )
     what = "" if arguments.group is None else " group {1!r} of {0!r}".format(*arguments.group)
-    sys.stdout.write(json.dumps({"leader": leader}) + "\n" if arguments.json else f"node {leader} leads{what}\n")
+    write_result(arguments, {"leader": leader}, f"node {leader} leads{what}")
     return ExitStatus.OK
 
 
@@ -481,16 +465,14 @@ def _take_snapshot(arguments: argparse.Namespace) -> ExitStatus:
 
     index, groups, failures = call_cluster(arguments, take, changes=True)
     text = f"a snapshot of entry {index} is on the node's disk"
-    text += f", and those of {groups} group{'s' if groups > 1 else ''}" if groups else ""
+    text += f", and those of {plural(groups, 'group')}" if groups else ""
     if failures:
         more = f", nor of {len(failures) - 1} other groups" if len(failures) > 1 else ""
         name, error = failures[0]
         raise CommandError(
             f"{text}; there is no snapshot of the group {name}: {error}{more}", exit_status_of_admin(error)
         )
-    if arguments.json:
-        text = json.dumps({"index": index} | ({"groups": groups} if groups else {}))
-    sys.stdout.write(f"{text}\n")
+    write_result(arguments, {"index": index} | ({"groups": groups} if groups else {}), text)
     return ExitStatus.OK
 
 
@@ -529,9 +511,7 @@ def resolve_member_ids(arguments: argparse.Namespace, ids_or_names: Iterable[int
     wanted = list(dict.fromkeys(ids_or_names))
     if all(isinstance(it, int) for it in wanted):
         return cast("list[int]", wanted)
-    membership = cast(
-        "Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False)
-    )
+    membership = fetch_members(arguments)
     by_name: dict[str, list[int]] = {}
     for entry in membership["members"]:
         if "name" in entry["metadata"]:
@@ -570,7 +550,7 @@ id, its address, and the existing members. Ids of removed nodes are never used a
 Gives learners a vote when they have caught up. Those that have not caught up in time stay learners.
 """,
         add_arguments=_ids_arguments,
-        run=_promote,
+        run=lambda arguments: _change_each(arguments, "promote", "votes now"),
     ),
     Subcommand(
         name="demote",
@@ -579,7 +559,7 @@ Gives learners a vote when they have caught up. Those that have not caught up in
 Makes voters learners: they follow the log and do not vote. A leader first transfers leadership.
 """,
         add_arguments=_ids_arguments,
-        run=_demote,
+        run=lambda arguments: _change_each(arguments, "demote", "is a learner now, and does not vote"),
     ),
     Subcommand(
         name="remove",
@@ -590,7 +570,9 @@ that was removed stops. A leader first transfers leadership. A removal that woul
 majority of the voters is refused, because nothing could be changed after it.
 """,
         add_arguments=_ids_arguments,
-        run=_remove,
+        run=lambda arguments: _change_each(
+            arguments, "remove", "is no longer a member, and its id is never used again"
+        ),
     ),
     Subcommand(
         name="transfer",

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from aioraft import _core
 from aioraft._wire._admin import AdminError
 
 from .._connect import admin_client_factory
-
-if TYPE_CHECKING:
-    from aioraft import _core
-
-    from ._members import Members
+from ._members import Members
 
 __all__ = ["ask_others"]
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import json
-import sys
 from typing import Any
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_group
+from .._output import write_result
 
 __all__ = ["COMMANDS"]
 
@@ -24,16 +23,14 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     revival = call_cluster(
         arguments, lambda client, timeout: client.revive_group(group, is_confirmed, timeout), changes=is_confirmed
     )
-    if arguments.json:
-        sys.stdout.write(json.dumps({"revived": is_confirmed, **revival}) + "\n")
-    else:
-        sys.stdout.write(_describe("/".join(group), revival, is_done=is_confirmed))
+    lines = _describe("/".join(group), revival, is_done=is_confirmed)
+    write_result(arguments, {"revived": is_confirmed, **revival}, *lines)
     if not is_confirmed:
         raise CommandError("nothing was changed: if those nodes are lost for good, add --yes", ExitStatus.REFUSED)
     return ExitStatus.OK
 
 
-def _describe(group: str, revival: dict[str, Any], *, is_done: bool) -> str:
+def _describe(group: str, revival: dict[str, Any], *, is_done: bool) -> list[str]:
     lost = " and ".join(f"node {it}" for it in revival["lost"])
     last, doubtful = revival["last_index"], revival["last_index"] - revival["commit"]
     lines = [
@@ -46,7 +43,7 @@ def _describe(group: str, revival: dict[str, Any], *, is_done: bool) -> str:
         lines.append(
             f"- Entries after {revival['commit']} take effect, although their callers may have seen a timeout."
         )
-    return "".join(f"{line}\n" for line in lines)
+    return lines
 
 
 _REVIVE = Subcommand(

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Final, Literal, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
 from aioraft._core import AdminClient
 from aioraft._wire._admin import AdminError
@@ -18,7 +18,7 @@ from .._command import CommandError, ExitStatus, Subcommand, require_modules
 from .._connect import add_node_arguments, admin_client_factory
 from .._output import columns, printable
 from ._keyboard import read_key, unbuffered_keys
-from ._members import role_of
+from ._members import role_of, status_and_members
 
 if TYPE_CHECKING:
     from rich.console import Group
@@ -139,8 +139,7 @@ class Poller:
     def _poll(self, client: AdminClient, previous: PolledNode) -> PolledNode:
         at = time.monotonic()
         try:
-            status = cast("NodeStatus", client.status(self._timeout_s))
-            members = cast("Members", client.members(self._timeout_s))
+            status, members = status_and_members(client, self._timeout_s)
         except AdminError as error:
             return dataclasses.replace(previous, trouble=str(error), refuses_commands=error.kind == "turned-away")
         earlier = tuple(answer for answer in previous.answers[-1:] if answer.status["boot"] == status["boot"])

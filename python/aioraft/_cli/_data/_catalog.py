@@ -4,31 +4,19 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
+from aioraft._cluster._client import Client
 from aioraft._errors import ConfigError, RaftError
-from aioraft._wire._status import group_info_from_core
+from aioraft._wire._outcomes import NO_OBJECTS
 
+from .._client import add_client_arguments, call_log, client_config, connect_client, exit_status_of, open_log
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import (
-    add_client_arguments,
-    add_group_argument,
-    add_node_arguments,
-    call_cluster,
-    client_config,
-    connect_client,
-    exit_status_of,
-    open_group,
-)
+from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._files import progress
-from .._output import printable
-
-if TYPE_CHECKING:
-    from aioraft._cluster._calls import Calls
-    from aioraft._cluster._client import Client
+from .._output import plural, printable, write_result
 
 __all__ = ["COMMANDS"]
 
@@ -37,12 +25,6 @@ _GROUPS_AT_ONCE: Final = 16
 
 _Log: TypeAlias = tuple[str, str] | None
 """The kind and name of a group, or None for the cluster's own log."""
-
-
-async def _open(client: Client, log: _Log) -> Calls[Any]:
-    from aioraft.objects import Counter  # any class will do: no object is called
-
-    return client if log is None else await open_group(client, log, Counter, creates=False)
 
 
 class _Switch:
@@ -68,19 +50,17 @@ class _Switch:
         rows = await asyncio.to_thread(
             lambda: call_cluster(self._arguments, lambda client, timeout: client.groups("", "", timeout), changes=False)
         )
-        return {(it.kind, it.name) for it in (group_info_from_core(row, 0) for row in rows)}
+        return {(kind, name) for _, kind, name, *_ in rows}
 
     async def _switch_groups(self, client: Client, groups: set[tuple[str, str]]) -> None:
         shared = iter(sorted(groups))
         await asyncio.gather(*(self._switch_each(client, shared) for _ in range(_GROUPS_AT_ONCE)))
 
     async def _switch_each(self, client: Client, logs: Iterator[_Log]) -> None:
-        from aioraft._wire._outcomes import NO_OBJECTS
-
         for log in logs:
             try:
                 async with asyncio.timeout(self._arguments.timeout):
-                    names = await (await _open(client, log))._log.on_route(lambda route: route.order("switch", ""))
+                    names = await (await open_log(client, log))._log.on_route(lambda route: route.order("switch", ""))
                 self.switched += bool(names)
             except CommandError as error:
                 self.refused[log] = error
@@ -93,25 +73,20 @@ class _Switch:
 
 def _run_switch(arguments: argparse.Namespace) -> ExitStatus:
     switch = _Switch(arguments)
-    with progress(lambda: f"{_count(switch.switched)} switched"):
+    with progress(lambda: f"{plural(switch.switched, 'log')} switched"):
         asyncio.run(switch.run())
     refused = [(log and "/".join(log), str(error)) for log, error in switch.refused.items()]
-    if arguments.json:
-        listed = [{"group": group, "reason": reason} for group, reason in refused]
-        lines = [json.dumps({"switched": switch.switched, "refused": listed})]
-    else:
-        lines = [printable(f"{group or 'the log of the cluster'}: {reason}") for group, reason in refused]
-        if switch.switched or not refused:
-            done = f"{_count(switch.switched)} switched" if switch.switched else "no log waits for the switch"
-            lines.append(f"{done}; there is no way back to aioraft c65567d6 for a switched log")
-    sys.stdout.write("".join(f"{line}\n" for line in lines))
+    listed = [{"group": group, "reason": reason} for group, reason in refused]
+    lines = [printable(f"{group or 'the log of the cluster'}: {reason}") for group, reason in refused]
+    if switch.switched or not refused:
+        done = f"{plural(switch.switched, 'log')} switched" if switch.switched else "no log waits for the switch"
+        lines.append(f"{done}; there is no way back to aioraft c65567d6 for a switched log")
+    write_result(arguments, {"switched": switch.switched, "refused": listed}, *lines)
     for first in switch.refused.values():
-        raise CommandError(f"{_count(len(refused))} refused, so repeat this later. The first: {first}", first.status)
+        raise CommandError(
+            f"{plural(len(refused), 'log')} refused, so repeat this later. The first: {first}", first.status
+        )
     return ExitStatus.OK
-
-
-def _count(logs: int) -> str:
-    return f"{logs} log{'s' if logs != 1 else ''}"
 
 
 _SWITCH = Subcommand(
@@ -146,15 +121,7 @@ def _run_drop(arguments: argparse.Namespace) -> ExitStatus:
             ExitStatus.REFUSED,
         )
 
-    async def drop() -> bool:
-        async with connect_client(arguments, client_config(arguments), arguments.timeout) as client:
-            return await (await _open(client, arguments.group)).drop_object(arguments.name)
-
-    try:
-        was_there = asyncio.run(drop())
-    except RaftError as error:
-        raise CommandError(str(error), exit_status_of(error)) from error
-    if not was_there:
+    if not call_log(arguments, lambda log: log.drop_object(arguments.name)):
         raise CommandError(f"there is no object {what}", ExitStatus.REFUSED)
     sys.stdout.write(f"{what} is dropped\n")
     return ExitStatus.OK

@@ -6,13 +6,18 @@ import argparse
 import json
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from aioraft import _core
+from aioraft import _core, objects
 from aioraft._codec._json import to_json
+from aioraft._codec._values import builtin, decoder
 from aioraft._errors import RaftError
 from aioraft._former.notes import lists_class
 from aioraft._former.snapshots import read_chunks, todays_head
+from aioraft._replica._snapshots import OBJECTS_MAGIC
+from aioraft._wire._catalog import GENERATION
+from aioraft.objects import Replicated
+from aioraft.objects._classes._methods import Methods
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
@@ -20,11 +25,9 @@ from .._disk._backup import describe_download
 from .._files import progress, temporary_path
 from .._output import write_notice
 from ._content import Record
+from ._export_values import ExportedValues
 from ._import_types import exported_types
-from ._kinds import KINDS, Stored, ready_made_class
-
-if TYPE_CHECKING:
-    from aioraft.objects import Replicated
+from ._kinds import KINDS, Stored
 
 __all__ = ["COMMANDS"]
 
@@ -93,11 +96,6 @@ class _BackupObjects:
         """`now_ns` is the backup's replicated time. Raises `CommandError` if the backup has no replicated objects; its
         message begins with `error_prefix`.
         """
-        from aioraft._codec._values import decoder
-        from aioraft._replica._snapshots import OBJECTS_MAGIC
-
-        from ._export_values import ExportedValues
-
         first_chunk = next(chunks, b"")
         if not first_chunk.startswith(OBJECTS_MAGIC):
             raise CommandError(
@@ -136,14 +134,10 @@ class _BackupObjects:
 
     def _create_target(self, name: str, versions: Any) -> None:
         """Add the object `name` to `targets` if it is of a ready-made class, as its commands show."""
-        from aioraft._codec._values import builtin
-        from aioraft._wire._catalog import GENERATION
-        from aioraft.objects._classes._methods import Methods
-
         # Each migration of a value's type lists all commands again, with higher versions.
         versions = {name: {at: it for at, it in known.items() if at < GENERATION} for name, known in versions.items()}
         for kind in KINDS:
-            target = ready_made_class(kind)()
+            target = getattr(objects, kind)()
             if lists_class(versions, kind, Methods({"": target}).versions()[""]):
                 target._name = name
                 for table in getattr(target, "_value_tables", ()):

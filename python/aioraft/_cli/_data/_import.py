@@ -17,24 +17,20 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from typing import Any, Final, cast
 
-from aioraft._cluster import _client
+from aioraft._cluster._client import Client, connect
+from aioraft._cluster._groups import ClientGroups, Group
 from aioraft._cluster._groups._group import STATE
 from aioraft._codec._json import from_json, to_hashable
-from aioraft._config import Config
+from aioraft._codec._values import encoder
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
+from aioraft.objects import Objects
+from aioraft.objects._declarations import held_class
 
+from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import (
-    add_cluster_arguments,
-    add_group_argument,
-    client_addresses,
-    exit_status_of,
-    has_group,
-    tls_from_arguments,
-)
+from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
 from .._files import LineError, progress
-from .._output import printable
-from .._parser import seconds
+from .._output import plural, printable
 from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
 from ._kinds import KINDS, Call, is_whole
@@ -56,13 +52,7 @@ _BATCH_CHARACTERS_MAX: Final = 64 * 1024
 def _import_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("file", metavar="FILE", help="what `aioraft export` has written; - for standard input")
     add_cluster_arguments(parser, role="client", addresses=client_addresses)
-    parser.add_argument(
-        "--timeout",
-        metavar="SECONDS",
-        type=seconds,
-        default=30.0,
-        help="give up after this time without progress (default: %(default)g)",
-    )
+    add_timeout_argument(parser, 30.0, "give up after this time without progress")
     parser.add_argument(
         "--migrate",
         action=argparse.BooleanOptionalAction,
@@ -193,7 +183,7 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
         done = _Progress()
         with progress(lambda: f"{done.checked} of {lines[-1].number} lines checked, {done.imported} imported"):
             asyncio.run(_put_lines(arguments, lines, kind_by_object, done))
-    sys.stdout.write(f"{len(lines)} line{'s' if len(lines) != 1 else ''} imported, into {printable(names)}\n")
+    sys.stdout.write(f"{plural(len(lines), 'line')} imported, into {printable(names)}\n")
     return ExitStatus.OK
 
 
@@ -221,12 +211,11 @@ async def _put_lines(
 ) -> None:
     group: tuple[str, str] | None = arguments.group
     targets = _new_objects(kind_by_object) if group is None else {}
-    timeout, tls = arguments.timeout, tls_from_arguments(arguments)
     choices = Choices(arguments.migrate, arguments.drop_fields)
     try:
-        config = Config(tls=tls, propose_timeout=timeout, read_timeout=timeout)
-        async with _client.connect(
-            arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=timeout
+        config = client_config(arguments)
+        async with connect(
+            arguments.nodes, cluster=arguments.cluster, config=config, objects=targets, timeout=arguments.timeout
         ) as client:
             if group is None:
                 batches = await _check_on_nodes(targets, lines, choices, done)
@@ -255,19 +244,14 @@ async def _put_lines(
 
 def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:
     """They leave their values encoded: `Any` cannot decode a dict whose keys are records."""
-    from aioraft._codec._values import encoder
-    from aioraft.objects._declarations import held_class
-
     return {name: held_class(kind, encoder()("Any"))() for name, kind in kind_by_object.items()}
 
 
-def _new_state(kind_by_object: dict[str, str]) -> Any:
-    from aioraft.objects import Objects  # most commands do not need it
-
+def _new_state(kind_by_object: dict[str, str]) -> Objects:
     return Objects(_new_objects({STATE: next(iter(kind_by_object.values())), **kind_by_object}))
 
 
-async def _objects_in(group: Any, kind_by_object: dict[str, str]) -> dict[str, Any]:
+async def _objects_in(group: Group[Objects], kind_by_object: dict[str, str]) -> dict[str, Any]:
     """A group whose state is a single object takes a file with one object, whatever its name."""
 
     async def exists(target: Any) -> bool:
@@ -284,7 +268,9 @@ async def _objects_in(group: Any, kind_by_object: dict[str, str]) -> dict[str, A
 
 
 @contextlib.asynccontextmanager
-async def _group_for_checks(client: _client.Client, groups: Any, group: tuple[str, str]) -> AsyncGenerator[Any]:
+async def _group_for_checks(
+    client: Client, groups: ClientGroups[Objects], group: tuple[str, str]
+) -> AsyncGenerator[Group[Objects]]:
     """Yield the user's group if it exists. Otherwise yield a new one, which is removed afterwards.
 
     Only a group knows the types of its kind. The user's group is not created for a check: removing it again could

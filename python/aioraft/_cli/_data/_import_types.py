@@ -7,7 +7,11 @@ import json
 from collections.abc import Sequence
 from typing import Any, cast
 
+from aioraft._codec._shapes import dump, load
+from aioraft._codec._values import builtin, encoder
 from aioraft._errors import ConfigError
+from aioraft._wire._questions import Exported
+from aioraft.objects._classes._stored_types import stored_types
 
 from .._files import LineError
 from ._content import Record
@@ -18,9 +22,6 @@ __all__ = ["Choices", "TypedLine", "check_types", "convert_lines", "exported_typ
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:
     """Return the shapes of an object's keys and values. None if they are builtin types, which have no versions."""
-    from aioraft._codec._shapes import dump
-    from aioraft.objects._classes._stored_types import stored_types
-
     command, parts = KINDS[kind].typed
     arguments = stored_types(described).arguments.get(f"{command}/1")
     if arguments is None or not any(part.name for part in arguments.walk()):
@@ -30,8 +31,6 @@ def exported_types(kind: str, described: bytes | None) -> Record | None:
 
 def check_types(kind: str, types: object) -> Record:
     """Return what `exported_types` has returned. Raises ValueError for anything else."""
-    from aioraft._codec._shapes import load
-
     try:
         for key in KINDS[kind].typed[1]:
             load(cast("Record", types)[key], [])
@@ -69,9 +68,6 @@ def share_lineages(lines: Sequence[TypedLine]) -> None:
 
 async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choices: Choices) -> None:
     """Give lines with the same `types` their values in the nodes' present form. Raises `LineError`."""
-    from aioraft._codec._values import builtin, encoder
-    from aioraft._wire._questions import Exported
-
     command, parts = KINDS[kind].typed
     types = None if choices.migrates is False else lines[0].types
     for key, position in parts.items():

@@ -3,33 +3,26 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import contextlib
 import functools
 import json
 import math
 import sys
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from aioraft._cluster._calls import Calls
+from aioraft._cluster._groups._group import STATE
 from aioraft._codec._json import from_json, to_json
-from aioraft._errors import ApplyError, RaftError
+from aioraft._errors import ApplyError
+from aioraft.objects import Dict, Update
 
+from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import (
-    add_client_arguments,
-    add_group_argument,
-    client_config,
-    connect_client,
-    exit_status_of,
-    open_group,
-)
+from .._connect import add_group_argument
 from .._files import LineError, decode_text
-from .._output import printable
+from .._output import printable, write_result
 from .._parser import seconds
-
-if TYPE_CHECKING:
-    from aioraft.objects import Dict, Update
 
 __all__ = ["COMMANDS"]
 
@@ -54,22 +47,14 @@ def _with_keys(
     action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]], arguments: argparse.Namespace
 ) -> ExitStatus:
     """Connect to the cluster, and call `action` with the dictionary. Raises CommandError."""
-    from aioraft.objects import Dict  # most commands do not need it
 
-    async def main() -> ExitStatus:
-        is_stale = getattr(arguments, "stale", False) and arguments.group is None  # opening a group needs a majority
-        async with connect_client(arguments, client_config(arguments), arguments.timeout, is_stale=is_stale) as client:
-            if arguments.group is None:
-                return await action(Dict[Any].on(client, arguments.object), arguments)
-            group = await open_group(client, arguments.group, Dict[Any], creates=action is _put)
-            return await action(group.state, arguments)
+    async def run(log: Calls[Any]) -> ExitStatus:
+        try:
+            return await action(Dict[Any].on(log, STATE if arguments.group else arguments.object), arguments)
+        except ApplyError as error:
+            raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
 
-    try:
-        return asyncio.run(main())
-    except ApplyError as error:
-        raise CommandError(str(error.__cause__ or error), ExitStatus.REFUSED) from error
-    except (RaftError, TypeError) as error:
-        raise CommandError(str(error), exit_status_of(error)) from error
+    return call_log(arguments, run, Dict[Any], is_stale=getattr(arguments, "stale", False), creates=action is _put)
 
 
 # get
@@ -116,10 +101,7 @@ async def _list(keys: Dict[Any], arguments: argparse.Namespace) -> None:
         arguments.prefix, all_keys[-1] if all_keys else None, _PAGE_SIZE, stale=arguments.stale
     ):
         all_keys += page
-    text = (
-        json.dumps(all_keys, indent=2) + "\n" if arguments.json else "".join(f"{printable(key)}\n" for key in all_keys)
-    )
-    sys.stdout.write(text)
+    write_result(arguments, all_keys, *map(printable, all_keys), indent=2)
 
 
 # put
@@ -231,64 +213,48 @@ def _format_value(value: Any, *, as_json: bool) -> str:
     return value if isinstance(value, str) and not as_json else json.dumps(to_json(value))
 
 
-def _key_command(
-    name: str,
-    summary: str,
-    description: str,
-    add_arguments: Callable[[argparse.ArgumentParser], None],
-    action: Callable[[Dict[Any], argparse.Namespace], Awaitable[ExitStatus]],
-) -> Subcommand:
-    return Subcommand(
-        name=name,
-        summary=summary,
-        description=description,
-        add_arguments=add_arguments,
-        run=lambda arguments: _with_keys(action, arguments),
-    )
-
-
 COMMANDS = (
-    _key_command(
-        "get",
-        "print the value of a key, or all keys",
-        """\
+    Subcommand(
+        name="get",
+        summary="print the value of a key, or all keys",
+        description="""\
 Prints the value of a key of `aioraft serve`, or of any Dict of a cluster; without KEY, all keys. It sees everything
 that was written before.
 
   aioraft get --prefix app/     the keys that begin with app/
   aioraft get app/ --prefix     these keys with their values, as of one moment
 """,
-        _get_arguments,
-        _get,
+        add_arguments=_get_arguments,
+        run=functools.partial(_with_keys, _get),
     ),
-    _key_command(
-        "put",
-        "write the value of a key",
-        """\
+    Subcommand(
+        name="put",
+        summary="write the value of a key",
+        description="""\
 Writes the value of a key of `aioraft serve`, or of any Dict of a cluster. It is on the disks of a majority when this
 ends with status 0.
 """,
-        _put_arguments,
-        _put,
+        add_arguments=_put_arguments,
+        run=functools.partial(_with_keys, _put),
     ),
-    _key_command(
-        "delete",
-        "delete a key, or all with a prefix",
-        """\
+    Subcommand(
+        name="delete",
+        summary="delete a key, or all with a prefix",
+        description="""\
 Deletes a key of `aioraft serve`, or of any Dict of a cluster. If there is no such key, it ends with status 5.
 With --prefix, all matching keys are deleted in one step, and there need not be any.
 """,
-        _delete_arguments,
-        _delete,
+        add_arguments=_delete_arguments,
+        run=functools.partial(_with_keys, _delete),
     ),
-    _key_command(
-        "watch",
-        "print keys and values, then each change",
-        """\
+    Subcommand(
+        name="watch",
+        summary="print keys and values, then each change",
+        description="""\
 Prints keys and their values, and then each change as it is made, until Ctrl-C. If its node fails, it continues
 with another one that --node names.
 """,
-        _watch_arguments,
-        _watch,
+        add_arguments=_watch_arguments,
+        run=functools.partial(_with_keys, _watch),
     ),
 )

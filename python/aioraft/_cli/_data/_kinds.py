@@ -6,14 +6,15 @@ import dataclasses
 import datetime
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
-if TYPE_CHECKING:
-    from aioraft.objects import Replicated
+from aioraft import objects
+from aioraft.objects import Replicated
+from aioraft.objects._topics._messages import check_context, check_subject
 
-    from ._content import Record
+from ._content import Record
 
-__all__ = ["KINDS", "Call", "Kind", "Stored", "is_whole", "make_served", "ready_made_class"]
+__all__ = ["KINDS", "Call", "Kind", "Stored", "is_whole", "make_served"]
 
 Call: TypeAlias = tuple[str, dict[str, Any]]
 """The name of a command, and its arguments."""
@@ -130,8 +131,6 @@ def _topic_records(stored: Stored) -> Iterator[Record]:
 
 
 def _topic_problem(row: Record) -> str | None:
-    from aioraft.objects._topics._messages import check_context, check_subject
-
     try:
         check_subject(row.get("subject", ""))
         check_context(row.get("context", ""))
@@ -204,14 +203,8 @@ KINDS: Final = {
 """The classes, by their names in `aioraft.objects`."""
 
 
-def ready_made_class(name: str) -> Any:
-    from aioraft import objects  # most commands do not need it
-
-    return getattr(objects, name)
-
-
 def make_served(name: str) -> Replicated:
     """Return a new object of the class `name`, as `aioraft serve` has it."""
-    cls, arguments = ready_made_class(name), KINDS[name].served_with
+    cls, arguments = getattr(objects, name), KINDS[name].served_with
     made: Replicated = (cls[arguments] if arguments else cls)()
     return made

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
-import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypedDict, TypeVar
 
 from aioraft._errors import RaftError, format_bytes
 from aioraft._wire._contents import Contents, ListedBuild, ListedMember, ListedObject, ListedTimer, WaitingCommand
+from aioraft._wire._questions import ListContents
 
+from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import add_client_arguments, client_config, connect_client, exit_status_of
-from .._output import columns, local_time, printable
+from .._output import columns, local_time, printable, write_result
 
 __all__ = ["COMMANDS", "Listing"]
 
@@ -43,8 +42,6 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 async def _ask(arguments: argparse.Namespace, addresses: list[str]) -> Contents:
     """Raises CommandError."""
-    from aioraft._wire._questions import ListContents  # only clients need it
-
     at_node = argparse.Namespace(**{**vars(arguments), "nodes": addresses})
     answer: Any = 0
     try:
@@ -160,13 +157,9 @@ def _waiting(listing: Listing) -> Iterator[tuple[object, ...]]:
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     listing = asyncio.run(_ask_all(arguments))
-    if arguments.json:
-        parts = [json.dumps(listing, indent=2)]
-    else:
-        tables = [columns(table(listing)) for table in (_objects, _queues, _timers, _builds, _waiting)]
-        parts = ["\n".join(lines) for lines in tables if len(lines) > 1] or ["no object or timer was found"]
-        parts += map(printable, listing["troubles"])
-    sys.stdout.write("\n\n".join(parts) + "\n")
+    tables = [columns(table(listing)) for table in (_objects, _queues, _timers, _builds, _waiting)]
+    parts = ["\n".join(lines) for lines in tables if len(lines) > 1] or ["no object or timer was found"]
+    write_result(arguments, listing, "\n\n".join([*parts, *map(printable, listing["troubles"])]), indent=2)
     return ExitStatus.OK
 
 

@@ -3,34 +3,23 @@
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import shlex
-import sys
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any
 
-from aioraft._errors import RaftError, format_bytes
+from aioraft._cluster._calls import Calls
+from aioraft._errors import format_bytes
 from aioraft._wire._contents import FAILED, Page, Row
+from aioraft._wire._questions import Browse
+from aioraft.objects import Objects, Queue
 
+from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import (
-    add_client_arguments,
-    add_group_argument,
-    client_config,
-    connect_client,
-    exit_status_of,
-    open_group,
-)
-from .._output import local_time, printable
+from .._connect import add_group_argument
+from .._output import local_time, printable, write_result
 from .._parser import count
 
-if TYPE_CHECKING:
-    from aioraft._cluster._calls import Calls
-
 __all__ = ["COMMANDS"]
-
-T = TypeVar("T")
 
 
 def _page_arguments(parser: argparse.ArgumentParser) -> None:
@@ -42,39 +31,15 @@ def _page_arguments(parser: argparse.ArgumentParser) -> None:
     add_client_arguments(parser, timeout=10)
 
 
-def _call(arguments: argparse.Namespace, action: Callable[[Calls[Any]], Awaitable[T]], *, is_stale: bool) -> T:
-    """Call `action` with a client, or its group."""
-    from aioraft.objects import Objects, Queue  # most commands do not need them
-
-    async def main() -> T:
-        config, group = client_config(arguments), arguments.group
-        async with connect_client(arguments, config, arguments.timeout, is_stale=is_stale and not group) as client:
-            if group is None:
-                return await action(client)
-            return await action(
-                await open_group(client, group, lambda: Objects({arguments.name: Queue[Any]()}), creates=False)
-            )
-
-    try:
-        return asyncio.run(main())
-    except (RaftError, TypeError, UnicodeError, OverflowError) as error:
-        raise CommandError(str(error), exit_status_of(error)) from error
-
-
 def _print_page(arguments: argparse.Namespace, part: str, prefix: str) -> ExitStatus:
-    from aioraft._wire._questions import Browse  # only clients need it
-
     question = Browse(arguments.name, part, prefix, arguments.start, arguments.limit)
-    page: Page = _call(arguments, lambda calls: calls._log.on_route(lambda it: it.browse(question)), is_stale=True)
-    if arguments.json:
-        sys.stdout.write(json.dumps(page, indent=2) + "\n")
-        return ExitStatus.OK
+    page: Page = call_log(arguments, lambda calls: calls._log.on_route(lambda it: it.browse(question)), is_stale=True)
     lines = [line for row in page["rows"] for line in _lines_of(row)] or ["nothing was found"]
     if page["next"] is not None:
         lines.append(f"the next page: --start={shlex.quote(page['next'])}")
     if not part and page["parts"][1:]:
         lines.append(f"--part also takes {', '.join(map(shlex.quote, page['parts'][1:]))}")
-    sys.stdout.write("".join(f"{printable(line)}\n" for line in lines))
+    write_result(arguments, page, *map(printable, lines), indent=2)
     return ExitStatus.OK
 
 
@@ -109,17 +74,15 @@ def _run_failed(arguments: argparse.Namespace) -> ExitStatus:
     done, job = ("deleted", arguments.delete) if arguments.retry is None else ("retried", arguments.retry)
 
     async def change(calls: Calls[Any]) -> bool:
-        from aioraft.objects import Queue
-
         queue = Queue[Any].on(calls, arguments.name)
         if arguments.retry is not None:
             return await queue.retry(job)
         status = await queue.status(job)  # `delete` would also take the result of a job that is done
         return status is not None and status.state == "failed" and await queue.delete(job)
 
-    if not _call(arguments, change, is_stale=False):
+    if not call_log(arguments, change, lambda: Objects({arguments.name: Queue[Any]()})):
         raise CommandError(f"{arguments.name!r} has no failed job {job!r}", ExitStatus.REFUSED)
-    sys.stdout.write(json.dumps({done: job}) + "\n" if arguments.json else f"job {job!r} is {done}\n")
+    write_result(arguments, {done: job}, f"job {job!r} is {done}")
     return ExitStatus.OK
 
 

@@ -15,14 +15,13 @@ from collections.abc import Generator
 from typing import Final, TypedDict, cast
 
 from aioraft import _core
-from aioraft._config import check_cluster
 from aioraft._errors import ConfigError, RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import add_node_arguments, call_cluster
+from .._connect import add_node_arguments, call_cluster, parse_cluster
 from .._files import progress, temporary_path
-from .._output import printable, write_notice
-from .._parser import check_argument, node_id
+from .._output import plural, printable, write_notice
+from .._parser import node_id
 from ._data_dir import _format_groups
 
 __all__ = ["COMMANDS", "Backup", "Checked", "Restored", "describe_download"]
@@ -78,8 +77,9 @@ class Checked(TypedDict):
     """Kind and name of the groups that it lacks."""
 
 
-def _group_count_suffix(groups: int) -> str:
-    return f" and {groups} group{'s' if groups > 1 else ''}" if groups else ""
+def _state_in(backup: Backup | Checked | Restored) -> str:
+    groups = f" and {plural(backup['groups'], 'group')}" if backup["groups"] else ""
+    return f"the state after entry {backup['index']}{groups}"
 
 
 def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
@@ -154,7 +154,7 @@ def _report_backup(backup: Backup, arguments: argparse.Namespace) -> str:
     if arguments.json:
         return f"{json.dumps(backup)}\n"
     where = "standard output" if backup["file"] == _PIPE else printable(backup["file"])
-    state = f"the state after entry {backup['index']}{_group_count_suffix(backup['groups'])}"
+    state = _state_in(backup)
     return f"{where} holds {state}: {format_bytes(backup['bytes'])}, CRC-32 {backup['checksum']}\n{_lacking(backup)}"
 
 
@@ -174,7 +174,7 @@ def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--cluster",
         metavar="NAME",
-        type=lambda text: check_argument(lambda: check_cluster(text)),
+        type=parse_cluster,
         default=os.environ.get("AIORAFT_CLUSTER") or "default",
         help="the new cluster's name (default: AIORAFT_CLUSTER, or 'default')",
     )
@@ -233,7 +233,7 @@ def _check(arguments: argparse.Namespace, path: str, name: str) -> str:
     if arguments.json:
         return f"{json.dumps(checked)}\n"
     of = "" if checked["cluster"] is None else f" of cluster {checked['cluster']!r}"
-    state = f"the state after entry {checked['index']}{_group_count_suffix(checked['groups'])}"
+    state = _state_in(checked)
     return f"{printable(name)} is a whole backup{of}, with {state}\n{_lacking(checked)}"
 
 
@@ -258,7 +258,7 @@ def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
 def _report_restored(done: Restored) -> str:
     lacking = _format_groups(done["groups_without_copy"])
     lost = f"\nthese groups are lost, because the backup has no copy of them: {lacking}" if lacking else ""
-    state = f"the state after entry {done['index']}{_group_count_suffix(done['groups'])}"
+    state = _state_in(done)
     return f"""\
 node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
 the log continues after entry {done["begin"]}

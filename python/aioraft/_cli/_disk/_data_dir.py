@@ -17,7 +17,7 @@ from aioraft._errors import RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
-from .._output import columns, sections
+from .._output import columns, plural, sections, write_result
 from .._parser import did_you_mean
 
 __all__ = [
@@ -54,8 +54,7 @@ def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
 
 def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
     report = read_report(arguments.data_dir, arguments.group)
-    text = json.dumps(report, indent=2) + "\n" if arguments.json else sections(_report_sections(report))
-    sys.stdout.write(text)
+    write_result(arguments, report, *sections(_report_sections(report)), indent=2)
     return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
 
 
@@ -210,7 +209,7 @@ def _log_lines(report: Report) -> Iterator[str]:
     else:
         kinds = ", ".join(f"{count} {kind.replace('_', '-')}" for kind, count in log["entries"].items() if count)
         yield f"entries {log['first_index']} to {log['last_index']} (term {log['last_term']}): {kinds or 'unreadable'}"
-    yield f"{format_bytes(log['bytes'])} in {log['files']} file{'s' if log['files'] != 1 else ''}"
+    yield f"{format_bytes(log['bytes'])} in {plural(log['files'], 'file')}"
 
 
 def _member_lines(report: Report) -> Iterator[str]:
@@ -262,7 +261,7 @@ def _snapshot_lines(report: Report) -> Iterator[str]:
     if report["bookmark"] is not None:
         yield f"the state is not in this directory: the state machine must have it up to entry {report['bookmark']}"
     if of_groups:
-        yield f"{format_bytes(sum(of_groups))} in {len(of_groups)} file{'s' if len(of_groups) != 1 else ''} of groups"
+        yield f"{format_bytes(sum(of_groups))} in {plural(len(of_groups), 'file')} of groups"
 
 
 class Founder(TypedDict):

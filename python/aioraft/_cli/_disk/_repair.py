@@ -5,25 +5,19 @@ nodes equal, and `aioraft replay` gets a node past the point at which it stops (
 from __future__ import annotations
 
 import argparse
-import json
 import sys
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Final, NamedTuple, TypedDict, cast
+from typing import Final, NamedTuple, TypedDict
 
 from aioraft import _core
 from aioraft._errors import RaftError
 
+from .._cluster._members import fetch_members, resolve_member_ids
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
-from .._output import printable
+from .._output import plural, printable, write_lines, write_result
 from .._parser import count, member, node_id
-from ._data_dir import describe_log, read_report
-
-if TYPE_CHECKING:
-    from .._cluster._members import Members
-    from ._data_dir import Replay, Report
-from .._cluster._members import resolve_member_ids
+from ._data_dir import Replay, Report, describe_log, read_report
 
 __all__ = ["COMMANDS", "Repaired"]
 
@@ -66,8 +60,7 @@ def _repair_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
     (source,) = resolve_member_ids(arguments, [arguments.source])
-    membership = cast("Members", call_cluster(arguments, lambda it, timeout: it.members(timeout), changes=False))
-    members = [it["id"] for it in membership["members"]]
+    members = [it["id"] for it in fetch_members(arguments)["members"]]
     if source not in members:
         raise CommandError(f"node {source} is not a member: `aioraft members` lists them", ExitStatus.REFUSED)
     copies, elsewhere = _copies_to_repair(arguments, source, members)
@@ -84,7 +77,7 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
         )
     groups = len({copy.group for copy in copies} - {None})
     repaired: Repaired = {"source": source, "nodes": sorted({copy.node for copy in copies}), "groups": groups}
-    sys.stdout.write(f"{json.dumps(repaired) if arguments.json else _describe_repair(repaired, elsewhere)}\n")
+    write_result(arguments, repaired, _describe_repair(repaired, elsewhere))
     return ExitStatus.OK
 
 
@@ -126,7 +119,7 @@ def _describe_repair(repaired: Repaired, elsewhere: int) -> str:
         text = f"node {source} has the only copy: there is nothing to repair"
     else:
         who = f"node {nodes[0]} has" if len(nodes) == 1 else f"nodes {', '.join(map(str, nodes))} have"
-        text = f"{who} the state of node {source} now" + (f", in {groups} group{'s' * (groups > 1)}" if groups else "")
+        text = f"{who} the state of node {source} now" + (f", in {plural(groups, 'group')}" if groups else "")
     if elsewhere:
         text += f"\nnode {source} has no copy of {elsewhere} more: repair those that differ with --group KIND/NAME"
     return text
@@ -143,9 +136,7 @@ def _replay_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_replay(arguments: argparse.Namespace) -> ExitStatus:
-    choose: Callable[[argparse.Namespace, Report], list[int | None]] = (
-        _logs_to_skip if arguments.skip else _stopped_logs
-    )
+    choose = _logs_to_skip if arguments.skip else _stopped_logs
     # All directories are checked before the first one is changed.
     reports = [_read_stopped(data_dir, arguments.group) for data_dir in arguments.data_dirs]
     for data_dir, report, logs in [(it["data_dir"], it, choose(arguments, it)) for it in reports]:
@@ -154,8 +145,7 @@ def _run_replay(arguments: argparse.Namespace) -> ExitStatus:
         except RaftError as error:
             raise CommandError(f"{data_dir}: {error}", ExitStatus.REFUSED) from error
         where = describe_log(report, logs[0]) if len(logs) == 1 else f"{len(logs)} logs"
-        sys.stdout.write(printable(f"{data_dir}: at its next start the node {_describe_order(arguments)}, in {where}"))
-        sys.stdout.write("\n")
+        write_lines([printable(f"{data_dir}: at its next start the node {_describe_order(arguments)}, in {where}")])
     if arguments.skip:
         sys.stdout.write("do the same for the directories of all other nodes, then start them\n")
     elif arguments.accept:

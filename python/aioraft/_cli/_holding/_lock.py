@@ -6,23 +6,15 @@ import argparse
 import asyncio
 import functools
 import sys
-from typing import TYPE_CHECKING
 
 from aioraft._config import Config
 from aioraft._errors import LockLostError, LockTimeoutError, RaftError
 from aioraft._log._claims import DEFAULT_TTL, check_name, check_note, check_ttl, default_note
-from aioraft._state_machine import StateMachine
 from aioraft.coordination._lock import Lock
 
+from .._client import client_addresses, connect_client, open_log
 from .._command import CommandError, ExitStatus, Subcommand
-from .._connect import (
-    add_cluster_arguments,
-    add_group_argument,
-    client_addresses,
-    connect_client,
-    open_group,
-    tls_from_arguments,
-)
+from .._connect import add_cluster_arguments, add_group_argument, tls_from_arguments
 from .._parser import check_argument, seconds
 
 if sys.platform == "win32":
@@ -30,8 +22,6 @@ if sys.platform == "win32":
 else:
     from ._locked_command import LockedCommand, forward_signals
 
-if TYPE_CHECKING:
-    from aioraft._core import Entry
 
 __all__ = ["COMMANDS"]
 
@@ -42,13 +32,6 @@ _NOTE_MAX = 200
 _GRACE_TTL_FRACTION = 0.08
 """How long a command may take to end when its lock is lost, as a fraction of the lock's `ttl`. Then the command is
 killed. The client treats the lock as lost `ttl / 10` seconds before another machine can get it."""
-
-
-class _AnyState(StateMachine[None]):
-    """Stands for a group's state, whose class a client need not know to use the group's locks."""
-
-    def apply(self, entry: Entry) -> None:
-        """Do nothing: a client applies no entries."""
 
 
 def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
@@ -128,9 +111,7 @@ async def _run_with_signals(kind: str, arguments: argparse.Namespace, config: Co
 
 async def _acquire_and_run(kind: str, arguments: argparse.Namespace, config: Config, child: LockedCommand) -> int:
     async with connect_client(arguments, config) as client:
-        home = (
-            client if arguments.group is None else await open_group(client, arguments.group, _AnyState, creates=False)
-        )
+        home = await open_log(client, arguments.group)
         # `Lock` serves for elections, too: an election is a lock of another kind, whose holder others can watch.
         lock = Lock(
             home._running_log,
