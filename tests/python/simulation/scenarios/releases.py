@@ -16,7 +16,11 @@ BUGS = {
         "differ|email",
     ),
     "migrated-copies-not-compared": (
-        mock.patch("aioraft._replica._checks._comparison.StateComparison.request", lambda *_: None),
+        mock.patch.multiple(
+            "aioraft._replica._checks._comparison.StateComparison",
+            request=lambda _: None,
+            compare_when_quiet=lambda _: None,
+        ),
         "opening.* differs",
     ),
 }
