@@ -3,7 +3,7 @@
 import pytest
 
 from aioraft._replica._contents._held import Held, link_of
-from aioraft._replica._contents._views import View
+from aioraft._replica._views import View
 from aioraft.objects import Dict, Queue
 from aioraft.objects._classes._signature import Signature
 from aioraft.objects._declarations import declaration_of
