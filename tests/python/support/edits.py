@@ -3,7 +3,7 @@
 
 A counter is known by its first name. Orders gain fields and their customers lose some, so no two edits look like a
 rename that was not declared, even if the cluster misses the release between them. The lines in an order's list lose
-a note and gain a mark, which is declared.
+a note and gain a mark, which is declared. They also gain options, which is not: each line says how many it was given.
 """
 
 import collections
@@ -33,10 +33,12 @@ class Release:
         declared = edits.count("declare")
         marks = {f"mark_{n}": 7 for n in range(declared)}
         notes = {f"note_{n}": (str, "") for n in range(declared, 3)}
-        line = record("Line", **notes, **dict.fromkeys(marks, (int, 0)))
+        self.options = [f"option_{n}" for n in range(sum(map(edits.count, ("add", "remove", "rename"))))]
+        options = dict.fromkeys(self.options, 1) | {"options": len(self.options)}
+        line = record("Line", **notes, **dict.fromkeys(marks | options, (int, 0)))
         aioraft.removed(line, *(f"note_{n}" for n in range(declared)))
         aioraft.added(line, **marks)
-        self.line, self.marks = line(**dict.fromkeys(notes, "gift"), **marks), marks
+        self.line, self.marks = line(**dict.fromkeys(notes, "gift"), **marks, **options), marks
         self.order = record("Order", **fields, customer=(customer, customer()), lines=(list[line], list))
         aioraft.rename(self.order, **dict(itertools.pairwise(former)))
 
@@ -50,6 +52,8 @@ class Release:
     def counts(self, order):
         found = {it: getattr(order, name) for it, name in self.names.items()} | dataclasses.asdict(order.customer)
         assert all(vars(it).items() >= self.marks.items() for it in order.lines), "a line has lost its mark"
+        for line in order.lines:
+            assert all(getattr(line, it) for it in self.options[: line.options]), "a line has lost an option"
         return found | {"lines": len(order.lines), "price": order.price / (100 if self.has_cents else 1)}
 
     def counted(self, order, counter):

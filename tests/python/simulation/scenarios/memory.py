@@ -27,9 +27,12 @@ def run(seed):
 
         async def put(name):
             with outcomes.of(name):
-                await blobs.put(name, VALUE)
+                if process.random.random() < 0.1:
+                    await home.transact(lambda t: t.on(blobs).put(name, VALUE))
+                else:
+                    await blobs.put(name, VALUE)
 
-        async with node_or_client(process, config_of(seed, max_state_bytes=LIMIT_BYTES), {"blobs": blobs}):
+        async with node_or_client(process, config_of(seed, max_state_bytes=LIMIT_BYTES), {"blobs": blobs}) as home:
             async for number in process.rounds(2):
                 count = process.random.choice((1, 10, 70))
                 await asyncio.gather(*(put(f"{process.pid}.{number}.{it}") for it in range(count)))

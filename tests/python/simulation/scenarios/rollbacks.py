@@ -10,10 +10,14 @@ from edits import EDITS, KEYS, Account, Release
 
 from . import config_of, despite_faults, node_or_client
 
-_LOST = r"after \d+ calls"
+_LOST = r"after \d+ calls|lost an option"
 
 BUGS = {
     "unknown-fields-erased": (mock.patch("aioraft._codec._merging._is_unknown", lambda *_: False), _LOST),
+    "list-items-lose-fields": (
+        mock.patch("aioraft._codec._merging.Merging._of_list", lambda _, stored, old, written, new: [*written]),
+        _LOST,
+    ),
     "values-not-translated": (mock.patch("aioraft._codec._translation.Translation.of", lambda _, data: data), _LOST),
     "migrated-values-do-not-wait": (
         mock.patch("aioraft._replica._registrar.Registrar.behind", lambda *_: []),
@@ -41,7 +45,7 @@ def run(seed):
             rng, objects = process.random, release.objects()
             async with node_or_client(process, config_of(seed), objects) as node:
                 async for _ in process.rounds(0.5):
-                    call = rng.choice(KEYS), rng.choice(release.counters)
+                    call = rng.choice(KEYS), "lines" if rng.random() < 0.2 else rng.choice(release.counters)
                     account.begun[call] += 1
                     with despite_faults():
                         try:

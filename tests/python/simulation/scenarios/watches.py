@@ -1,5 +1,7 @@
 # mypy: ignore-errors
-"""Slow clients watch a counter while their nodes fail: each gets every number, and a watched query the last one."""
+"""Slow clients watch a counter while their nodes fail: each gets every number, and a watched query the last one.
+Both end when their client closes.
+"""
 
 import asyncio
 from unittest import mock
@@ -41,22 +43,31 @@ def run(seed):
 
     async def main(process):
         numbers = Dict[int]()
-        async with node_or_client(process, aioraft.Config(), {"numbers": numbers}), asyncio.TaskGroup() as tasks:
-            readers[process.machine] = process, numbers, (seen := {"query": None})
+        home, has_ended = node_or_client(process, aioraft.Config(), {"numbers": numbers}), asyncio.Event()
+        async with home, asyncio.TaskGroup() as tasks:
+            readers[process.machine] = process, home, has_ended, (seen := {"query": None})
             tasks.create_task(wait(numbers, seen))
             if process.machine.is_client:
                 seen["watch"] = 0
                 tasks.create_task(watch(numbers, seen))
             else:
                 tasks.create_task(count(process, numbers))
+        has_ended.set()
+        await asyncio.Future()
 
     async def compare(numbers, seen):
         assert set(seen.values()) == {await numbers.get("last")}, f"a reader is behind: {seen}"
 
+    async def close(client, has_ended):
+        await client.aclose()
+        await has_ended.wait()
+
     async def all_have_caught_up():
         await asyncio.sleep(30)
-        for process, numbers, seen in readers.values():
+        for process, home, has_ended, seen in readers.values():
             if process in process.machine.processes:
-                await process.call(compare, numbers, seen)
+                await process.call(compare, home.objects["numbers"], seen)
+                if process.machine.is_client:
+                    await process.call(close, home, has_ended)
 
     return World(seed, processes=3, clients=2, main=main).run(seconds=40, check=all_have_caught_up)
