@@ -194,10 +194,10 @@ class Objects(StateMachine[Any]):
         return [*self.targets.values(), *([] if self.own is None else [self.own])]
 
     @property
-    def has_mends(self) -> bool:
+    def _has_mends(self) -> bool:
         return self._known_commands.has_mends
 
-    def draw_salt(self) -> str:
+    def _draw_salt(self) -> str:
         return self._known_commands.draw_salt(self.entry)
 
     def _begin_mends(self, salt: bytes = b"") -> None:

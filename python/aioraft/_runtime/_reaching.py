@@ -9,10 +9,17 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
-__all__ = ["SyncCalls", "on_loop_of", "post_to", "unwrapped"]
+__all__ = ["SyncCalls", "SyncObject", "on_loop_of", "post_to", "unwrapped"]
 
 N = TypeVar("N")
 T = TypeVar("T")
+
+
+class SyncObject:
+    """A replicated object of `aioraft.sync`, as the modules below that package know it."""
+
+    def _unwrapped(self) -> Any:
+        raise NotImplementedError
 
 
 class SyncCalls:

@@ -31,7 +31,7 @@ class _SessionHome:
     entry = Entry(0, 0, b"")
     is_frozen = False
     """Always false: `hide_state` refuses every use of a field."""
-    has_mends = True
+    _has_mends = True
 
     def __init__(self, route: Session) -> None:
         self.route = route
@@ -42,7 +42,7 @@ class _SessionHome:
     def remote_wait(self, target: Replicated) -> RemoteWait:
         return self.route.wait(target)
 
-    def draw_salt(self) -> str:
+    def _draw_salt(self) -> str:
         """No command runs here."""
         return ""
 

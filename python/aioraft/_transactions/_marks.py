@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from .._codec._offsets import in_utc
 from .._codec._values import builtin, encoder, raw
 from .._errors import ConfigError, KeyReusedError, describe_type
+from .._runtime._reaching import SyncObject
 from .._wire._outcomes import of_error
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of
 from ..objects._classes._replicated import Replicated
@@ -83,13 +84,26 @@ def marks_of_function(function: Any, name: str | None, fingerprint: bytes | None
     called = {*function.__code__.co_names}
     for cell in function.__closure__:
         with contextlib.suppress(ValueError):  # the variable has no value yet
-            if issubclass(type(value := cell.cell_contents), types.FunctionType | types.MethodType):
-                called.add(value.__qualname__)
-            elif issubclass(type(value), Replicated):
-                called.add(value._name)
+            called.update(_names_in(cell.cell_contents))
     calls = _digest(" ".join([function.__qualname__, *sorted(called)]))
     stored = first + calls if fingerprint is None else calls + fingerprint
     return Marks(stored, mark, (calls + (fingerprint or _ANY), _ANY + calls))
+
+
+def _names_in(variable: Any) -> list[str]:
+    """Return what a variable of a lambda lets it call. Data does not count, since an honest repeat may have other."""
+    kind = cast("type[object]", type(variable))  # `isinstance` would wake a lazy proxy, such as Django's user
+    if issubclass(kind, functools.partial):
+        return _names_in(variable.func)
+    if issubclass(kind, types.MethodType):
+        return [variable.__qualname__, *_names_in(variable.__self__)]
+    if issubclass(kind, types.FunctionType | type):
+        return [variable.__qualname__]
+    if issubclass(kind, SyncObject):
+        return _names_in(variable._unwrapped())
+    if issubclass(kind, Replicated):
+        return [variable._name]
+    return [kind.__qualname__] if callable(variable) else []
 
 
 def _name_of(function: Any) -> str:

@@ -12,7 +12,7 @@ MENDS_LEVEL: Final = 7
 BEGIN_MENDS: Final = b"\x08format 7"
 """The header of the entry after which the `mended` commands do what this level says (rule R2). Former releases stop at
 it. A new version of each command would not do: in the catalog, format 6 skips the versions that it does not know.
-The entry carries the random bytes behind `Home.draw_salt`."""
+The entry carries the random bytes behind `Home._draw_salt`."""
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -36,7 +36,7 @@ def level_of(function: Callable[..., object]) -> int:
 
 
 def mended(function: F) -> F:
-    """Mark a command, below its `@command`, that depends on `Home.has_mends`. Its first call begins the mends."""
+    """Mark a command, below its `@command`, that depends on `Home._has_mends`. Its first call begins the mends."""
     _mended.add(function)
     return function
 

@@ -29,6 +29,7 @@ from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._log import _commits, _leadership
 from .._log._claims import DEFAULT_TTL, Claim
 from .._log._fences import Holding
+from .._runtime._reaching import SyncObject
 from .._state_machine import StateMachine
 from .._transactions._options import check_options
 from .._transactions._run import Keyed
@@ -876,7 +877,7 @@ def without_blocking(kind: Any) -> Any:
     return without_blocking(fill_in(base, type_arguments))
 
 
-class _ObjectProxy(Proxy):
+class _ObjectProxy(Proxy, SyncObject):
     """The base of the proxies of all objects."""
 
     def __getattr__(self, name: str) -> Never:

@@ -371,3 +371,47 @@ async def test_a_direct_read_keeps_its_error_without_a_majority():
             await node.aclose()
         with pytest.raises(aioraft.ReadTimeoutError, match="no leader"):
             await it.own.calls.transact(lambda t: it.own.stock.get("a", timeout=1.5))
+
+
+async def test_x7_holds_for_the_result_of_a_wait():
+    async def add(t):
+        await t.on(stock).put("a", await aioraft.objects.wait_until(stock.get, "a") + 1)
+
+    async with shops() as it:
+        stock = it.own.stock
+        with pytest.warns(aioraft.UsageWarning):
+            await asyncio.gather(*(it.own.calls.transact(add) for _ in range(4)), it.other.stock.put("a", 1))
+        assert await stock.get("a") == 5
+
+
+@pytest.mark.real_time
+async def test_lambdas_differ_by_the_blocking_objects_and_partial_functions_in_their_variables(tmp_path):
+    def pay(t, amount):
+        t.on(first).put("a", amount)
+
+    def refund(t, amount):
+        t.on(first).put("a", -amount)
+
+    def run(key, function, other):
+        node.transact(function, key=key)
+        with pytest.raises(aioraft.KeyReusedError):
+            node.transact(other, key=key)
+
+    with aioraft.sync.Node.from_env(objects={"a": Dict[int](), "b": Dict[int]()}, data_dir=tmp_path) as node:
+        first, second = (node.object(Dict[int], it) for it in "ab")
+        paying, refunding = functools.partial(pay), functools.partial(refund)
+        run("objects", lambda t: t.on(first).clear(), lambda t: t.on(second).clear())
+        run("partials", lambda t: paying(t, 1), lambda t: refunding(t, 1))
+
+
+class Resetting(Dict[int]):
+    @aioraft.command
+    def reset(self) -> None:
+        self._items = {}
+
+
+async def test_a_command_that_replaces_the_table_of_its_base_class_draws_a_warning(caplog):
+    async with Cluster(1, objects={"it": Resetting()}) as cluster:
+        assert "has assigned" not in caplog.text
+        await cluster.nodes[0].objects["it"].reset()
+    assert "Resetting._items, so transactions may miss" in caplog.text

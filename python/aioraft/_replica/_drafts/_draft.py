@@ -44,7 +44,7 @@ class Draft:
 
     def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
         """Without a `moment` it lies on the present state, which must not change meanwhile."""
-        self._home.entry, self._home.has_mends, self._moment = entry, self._target._home.has_mends, moment
+        self._home.entry, self._home._has_mends, self._moment = entry, self._target._home._has_mends, moment
         return self
 
     def begin(self) -> Any:

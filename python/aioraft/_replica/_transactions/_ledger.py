@@ -186,7 +186,7 @@ class Ledger:
         older = self._favours.older_than(commit, entry.timestamp) if self.host.catalog.is_in_use else []
         for name, target in {it.target._name: it.target for it, _ in steps}.items():
             readers = [it for it in older if name in it.objects]
-            if target._home.has_mends and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
+            if target._home._has_mends and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
                 soon = entry.timestamp + _WORKERS_WAIT_MAX_S
                 readers = [it for it in readers if it.until <= soon or (name, WHOLE, None) not in it.reads]
             if readers and (keys := _put_keys(target, steps)) is not None:  # this may save the draft

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import inspect
+import logging
 import typing
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from typing import (
@@ -98,11 +99,11 @@ class Home(Protocol):
         ...
 
     @property
-    def has_mends(self) -> bool:
+    def _has_mends(self) -> bool:
         """False while commands must do what they did in format 6 (rule R2)."""
         ...
 
-    def draw_salt(self) -> str:
+    def _draw_salt(self) -> str:
         """In a command, with the mends: return the same text on all replicas, and never again in any log."""
         ...
 
@@ -127,12 +128,12 @@ class Unattached:
     route = None
     open_log = None
     is_frozen = False
-    has_mends = True
+    _has_mends = True
 
     def __init__(self) -> None:
         self.unfinished: set[asyncio.Task[None]] = set()
 
-    def draw_salt(self) -> str:
+    def _draw_salt(self) -> str:
         return ""
 
     def move_alarm(self) -> None:
@@ -510,6 +511,15 @@ _INTERNAL: Final = frozenset(
 """Attributes that are not part of the state."""
 
 
+@functools.cache
+def _warn_of_replaced_table(table: str) -> None:
+    """The history stays with the former table. Moving it would change the verdicts of released logs (rule R2)."""
+    logging.getLogger("aioraft.objects").warning(
+        "a command has assigned to %s, so transactions may miss changes of its keys: call its clear() and update()",
+        table,
+    )
+
+
 class Schema:
     """What a class declares: its state, by the annotations in its body, and its commands and queries."""
 
@@ -627,6 +637,8 @@ class Schema:
             )
         if rows is getattr(target, name, None):
             return cast("Table[Any, Any]", rows)
+        if target._home is not UNATTACHED and not self.is_own(name):
+            _warn_of_replaced_table(f"{self._kind}.{name}")
         # A new table is used as it is. The table of another field is copied. If two fields shared one, a node that has
         # restored a snapshot would behave differently, because there each field has its own.
         table: Table[Any, Any] = rows if isinstance(value, Table) and rows._is_new() else Table()

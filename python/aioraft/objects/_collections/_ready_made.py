@@ -104,7 +104,7 @@ class Set(Replicated, Generic[E]):
     @grows(unless=_has_element)
     def add(self, element: E, **_: Unpack[Writes]) -> bool:
         """Add an element; return whether it is new."""
-        element = _as_key(element, has_mends=self._home.has_mends)
+        element = _as_key(element, has_mends=self._home._has_mends)
         is_new = element not in self.elements
         self.elements[element] = None
         return is_new
@@ -113,7 +113,7 @@ class Set(Replicated, Generic[E]):
     @looks_up("element")
     def discard(self, element: E, **_: Unpack[Writes]) -> bool:
         """Remove an element; return whether it was there."""
-        return self.elements.pop(_as_key(element, has_mends=self._home.has_mends), False) is None
+        return self.elements.pop(_as_key(element, has_mends=self._home._has_mends), False) is None
 
     @command
     @grows(is_bulk=True)
@@ -121,7 +121,7 @@ class Set(Replicated, Generic[E]):
         """Add several elements; return how many of them are new."""
         size = len(self.elements)
         for element in elements:
-            self.elements[_as_key(element, has_mends=self._home.has_mends)] = None
+            self.elements[_as_key(element, has_mends=self._home._has_mends)] = None
         return len(self.elements) - size
 
     @command
@@ -167,7 +167,7 @@ def _fail_as_format_6(target: List[Any]) -> None:
     """In formats 5 and 6, a list from a `Blueprint` could not move or search its items. Logs hold commands that have
     failed so, and members of those releases still fail at them. The check of a replay compares the exception's class.
     """
-    if target._is_remade and not target._home.has_mends:
+    if target._is_remade and not target._home._has_mends:
         raise TypeError(
             "under Node.from_env, List.insert, pop and remove fail while a member runs an aioraft before format 7: "
             "upgrade every member"

@@ -154,7 +154,7 @@ class Queue(QueueState[V]):
         An id or ordering key has up to 1,000 characters. Raises `ApplyError`, caused by a ValueError, for a wrong one.
         """
         if id is None:
-            id = f"{self.entry.index}:{self._home.draw_salt()}" if self._home.has_mends else f"{self.entry.index}"
+            id = f"{self.entry.index}:{self._home._draw_salt()}" if self._home._has_mends else f"{self.entry.index}"
         delay, keep = cast("tuple[float, float]", (delay, keep))
         record = JobRecord(id, keep, context, ordering_key)
         _check_job(record, delay)
@@ -460,7 +460,7 @@ class Queue(QueueState[V]):
     @query
     def _has_result_shape(self, stamp: bytes, **_: Unpack[Reads]) -> bool | None:
         """Return None while results must be bare: a former release may have to serve them."""
-        return stamp.hex() in self._result_shapes if self._home.has_mends else None
+        return stamp.hex() in self._result_shapes if self._home._has_mends else None
 
     @command
     @since_level(MENDS_LEVEL)
@@ -523,7 +523,7 @@ class Queue(QueueState[V]):
 
     @query
     def _count_refusals(self, lease: int, **_: Unpack[Reads]) -> int | None:
-        can_count = self._home.has_mends and self._items._kept is not None
+        can_count = self._home._has_mends and self._items._kept is not None
         return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
 
     @query

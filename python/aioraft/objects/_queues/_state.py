@@ -284,7 +284,7 @@ class QueueState(Collection[V]):
 
     def _note_job_change(self, number: int, record: JobRecord | None = None) -> None:
         """Whatever changes the status of a job calls this, for the transactions that have read it (rule X1)."""
-        if (tell := self._leases._record) is not None and self._home.has_mends:
+        if (tell := self._leases._record) is not None and self._home._has_mends:
             tell("conflict", (record or self._record_of_job(number)).id or f"{UNNAMED}{number}", None)
 
     # Until a job is leased
@@ -292,7 +292,7 @@ class QueueState(Collection[V]):
     def _use_room(self) -> None:
         if 0 < self._maxsize <= len(self._items):
             self._producers.note_missed()
-            which = f" of {self._name!r}" if self._home.has_mends else ""
+            which = f" of {self._name!r}" if self._home._has_mends else ""
             raise OverflowError(f"{QUEUE_FULL} {len(self._items)} items: see wait_for_room{which}")
         self._producers.note_used()
 
@@ -306,10 +306,10 @@ class QueueState(Collection[V]):
         is_used = self._items._rows.has(index) or self._failed._rows.has(index) or self._job_records._rows.has(index)
         if index <= self._last_number or is_used:
             number = self._last_number = max(index, self._last_number) + 1
-        if self._home.has_mends:
+        if self._home._has_mends:
             last = self._job_salts._sorted_keys("", None, 1, reverse=True)
             if not last or epoch_of(last[0]) != epoch_of(number):
-                self._job_salts[number] = f":{self._home.draw_salt()}"
+                self._job_salts[number] = f":{self._home._draw_salt()}"
         return number
 
     def _admit_job(self, number: int, item: V, priority: int, delay: float, record: JobRecord) -> None:
@@ -339,7 +339,7 @@ class QueueState(Collection[V]):
         """Make a job ready, unless it is in line."""
         record = record or self._record_of_job(number)
         if record is not NO_RECORD and self._is_in_line(record):
-            if self._home.has_mends:
+            if self._home._has_mends:
                 self._jobs_held_at[number] = self.entry.wall_time or 0.0
             return
         if priority is None:
@@ -373,7 +373,7 @@ class QueueState(Collection[V]):
     def _end_delay(self, number: int) -> None:
         del self._delayed[number]
         self._note_job_change(number, record := self._record_of_job(number))
-        if RETRIED in record.marks and self._home.has_mends:
+        if RETRIED in record.marks and self._home._has_mends:
             self._job_turns[number] = max(self.entry.index - 1, self._last_number)
         self._offer(number, None, record)
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any, ParamSpec, TypeVar, overload
 
-from ..._config import Duration, check_timeout
+from ..._config import DEFAULT_TIMEOUT, Duration, check_timeout
 from ..._errors import NodeClosedError, ReadTimeoutError, safe_repr
+from ..._runtime._inside import DIRECT_CALLS
 from ..._runtime._pacing import paced_call
 from ..._wire._outcomes import digest_of
 from .._classes._commands import Query, QueryCall
@@ -54,6 +55,11 @@ async def wait_until(query: Any, /, *args: Any, timeout: Any = None, **kwargs: A
     """
     timeout = check_timeout(timeout)
     watch = _QueryWatch[Any](query, args, kwargs, None)
+    target, name = split_query(query, Replicated)
+    if (direct := DIRECT_CALLS.get()) is not None and (log := target._home.log) is not None:
+        read = direct.before_query(log, target, name)
+        if read != log.query and (result := await read((target, name, args, kwargs), DEFAULT_TIMEOUT, False)):
+            return result  # otherwise the awaited change makes a transaction run again that overwrites it (rule X7)
     # No node answers a client within a timeout of 0.
     if timeout == 0 and (result := await query(*args, stale=True, **kwargs)):
         return result

@@ -16,7 +16,10 @@ from records import migrated
 from . import Outcomes, config_of, node_or_client
 
 BUGS = {
-    "ready-before-the-trial": (mock.patch("aioraft._replica._builds._registrar.Registrar.may_refuse", False), "is ready"),
+    "ready-before-the-trial": (
+        mock.patch("aioraft._replica._builds._registrar.Registrar.may_refuse", False),
+        "is ready",
+    ),
 }
 
 CENTS = migrated(Annotated[int, "price in cents"], lambda euros: 100 * euros)
