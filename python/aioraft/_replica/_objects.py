@@ -334,6 +334,17 @@ class Objects(StateMachine[Any]):
             raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
         return self.targets[name]
 
+    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
+        """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
+        wrap = self.wrap_command
+
+        def with_hook(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+            call = wrap(method, call)
+            return functools.partial(_after, hook, call) if method.target is target else call
+
+        self.wrap_command = with_hook
+        self._forget_steps()
+
     # The catalog
 
     def _change_catalog(self, change: Callable[[Any], None], content: object) -> None:
@@ -565,6 +576,11 @@ class _Dispatch(dict[bytes, tuple[Any, ...]]):
 
     def __missing__(self, head: bytes) -> tuple[Any, ...]:
         return self.setdefault(head, self._find(head))
+
+
+def _after(hook: Callable[[], None], call: Callable[..., Any], *arguments: Any) -> Any:
+    hook()
+    return call(*arguments)
 
 
 def _check_state_machine(machine: StateMachine[Any]) -> None:

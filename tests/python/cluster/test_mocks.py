@@ -84,3 +84,14 @@ def test_blocking_methods_are_plain_functions(tmp_path):
         with mock.patch.object(sold, "get", autospec=True, return_value="ann"):
             assert sold.get("A7", stale=True) == "ann"
         assert sold.get("A7") is None
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_a_hook_runs_before_each_command_of_its_object():
+    async with aioraft.testing.Cluster(1, objects={"a": Dict[int](), "b": Dict[int]()}) as cluster:
+        node, hook = cluster.nodes[0], mock.Mock()
+        node.state_machine.before_commands(node.objects["a"], hook)
+        for name in "aab":
+            await node.objects[name].put("key", 1)
+        assert hook.call_count == 2
