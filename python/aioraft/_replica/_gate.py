@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from .._errors import MemoryLimitError
 from .._log._route import before_sending
-from .._memory import Need, Size
+from .._memory import ROW_BYTES, Need, Size
 from ..objects._classes._growth import ENTRY_COPIES, SMALL_BYTES
 from ._site import CopySite
 
@@ -23,6 +24,8 @@ NO_ROOM_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "
     "majority of the members is up"
 )
+
+_DATA: Final = operator.attrgetter("data")
 
 _RETRY_S: Final = 0.005
 """How often the first waiting call checks for room."""
@@ -48,9 +51,14 @@ class Gate:
     def applied(self, entries: Sequence[Entry]) -> None:
         """Called after the objects have applied these entries, or restored a snapshot."""
         if not self._has_ended:
-            self.budget.changed[self] = None
-            if self.budget.promises:
-                self.budget.settle([entry.data for entry in entries])
+            budget, commands = self.budget, [*map(_DATA, entries)]
+            budget.changed[self] = None
+            # The allowance is a share of the room that there was. Other nodes, or a replay, may have filled that.
+            left_bytes = max(0, budget.allowance_bytes - budget.taken_bytes)
+            grown_bytes = sum(map(len, commands)) + len(commands) * ROW_BYTES if entries else left_bytes
+            budget.allowance_bytes -= min(left_bytes, grown_bytes)
+            if budget.promises:
+                budget.settle(commands)
 
     def end(self) -> None:
         self._has_ended = True

@@ -92,7 +92,8 @@ async def test_a_command_needs_no_query(cluster: Cluster[Any]) -> None:
 async def test_concurrent_commands_keep_their_order_whatever_their_size_and_timeout(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
-        await jobs.clear()  # waits until every voter has reported which commands it knows
+        await jobs.put("")  # the first one waits for the voters' notes and for the mends, so others may overtake it
+        await jobs.clear()
         await asyncio.gather(jobs.put("a"), jobs.put("b" * 70_000), jobs.put("c", timeout=None), jobs.put("d"))
         assert [(await jobs.get()).item[0] for _ in range(4)] == ["a", "b", "c", "d"]
 

@@ -429,3 +429,20 @@ async def test_a_transaction_that_only_deletes_waits_for_no_memory(monkeypatch: 
         await keys.put(VALUE, 1)
         node._copy("").site.budget.promise([b"in flight"], [512 * MIB])
         assert await node.transact(lambda t: t.on(keys).delete(VALUE), timeout=5)
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("history", ["idle", "replay", "snapshot"])
+async def test_a_node_that_has_written_nothing_knows_at_once_that_the_store_is_full(history, tmp_path):
+    config = dataclasses.replace(TEST_CONFIG, max_state_bytes=50_000, close_timeout=0)
+    async with Cluster(2, objects={"rows": Dict[str]()}, config=config, data_dir=tmp_path) as cluster:
+        with contextlib.suppress(MemoryLimitError):
+            for key in range(100):
+                await cluster.nodes[0].objects["rows"].put(str(key), "x" * 3000)
+        await cluster.nodes[1].ready()
+        if history == "snapshot":
+            await cluster.nodes[1].snapshot()
+        if history != "idle":
+            await (await cluster.restart(2)).ready()
+        with pytest.raises(MemoryLimitError):
+            await cluster.nodes[1].objects["rows"].put("more", "x" * 3000)
