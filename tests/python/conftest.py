@@ -104,8 +104,8 @@ def pytest_collection() -> Generator[None, object, object]:
 def pytest_runtest_setup(item: pytest.Item) -> None:
     if not NIGHTLY:
         random.seed(item.nodeid)
-    if item.get_closest_marker("simulation"):
-        gc.unfreeze()  # a world searches all objects for clocks
+    if item.path.name == "test_world.py":
+        gc.unfreeze()  # a world searches all objects for clocks, and that module keeps some
     else:
         # A collection of all that pytest has gathered can stop the event loop for longer than a lock's ttl.
         gc.collect()

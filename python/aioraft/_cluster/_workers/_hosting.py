@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import logging
 from collections.abc import Callable
 from typing import Any, Final
@@ -123,6 +124,7 @@ class Hosting:
                 self._published = notice
 
 
+@functools.lru_cache(64)
 def _dialled(listen: str) -> str:
     host, port = parse_address("listen", listen)
     if (ip := parse_ip(host)) is None or not ip.is_unspecified:
