@@ -100,7 +100,7 @@ def _struct_maker(cls: Any) -> Make:
         return lambda values, _, __: cls(**values)
     # Every way to make a Struct runs its hook. So make one of a subclass whose hook does nothing, and change its class.
     quiet = cls.__class__(cls.__name__, (cls,), {"__post_init__": id})
-    set_class = vars(object)["__class__"].__set__
+    set_class = vars(object)["__class__"].__set__  # a frozen Struct refuses an assignment
 
     def make(values: dict[str, Any], _: object, __: object) -> Any:
         record = quiet(**values)

@@ -76,6 +76,8 @@ def _watching(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
 def _run(call: Callable[..., Any], target: Replicated, what: str, *arguments: Any) -> Any:
     schema, copies = target._schema(), _Copies()
     tables: dict[str, Table[Any, Any]] = {name: getattr(target, name) for name in schema.tables}
+    # The object and its helpers hold these tables, so no wrapper can take their place. A hook in `Table` would slow
+    # down every read outside of tests.
     for table in tables.values():
         table.__class__ = _WatchedTable
     token = _copies.set(copies)

@@ -168,5 +168,5 @@ class Replica(LocalRoute):
             return
         for target in self.objects.values():
             for name in target._schema().state:
-                vars(target).pop(name, None)
+                vars(target).pop(name, None)  # `Replicated` refuses `del` for its state
             hide_state(target)

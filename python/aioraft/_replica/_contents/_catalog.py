@@ -186,7 +186,7 @@ class Catalog:
             return
         target = held.target
         held.set_limits(NO_LIMITS)
-        vars(target).pop("_catalog_uses", None)
+        target._catalog_uses = ()
         if "clear" in held.schema.commands:
             held.schema.commands["clear"][1].function(target)
         for rows in filter(None, (getattr(target, table) for table in held.schema.tables)):

@@ -12,9 +12,11 @@ from ..._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of
 from ..._codec._shapes import shape_of
 from ..._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
 from ...objects._classes._replicated import Replicated, Schema, schema_of
+from ...objects._collections._dict import Dict
 from ...objects._declarations import declaration_of, held_class, key_hint, value_hint
 from ...objects._tables._kept import KeptValues, value_in
 from ...objects._tables._table import Table
+from ...objects._topics._topic import Topic
 from .._former.callers import FormerView
 from .._views import UntypedView, View
 
@@ -80,8 +82,8 @@ class Held:
         return getattr(self.target, "_cache_limits", NO_LIMITS)
 
     def set_limits(self, limits: Limits) -> None:
-        if self.kind in ("Dict", "Topic"):
-            vars(self.target)["_cache_limits"] = limits if any(limits) else NO_LIMITS
+        if isinstance(self.target, Dict | Topic):
+            self.target._cache_limits = limits if any(limits) else NO_LIMITS
 
     @property
     def usual(self) -> Link:

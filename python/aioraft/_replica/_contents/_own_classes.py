@@ -31,6 +31,7 @@ __all__ = ["check_caller", "decoding", "hand_over", "suspend_overrides", "why_no
 
 def suspend_overrides(target: Replicated, *, is_held: bool) -> None:
     """In the catalog, an entry must do the same as on the members that lack this class."""
+    # `Replicated` lets `setattr` and `delattr` replace only public methods, and these are helpers.
     for name, function in overridden_helpers(target._schema()).items():
         if is_held:
             vars(target)[name] = types.MethodType(function, target)

@@ -64,4 +64,4 @@ class Uses:
         self._accepted = {(name, digest) for name, digest in saved["accepted"]}
         self._former = {(name, digest) for name, digest in saved["former"]}
         for name, it in held.items():
-            vars(it.target)["_catalog_uses"] = tuple(saved["used"].get(name, ()))
+            it.target._catalog_uses = tuple(saved["used"].get(name, ()))
