@@ -6,6 +6,7 @@ has which command.
 | module | what |
 |---|---|
 | `_cluster`, `_data`, `_disk`, `_holding`, `_server` | the commands, by their subjects |
+| `_bench`, `_completion` | the commands of these names |
 | `_command`, `_parser`, `_output`, `_files` | what a command is and how it ends; arguments; tables and notices; files |
 | `_connect`, `_client` | how a command reaches a cluster as an operator; as a client |
 | `_nearby` | finds the node of the application in the current folder |

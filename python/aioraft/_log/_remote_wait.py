@@ -1,4 +1,7 @@
-"""`RemoteWait`: how an object on a client waits for news of its state. `_client_waits` is the node's side."""
+"""`RemoteWait`: how an object on a client waits for news of its state.
+
+`_replica._serving._client_waits` is the node's side.
+"""
 
 from __future__ import annotations
 

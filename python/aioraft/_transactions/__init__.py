@@ -5,7 +5,8 @@ looked at, and *steps*: encoded commands of ready-made objects. One entry carrie
 
 `_attempt` collects them, behind the public class in `_transaction`. `_run` commits and repeats attempts.
 `_using` gives a single command a key or a fence.
-`_handlers` lets a transaction end a job. The node's side is in `_replica`, and the entries are in `_wire`.
+`_handlers` lets a transaction end a job. The node's side is in `_replica._transactions`, and the entries and verdicts
+are in `_wire._transactions`.
 
 `_scopes` says what each method of a ready-made object reads, and `_own_steps` which steps a read takes along.
 `_direct` watches the calls that lack `t.on`, and `_options` the keywords of `transact`.

@@ -194,7 +194,7 @@ class ListContents(NamedTuple):
 
 
 class Operate(NamedTuple):
-    """A worker's call of a method of its node: see `_workers/_operations.py`."""
+    """A worker's call of a method of its node: see `_cluster/_workers/_operations.py`."""
 
     call: str
 

@@ -1,6 +1,6 @@
 """`Status`: the role, indexes and counters of a node. `GroupInfo`: a row in the list of a cluster's groups.
 
-A field of `Status` is also in src/core/port/status.rs, src/io/driver/node/status.rs and src/python/bridge/status.rs.
+A field of `Status` is also in src/core/port/status.rs, src/core/node/ports/status.rs and src/python/bridge/status.rs.
 A field of `Metrics` is in src/python/bridge/metrics.rs, `_metrics` and `prometheus` as well.
 """
 

@@ -4,7 +4,8 @@
 
 Inside, `_calls` has those methods of `Node`, `_lock` has locks, semaphores and elections, `_timer` and `_schedules` the
 timers, and `_drop_in` the plug-in classes. All are built on `Log.claim`. So are `_presence` and `_shards`, for
-`Node.present` and `Node.share`.
+`Node.present` and `Node.share`. `_joining` admits a process to a share, `_last_ticks` says how long a timer's tick is
+kept, and `_holder` holds a lock for another event loop.
 """
 
 from .._log._claims import LockHolder

@@ -1,4 +1,4 @@
-"""The settings of `aioraft serve`, from a file and from the environment. `_serve_example.toml` explains them."""
+"""The settings of `aioraft serve`, from a file and from the environment. `_example.toml` explains them."""
 
 from __future__ import annotations
 

@@ -6,6 +6,7 @@ a read sends only its barrier through the socket (`RemoteRoute.log_here`).
 
 | module | what |
 |---|---|
+| `_worker` | `Worker` |
 | `_environment`, `_socket` | the settings; where the workers reach the node |
 | `_declaration`, `_digest` | what the calls of `from_env` in a process give the node; whether two have the same code |
 | `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |

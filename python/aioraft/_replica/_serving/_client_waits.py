@@ -1,6 +1,6 @@
 """`ClientWaits`: answers the *waits* of a node's clients, which are queries that get an answer only when there is news.
 
-A task stands in for each, and waits exactly as a caller on this node would. `_remote_wait` is the client's side.
+A task stands in for each, and waits exactly as a caller on this node would. `_log._remote_wait` is the client's side.
 """
 
 from __future__ import annotations

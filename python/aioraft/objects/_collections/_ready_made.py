@@ -1,5 +1,5 @@
 """The ready-made objects `Counter`, `Set`, `List` and `Map`. For the command line, a new class needs a row in
-`_cli/_kinds.py`. A command that adds data needs the mark `@grows`.
+`_cli/_data/_kinds.py`. CONTRIBUTING.md lists what a new command needs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`Queue` and its jobs.
+"""`Queue` and its jobs. CONTRIBUTING.md lists what a new command needs.
 
 | module | what |
 |---|---|
