@@ -11,6 +11,7 @@ from unittest import mock
 import aioraft
 from aioraft.objects import Dict, Queue, current_job
 from aioraft.testing import World
+from aioraft.testing._world._faults import FAULTS
 
 from . import Outcomes, config_of, despite_faults
 
@@ -74,7 +75,8 @@ def run(seed):
         assert all("customer" in it.error or "lease" in it.error for it in failed), "a sound job is set aside"
         outcomes.check([*(await rows.items("done")).values(), *(it.item.strip() for it in failed)])
 
-    return World(seed, processes=3, main=main).run(seconds=20, check=work_flows_again)
+    faults = None if seed % 2 else FAULTS  # those at calls stall the producers, so that few jobs fail in a row
+    return World(seed, processes=3, main=main).run(seconds=20, check=work_flows_again, faults=faults)
 
 
 async def is_long_running(jobs):
