@@ -82,8 +82,8 @@ class Held:
         return getattr(self.target, "_cache_limits", NO_LIMITS)
 
     def set_limits(self, limits: Limits) -> None:
-        if isinstance(self.target, Dict | Topic):
-            self.target._cache_limits = limits if any(limits) else NO_LIMITS
+        if isinstance(target := self.target, Dict | Topic):
+            target._cache_limits = limits if any(limits) else NO_LIMITS
 
     @property
     def usual(self) -> Link:
