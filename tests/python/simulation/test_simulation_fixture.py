@@ -260,7 +260,7 @@ def test_a_test_that_the_second_process_skips_passes_with_a_warning(pytester: py
             pytest.skip("slow")
         raft_simulation(3, Counter, command=word).run(seconds=5)
     """
-    result = run(pytester, test, "--runslow")
+    result = run(pytester, test, "--runslow", "-Wdefault::UserWarning")
     result.assert_outcomes(passed=1, warnings=1)
     result.stdout.fnmatch_lines("*the second process has skipped this test*")
 
