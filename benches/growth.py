@@ -2,8 +2,10 @@
 
     python benches/growth.py             # prints the table
     python benches/growth.py --publish   # also writes it into docs/performance.md
+    python benches/growth.py --only date # only the subjects with this text in their names
+    python benches/growth.py --bursts    # only those of `bursts.py`
 
-Each subject and size gets a new process, with one node on disk and its clients.
+Each subject and size gets a new process, with its nodes on disk and its clients.
 """
 
 from __future__ import annotations
@@ -11,6 +13,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import functools
 import gc
 import multiprocessing
 import pathlib
@@ -24,10 +27,11 @@ from typing import Any, TypeAlias
 
 from aioraft.objects import Dict, List, Objects, Queue
 from aioraft.testing import Cluster
+from bursts import CASES, Case
 from groups import resident_kib
 from report import publish, table
+from strain import Figures, stall_ms
 
-Figures: TypeAlias = dict[str, float]
 Subject: TypeAlias = Callable[[Cluster[Any], int], Awaitable[Figures]]
 
 PAGE = pathlib.Path(__file__).parents[1] / "docs" / "performance.md"
@@ -50,17 +54,6 @@ async def cpu_us(call: Callable[[], Awaitable[object]]) -> float:
         await call()
         times.append(time.process_time() - began)
     return 1e6 * statistics.median(times)
-
-
-async def stall_ms(work: Awaitable[object]) -> float:
-    """Return the CPU time of the event loop's longest turn during `work`."""
-    task, longest_s = asyncio.ensure_future(work), 0.0
-    while not task.done():
-        began = time.thread_time()
-        await asyncio.sleep(0)
-        longest_s = max(longest_s, time.thread_time() - began)
-    await task
-    return 1e3 * longest_s
 
 
 @contextlib.asynccontextmanager
@@ -170,30 +163,36 @@ SUBJECTS: list[tuple[int, str, Subject]] = [
 ]
 
 
-def measure(subject: Subject, count: int, parent: str | None) -> Figures:
+async def on_one_node(subject: Subject, folder: str, count: int) -> Figures:
     def make() -> Objects:
         return Objects({"keys": Dict[str](), "items": List[str](), "jobs": Queue[str]()})
 
-    async def run(folder: str) -> Figures:
-        async with Cluster(1, make, data_dir=folder) as cluster:
-            gc.freeze()  # collecting among the imported modules would count as a stall
-            return await subject(cluster, count)
+    async with Cluster(1, make, data_dir=folder) as cluster:
+        gc.freeze()  # collecting among the imported modules would count as a stall
+        return await subject(cluster, count)
 
+
+def measure(case: Case, count: int, parent: str | None) -> Figures:
     with tempfile.TemporaryDirectory(dir=parent) as folder:
-        return asyncio.run(run(folder))
+        return asyncio.run(case(folder, count))
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
     parser.add_argument("--dir", help="where the data directories go")
-    parser.add_argument("--publish", action="store_true", help="write the table into docs/performance.md")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--only", default="", help="only the subjects with this text in their names")
+    choice.add_argument("--bursts", action="store_true", help="only the cases in which much work comes at once")
+    choice.add_argument("--publish", action="store_true", help="write the table into docs/performance.md")
     arguments = parser.parse_args()
+    steady = [(size, name, functools.partial(on_one_node, subject)) for size, name, subject in SUBJECTS]
+    cases: list[tuple[int, str, Case]] = CASES if arguments.bursts else [*steady, *CASES]
     rows: list[list[str]] = []
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), max_tasks_per_child=1) as pool:
-        for size, name, subject in SUBJECTS:
+        for size, name, case in (it for it in cases if arguments.only in it[1]):
             count = max(1, round(size * arguments.scale))
-            small, large = (pool.submit(measure, subject, n, arguments.dir).result() for n in (count, 10 * count))
+            small, large = (pool.submit(measure, case, n, arguments.dir).result() for n in (count, 10 * count))
             for what in small:
                 cells = [f"{it:,.{1 if it < 100 else 0}f}" for it in (small[what], large[what])]
                 ratio = f"{large[what] / small[what]:.1f}" if small[what] > 0 else ""
