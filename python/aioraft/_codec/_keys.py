@@ -7,7 +7,7 @@ from __future__ import annotations
 import ast
 import functools
 import types
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Union, cast
 
 from ._losses import SCALARS, losses
@@ -15,7 +15,7 @@ from ._pairing import moved_members
 from ._shapes import Shape, load
 from ._values import builtin
 
-__all__ = ["builtin_hint", "has_members", "is_holdable", "key_form", "why_keys_misread"]
+__all__ = ["builtin_hint", "has_members", "is_holdable", "key_form", "key_problems", "why_keys_misread"]
 
 
 def _kinds_of_members(shape: Shape) -> list[str]:
@@ -72,17 +72,23 @@ def key_form(keys: bytes) -> Hashable:
     return keys if any((it.name or it.detail) and not _kinds_of_members(it) for it in root.walk()) else form(root)
 
 
-def why_keys_misread(before: bytes, new: Shape, stored: Iterable[Any] = ()) -> str | None:
-    """Return why `new` would take one member for another, or lacks a stored key that the type `before` has."""
+def why_keys_misread(before: bytes, new: Shape) -> str | None:
+    """Return why `new` would take a member of the type `before` for another one."""
+    return next(key_problems(before, new, ()), None)
+
+
+def key_problems(before: bytes, new: Shape, stored: Iterable[object]) -> Iterator[str | None]:
+    """Yield that reason, if there is one. Then yield for each stored key why `new` lacks it, or None."""
     old = load(builtin(before), [])
     for one, other in _enums_of(old, new):
         if (moved := moved_members(one, other)) is not None:
-            return moved[0]
+            yield moved[0]
         one.traits["is_flag"] = other.traits.get("is_flag", False)
     for key in stored:
         if (loss := next(losses(key, old, new, "a key"), None)) and not any(losses(key, old, old, "a key")):
-            return f"this build {loss.problem.removesuffix(' there')}: keep that member, or delete its key first"
-    return None
+            yield f"this build {loss.problem.removesuffix(' there')}: keep that member, or delete its key first"
+        else:
+            yield None
 
 
 def _enums_of(old: Shape, new: Shape) -> Iterable[tuple[Shape, Shape]]:

@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
+from typing import Literal
 
 import pytest
 
 import aioraft
+from aioraft._codec import _keys
 from aioraft._replica._contents import _trials
 from aioraft._runtime._chores import Chores
-from aioraft.objects import Dict, Queue
+from aioraft.objects import Dict, Queue, Set
 from records import Item, migrated, record
 from services import played
 
@@ -44,6 +46,21 @@ async def test_the_event_loop_turns_during_a_trial_which_reads_each_value_once(s
     await (await service.deploy(Dict[Item])).update(ITEMS)
     await service.deploy(Dict[migrated(record(name=str), migration)])
     assert events.index("turn") < len(ITEMS) <= events.count("value") < len(ITEMS) + 5
+
+
+@played(1)
+async def test_the_event_loop_turns_while_keys_are_tried(service, monkeypatch):
+    def losses(*arguments, real=_keys.losses):
+        events.append("key")
+        asyncio.get_running_loop().call_soon(events.append, "turn")
+        return real(*arguments)
+
+    events = []
+    monkeypatch.setattr(_keys, "losses", losses)
+    await (await service.deploy(Set[Literal[*ITEMS]])).update([*ITEMS])
+    with pytest.raises(aioraft.FatalError, match="keep that member"):
+        await service.deploy(Set[Literal[*[*ITEMS][:-1]]])
+    assert events.index("turn") < len(ITEMS)
 
 
 @pytest.mark.parametrize("must_catch_up", [pytest.param(False, marks=pytest.mark.nightly), True])

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ..._codec._descent import describe, mended, shape_in
-from ..._codec._keys import key_form, why_keys_misread
+from ..._codec._keys import key_form, key_problems
 from ..._codec._lineage import SHAPES_MAX, Lineage, Link, lineage_of
 from ..._codec._shapes import shape_of
 from ..._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
@@ -129,19 +129,19 @@ class Held:
         own = self.own
         return own is not None and own.keys != self.keys and own.stamp == self.lineage.links[self.current].stamp
 
-    def why_keys_misread(self) -> str | None:
-        """Return why this build's enums or literals do not continue those in the keys of the nodes."""
+    def key_problems(self) -> Iterator[str | None] | None:
+        """Check that this build's enums or literals continue those in the nodes' keys. None if they are equal."""
         if self.own is None or self.own.keys == self.keys:
             return None
         own = shape_in(describe(shape_of(key_hint(self.target._schema()))))
-        return why_keys_misread(self.keys, own, self.stored_keys())
+        return key_problems(self.keys, own, self.stored_keys())
 
     def stored_keys(self) -> Iterator[Any]:
+        """Return the present ones. Later changes do not affect them."""
         target: Any = self.target
         if self.kind == "Set":
-            yield from target.elements
-        elif self.kind == "Map":
-            yield from (row[0] for _, row in target._items._under(""))
+            return (key for keys, _ in target.elements._snapshot() for key in keys)
+        return (row[0] for _, row in target._items._under("")) if self.kind == "Map" else iter(())
 
     def values(self) -> Iterator[bytes]:
         """Return the present ones. Later changes do not affect them."""

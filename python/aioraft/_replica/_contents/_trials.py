@@ -1,4 +1,4 @@
-"""`Trial`: reads all stored values of an object with this build's new type, before that enters the log (rule E8).
+"""`Trial`: reads an object's keys and values with this build's new type, before that enters the log (rule E8).
 
 A million values take most of a minute. So it runs in steps, beside the node's other work.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import itertools
 from collections.abc import Callable, Iterator
 
 from ..._codec._lineage import Lineage, Tag, split
@@ -24,24 +25,30 @@ class Trial:
     def __init__(self, held: Held, lineage: Lineage, earlier: Trial | None) -> None:
         """The last shape of `lineage` is that of this build. `earlier` was made on an outdated copy."""
         self.lineage = lineage
-        self.problem = held.why_keys_misread()
-        """Why this build cannot read a value that the nodes can."""
+        self.problem: str | None = None
+        """Why this build cannot read a key or value that the nodes can."""
         self.is_outdated = False
         self._held, hint = held, value_hint(held.target._schema())
         self._own, self._read = shape_of(hint), decoder(hint)
         self._passed: set[int] = earlier._passed if earlier and earlier.lineage.links == lineage.links else set()
         self._number = len(lineage.links) - 1
-        self.is_running = self.problem is None and any(
+        has_doubts = any(
             lineage.migrating((it,), self._number, self._own).has_doubts for it in range(len(held.lineage.links))
         )
-        self._values = held.values() if self.is_running else iter(())
+        self._values = held.values() if has_doubts else iter(())
+        self._key_problems = held.key_problems()
+        self.is_running = has_doubts or self._key_problems is not None
 
     def steps(self) -> Iterator[Callable[[], None]]:
-        values, self._values = self._values, iter(())  # they keep the rows alive that are overwritten meanwhile
-        for stored in values:
-            if self.problem is not None or self.is_outdated:
-                return
-            yield functools.partial(self._try, stored)
+        steps = itertools.chain(
+            (functools.partial(self._note, it) for it in self._key_problems or ()),
+            (functools.partial(self._try, it) for it in self._values),
+        )
+        self._key_problems, self._values = None, iter(())  # they keep the rows alive that are overwritten meanwhile
+        return itertools.takewhile(lambda _: self.problem is None and not self.is_outdated, steps)
+
+    def _note(self, problem: str | None) -> None:
+        self.problem = problem
 
     def _try(self, stored: bytes) -> None:
         if hash(stored) in self._passed:
