@@ -42,6 +42,8 @@ class ComparedMachine:
     period of 20 seconds.
     """
 
+    _is_midway = False
+
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
         self.replay: ReplayCheck | None = None

@@ -37,6 +37,7 @@ from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, R
 from ..objects._classes._methods import Method, Methods
 from ..objects._classes._replicated import Replicated, check_objects, check_target
 from ..objects._collections._dict import Dict
+from ..objects._queues._queue import Queue
 from ._builds._agreement import Agreement
 from ._builds._known_commands import KnownCommands
 from ._builds._logged_types import LoggedTypes
@@ -74,6 +75,11 @@ _ALARM_MAX_S: Final = 9e9
 
 _KEYS_SWEPT_S: Final = 2.0
 """Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""
+
+_STEP_S: Final = 0.002
+_STEP_KEYS: Final = 250
+"""A step begins no entry after this time, and pauses once it has handled this many due keys or jobs. No state depends
+on these numbers."""
 
 _log = logging.getLogger("aioraft.objects")
 
@@ -119,7 +125,9 @@ class Objects(StateMachine[Any]):
         self.route: Route | None = None
         self.log: Log | None = None
         self._core: Core | None = None
-        self._is_applying = False
+        self._is_applying = self._is_midway = False
+        self._step: tuple[Iterator[None], list[Any]] | None = None
+        """While `_is_midway`: the rest of the work, and the results so far."""
         self._alarm: float | None = None
         self.replay: ReplayCheck | None = None
         self._due = 0.0
@@ -161,8 +169,8 @@ class Objects(StateMachine[Any]):
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
         self._known_commands.types.on_change = self._update_decoders
         self.answers = Answers(self.lookup, self._ledger)
-        self.results = Results(self.lookup, self._journal)
-        self.client_waits = ClientWaits(self.answers, self.results)
+        self.results = Results(self, self.lookup, self._journal)
+        self.client_waits = ClientWaits(self, self.answers, self.results)
         self._snapshot_codec = SnapshotCodec(self._known_commands, self._ledger, state_machine)
         self.copies.migrated = self._snapshot_codec.migrated
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
@@ -215,50 +223,66 @@ class Objects(StateMachine[Any]):
         return result.value if type(result) is Encoded else result
 
     def apply_batch(self, entries: Sequence[Entry]) -> list[Any]:
-        """Apply several entries in one call from the core, which is faster. An exception takes the place of a
-        result.
-        """
+        """Apply several entries. An exception takes the place of a result."""
         results: list[Any] = []
-        steps, upkeep = self._dispatch_info, self.upkeep
-        self.open_log, self._is_applying, self.is_frozen = None, True, False
+        while len(results) < len(entries):
+            results += self._apply_step(entries[len(results) :])
+        return results
+
+    def _apply_step(self, entries: Sequence[Entry]) -> list[Any]:
+        """Return the results of the first entries. With none, it has paused within one: pass the same ones again."""
+        results: list[Any] = []
+        work, results = self._step or (self._work_through(entries, results), results)
+        self.open_log, self._is_applying, self.is_frozen, self._step = None, True, False, None
         try:
-            for entry in entries:
-                self.entry = entry
-                try:
-                    if self._due <= entry.timestamp:
-                        self._run_due(entry)
-                    if entry.kind != OBJECT:
-                        results.append(self._apply_other(entry))
-                        continue
-                    data = entry.data
-                    try:
-                        end = data[0] + 1
-                        call, decode, plain, copy, trail = steps[data[:end]]
-                        arguments = decode(data[end:])
-                    except (IndexError, KeyError, ValueError) as error:
-                        raise self._mismatch_error(data, error) from None
-                    if trail.is_read:
-                        trail.changed_at = entry.index
-                    try:
-                        result = call(*arguments)
-                    except Exception as error:
-                        if (method := self._dispatched.get(data[:end])) is not None:
-                            log_if_defect(method, error)
-                        raise
-                    results.append(result if type(result) in plain else copy(result))
-                except Exception as error:  # the core decides which exceptions are results
-                    results.append(error)
-                if upkeep.pending:
-                    upkeep.run()
+            self._is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
         finally:
             self._is_applying, self.is_frozen = False, self.agreement is not None
             self.open_log = self.log if self.is_frozen else None
+        if self._is_midway:
+            self._step = work, results
+            return []
         if self.agreement is not None:
-            upkeep.applied_at = runtime.monotonic()
-            self.agreement.gate.applied(entries)
+            self.upkeep.applied_at = runtime.monotonic()
+            self.agreement.gate.applied(entries[: len(results)])
             if self.results.watched:
                 self.results.read_journal()
         return results
+
+    def _work_through(self, entries: Sequence[Entry], results: list[Any]) -> Iterator[None]:
+        """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
+        steps, upkeep, clock = self._dispatch_info, self.upkeep, runtime.monotonic
+        until = clock() + _STEP_S
+        for entry in entries:
+            if results and clock() > until:
+                return
+            self.entry = entry
+            try:
+                if self._due <= entry.timestamp:
+                    yield from self._run_due(entry)
+                if entry.kind != OBJECT:
+                    results.append(self._apply_other(entry))
+                    continue
+                data = entry.data
+                try:
+                    end = data[0] + 1
+                    call, decode, plain, copy, trail = steps[data[:end]]
+                    arguments = decode(data[end:])
+                except (IndexError, KeyError, ValueError) as error:
+                    raise self._mismatch_error(data, error) from None
+                if trail.is_read:
+                    trail.changed_at = entry.index
+                try:
+                    result = call(*arguments)
+                except Exception as error:
+                    if (method := self._dispatched.get(data[:end])) is not None:
+                        log_if_defect(method, error)
+                    raise
+                results.append(result if type(result) in plain else copy(result))
+            except Exception as error:  # the core decides which exceptions are results
+                results.append(error)
+            if upkeep.pending:
+                yield from upkeep.run()
 
     def query(self, question: bytes) -> Any:
         """Pass a query to the application's state machine."""
@@ -496,14 +520,14 @@ class Objects(StateMachine[Any]):
         if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):
             asyncio.get_running_loop().call_soon(self.copies.chores.add, agreement.registrar.review)
 
-    def _run_due(self, entry: Entry) -> None:
+    def _run_due(self, entry: Entry) -> Iterator[None]:
         if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
             self.copies.compare(entry, self._digests_for_comparison)
             self._update_due()
         if self._alarm is not None and self._alarm <= entry.timestamp:
-            self._wake(entry)
+            yield from self._wake(entry)
         if self.upkeep.first_date <= (entry.wall_time or 0):
-            self.upkeep.run()
+            yield from self.upkeep.run()
 
     def _on_dates(self) -> None:
         self.lookup.forget()
@@ -520,7 +544,7 @@ class Objects(StateMachine[Any]):
         if self.upkeep.first_date < math.inf:  # any entry's wall time may reach it
             self._due = 0.0
 
-    def _wake(self, entry: Entry) -> None:
+    def _wake(self, entry: Entry) -> Iterator[None]:
         """Call `wake` of the objects whose time has come, in the same order on every node."""
         self._ledger.receipts.expire(entry.timestamp)
         for name, target in self.targets.items():
@@ -528,7 +552,10 @@ class Objects(StateMachine[Any]):
                 target._alarm = None
                 self._journal.note_wake(target)
                 try:
-                    target.wake()
+                    if type(target).wake in (Dict.wake, Queue.wake):  # that of a subclass must run once
+                        yield from cast("Dict[object] | Queue[object]", target)._wake_in_steps()
+                    else:
+                        target.wake()
                 except LOCAL_ERRORS:
                     raise
                 except Exception:

@@ -18,6 +18,7 @@ from .._wire._transactions import Ask, Read, Reading, entry_of
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
+from ..objects._watching._waiting import entry_ended
 from ._builds._agreement import Agreement
 from ._checks._replay import ReplayCheck
 from ._objects import Objects
@@ -104,7 +105,7 @@ class LocalRoute(Route):
         given, name, args, kwargs = call
         target, lookup = self.objects[given._name], self._lookup
         arguments = target._schema().queries[name].encode(args, kwargs)
-        if not stale or (self.replay is not None and not self.replay.is_passed):
+        if not stale or target._home._is_midway or (self.replay is not None and not self.replay.is_passed):
             await self._wait_until_readable(stale, seconds)
         if (signature := lookup.own_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
@@ -116,7 +117,7 @@ class LocalRoute(Route):
         if core is None or core.stopped is not None or self.budget is None or not isinstance(machine, Objects):
             return None
         is_checked = self.replay is None or self.replay.is_passed
-        return machine.answers if is_checked and core.applied >= index else None
+        return machine.answers if is_checked and core.applied >= index and not machine._is_midway else None
 
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
         """See `Catalog.is_cut_off`."""
@@ -126,6 +127,7 @@ class LocalRoute(Route):
                 while (signature := self._lookup.own_query(target, query)) is None:
                     self._agreement.registrar.lacking_object(target)
                     await core.wait_applied(core.applied)
+                    await entry_ended(self._objects)
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"{target._name!r} has other keys or names in this build: finish the deployment"
@@ -157,6 +159,8 @@ class LocalRoute(Route):
             await self.started_core().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
+        if type(machine := self.machine) is Objects and machine._is_midway:
+            await entry_ended(machine)
         if self._is_outdated:  # the wait has ended just before the copy
             raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
 
@@ -196,6 +200,7 @@ class LocalRoute(Route):
         core = self.started_core()
         if index is None:
             await core.read_barrier_in_task(deadline.seconds())
+        await entry_ended(self._objects)
         if core.stopped is not None:
             self.running_core()
         return self._answers.reader.read(index, reads, asks)

@@ -7,7 +7,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import math
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from .._runtime import runtime
@@ -56,15 +56,15 @@ class Upkeep(Caretaker):
     def idle_s(self) -> float:
         return runtime.monotonic() - self.applied_at
 
-    def run(self) -> None:
-        """Remove what is due at the present entry."""
+    def run(self) -> Iterator[None]:
+        """Remove what is due at the present entry, and yield after each key."""
         wall_time = self._host.entry.wall_time or 0.0
         targets = self._dated | self.pending if self.first_date <= wall_time else self.pending.copy()
         for name, target in targets.items():
             size = len(target._items)
-            target._remove_due(wall_time)
+            yield from target._remove_due(wall_time)
             if self.pending.pop(name, None) is not None:  # `_dated` and `first_date` lag, but not after a restore
-                target._remove_excess()
+                yield from target._remove_excess()
             if len(target._items) < size:
                 self._on_change(target)
         if any(_first_date(it) != self._first_dates.get(name, math.inf) for name, it in targets.items()):

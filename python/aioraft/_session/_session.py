@@ -31,6 +31,7 @@ class _SessionHome:
     entry = Entry(0, 0, b"")
     is_frozen = False
     """Always false: `hide_state` refuses every use of a field."""
+    _is_midway = False
     _has_mends = True
 
     def __init__(self, route: Session) -> None:

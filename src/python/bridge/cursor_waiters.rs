@@ -39,6 +39,11 @@ impl<T> CursorWaiters<T> {
         Some(waiting.waiter)
     }
 
+    /// Whether `pop_reached` would return a waiter.
+    pub fn has_reached(&self, applied: u64) -> bool {
+        self.waiting.first_key_value().is_some_and(|(key, _)| key.0 <= applied)
+    }
+
     /// Removes and returns the waiters whose deadline has passed. Calls `now_ns` only if a waiter has a deadline.
     pub fn take_expired(&mut self, now_ns: impl FnOnce() -> u64) -> Vec<T> {
         if self.deadline_count == 0 {

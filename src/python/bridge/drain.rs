@@ -88,20 +88,21 @@ fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Handles one slice of the driver's completions. Returns only errors that the event loop must raise, such as
-/// KeyboardInterrupt.
-pub fn run(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
+/// Handles one slice of the driver's completions. Returns whether the loop's tasks must run before the next slice, and
+/// only errors that the event loop must raise, such as KeyboardInterrupt.
+pub fn run(this: &Bound<'_, Core>, length: Duration) -> PyResult<bool> {
     let core = this.get();
-    let Some(port) = core.port.get() else { return Ok(()) };
+    let Some(port) = core.port.get() else { return Ok(false) };
     // A drain is already running if `apply` runs another event loop, which then calls this function. The outer call
     // handles the completions.
     if core.callbacks.is_draining.swap(true, Ordering::Relaxed) {
-        return Ok(());
+        return Ok(false);
     }
     let done = Drain {
         core,
         port,
         slice: Slice::new(length),
+        ends_turn: false,
         resolved_count: 0,
         resolver: Resolver::default(),
         lock_answers: 0,
@@ -117,6 +118,7 @@ struct Drain<'a> {
     core: &'a Core,
     port: &'a Port,
     slice: Slice,
+    ends_turn: bool,
     /// The number of proposals, reads and `Core.wait_room` calls that this slice has ended. Their tasks may call again.
     resolved_count: usize,
     resolver: Resolver,
@@ -128,7 +130,7 @@ struct Drain<'a> {
 }
 
 impl Drain<'_> {
-    fn run(mut self, this: &Bound<'_, Core>) -> PyResult<()> {
+    fn run(mut self, this: &Bound<'_, Core>) -> PyResult<bool> {
         let py = this.py();
         self.handle_urgent(py);
         let mut backlog = std::mem::take(&mut self.core.state.lock().backlog);
@@ -153,7 +155,7 @@ impl Drain<'_> {
         self.rearm(this, backlog, has_more_waiters)?;
         let elapsed_ns = nanoseconds(instant() - self.slice.started);
         self.core.state.lock().stats.record_drain(elapsed_ns);
-        stopped.and(self.loop_error.map_or(Ok(()), Err))
+        stopped.and(self.loop_error.map_or(Ok(self.ends_turn), Err))
     }
 
     /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
@@ -230,7 +232,8 @@ impl Drain<'_> {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
                     if !self.core.has_stopped_applying() {
-                        backlog.batch = Some(UnappliedEntries { entries: entries.into_iter(), through, bytes });
+                        backlog.batch =
+                            Some(UnappliedEntries { entries: entries.into_iter(), through, bytes, is_midway: false });
                     }
                 }
                 Completion::Ended(token, CallEnd::Failed(failure)) => self.fail(py, token, failure),
@@ -356,15 +359,20 @@ impl Drain<'_> {
     fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
         let most = self.core.machine.replay.batch_len(rest.first().map_or(0, |applied| applied.index));
-        let part = &rest[..rest.len().min(most)];
+        let part = machine::within_batch_bytes(&rest[..rest.len().min(most)]);
         let apply_guard = self.core.enter_apply();
         let outcomes = self.core.machine.apply_batch(py, part)?;
         drop(apply_guard);
         self.slice.read_clock();
+        let was_midway = std::mem::replace(&mut batch.is_midway, outcomes.is_empty());
         for outcome in outcomes {
             let Some(applied) = batch.entries.next() else { break };
             self.port.cursor.set_applied(applied.index);
             self.resolve_proposal(py, &applied, outcome);
+        }
+        // Rule C8: the readers that have waited for this entry run before the next one can pause, or they might starve.
+        if was_midway && self.core.state.lock().cursor_waiters.has_reached(self.port.cursor.applied()) {
+            (self.ends_turn, self.slice.is_over) = (true, true);
         }
         Ok(())
     }

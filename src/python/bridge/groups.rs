@@ -123,21 +123,21 @@ pub fn drain(this: &Bound<'_, Core>, length: Duration) -> PyResult<()> {
     let (groups, started) = (&core.groups, instant());
     // Once the node has stopped, the event loop does not call this function again, so this call must end all groups.
     let has_node_stopped = core.state.lock().lifecycle.phase == Phase::Stopped;
-    let mut outcome = Ok(());
+    let (mut outcome, mut ends_turn) = (Ok(()), false);
     while let Some(group) = groups.pop_woken() {
         let found = groups.cores.lock().get(&group).map(|core| core.clone_ref(py));
         if let Some(found) = found {
             if has_node_stopped {
                 found.get().close_with(core);
             }
-            outcome = drain::run(found.bind(py), SLICE);
+            outcome = drain::run(found.bind(py), SLICE).map(|ends| ends_turn = ends);
             let has_stopped = found.get().state.lock().lifecycle.phase == Phase::Stopped;
             if has_stopped {
                 drop(groups.cores.lock().remove(&group));
                 outcome = outcome.and(Core::reap(found.bind(py)));
             }
         }
-        if outcome.is_err() || instant() - started >= length && !has_node_stopped {
+        if outcome.is_err() || (ends_turn || instant() - started >= length) && !has_node_stopped {
             break;
         }
     }

@@ -27,11 +27,29 @@ use crate::port::{AppliedCommand, Token};
 /// not to block the event loop for long.
 pub const BATCH: usize = 256;
 
+/// A call of `apply_batch` gets no further entry once it has this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
+
+/// The method of `Objects` that takes the place of `apply_batch`. It reads the clock, and may return the results of only
+/// the first entries. With no result it has paused within an entry, and must get the same ones again (rule C8).
+const APPLY_STEP: &str = "_apply_step";
+
+/// The first of `entries`, up to the one with which they reach [`BATCH_BYTES`].
+pub fn within_batch_bytes(entries: &[AppliedCommand]) -> &[AppliedCommand] {
+    let mut bytes = 0;
+    let last = entries.iter().position(|applied| {
+        bytes += applied.command.payload().len();
+        bytes >= BATCH_BYTES
+    });
+    last.map_or(entries, |last| &entries[..=last])
+}
+
 /// The user's state machine.
 pub struct Machine {
     object: Py<PyAny>,
-    // `apply` or `apply_batch`.
+    // `apply`, `apply_batch`, or if `takes_steps`, `APPLY_STEP`.
     apply_method: Py<PyAny>,
+    takes_steps: bool,
     fast_path: Option<FastPath>,
     /// Whether one call applies several entries.
     pub is_batch: bool,
@@ -72,7 +90,11 @@ pub struct ApplyFailed {
 impl Machine {
     /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
     pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
-        let apply_method = object.getattr(if is_batch { "apply_batch" } else { "apply" })?.unbind();
+        // Not for a subclass, which may override `apply_batch`, or for a class of the application with such a method.
+        let objects = object.py().import("aioraft._replica._objects")?.getattr("Objects")?;
+        let takes_steps = object.get_type().is(&objects);
+        let batch_method = if takes_steps { APPLY_STEP } else { "apply_batch" };
+        let apply_method = object.getattr(if is_batch { batch_method } else { "apply" })?.unbind();
         let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
         let snapshots = object.py().import("aioraft._replica._snapshots")?.unbind();
         let outcomes = object.py().import("aioraft._wire._outcomes")?.unbind();
@@ -81,6 +103,7 @@ impl Machine {
         Ok(Self {
             object: object.clone().unbind(),
             apply_method,
+            takes_steps,
             fast_path,
             is_batch,
             snapshots,
@@ -236,7 +259,7 @@ impl Machine {
         }
     }
 
-    /// Applies several entries. Returns one result for each.
+    /// Applies several entries. Returns one result for each, except as [`APPLY_STEP`] says.
     pub fn apply_batch<'py>(
         &self,
         py: Python<'py>,
@@ -257,7 +280,7 @@ impl Machine {
         }
         let outcomes = returned.try_iter().and_then(Iterator::collect::<PyResult<Vec<_>>>);
         let outcomes = outcomes.map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
-        if outcomes.len() != batch.len() {
+        if outcomes.len() != batch.len() && !self.takes_steps {
             let (found, expected) = (outcomes.len(), batch.len());
             let (stopped, to_restart) = self.stop_phrases();
             let message = format!(

@@ -69,6 +69,8 @@ pub struct UnappliedEntries {
     pub through: u64,
     /// Their size. It counts as unapplied until all of them are applied.
     pub bytes: usize,
+    /// Whether the state machine has paused within one of them (rule C8).
+    pub is_midway: bool,
 }
 
 impl Backlog {

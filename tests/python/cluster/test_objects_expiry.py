@@ -220,6 +220,6 @@ async def test_a_write_to_a_cache_visits_no_other_object_with_dates(monkeypatch)
         objects, visited = cluster.nodes[0].objects, []
         await objects["dated"].put("a", "a", ttl=date_in(900))
         monkeypatch.setattr(Upkeep, "find_dates", lambda _, targets: visited.extend(it._name for it in targets))
-        monkeypatch.setattr(Dict, "_remove_due", lambda target, _: visited.append(target._name))
+        monkeypatch.setattr(Dict, "_remove_due", lambda target, _: visited.append(target._name) or ())
         await objects["cache"].update({"a": "a", "b": "b"})
         assert (visited, await objects["cache"].keys()) == (["cache"], ["b"])

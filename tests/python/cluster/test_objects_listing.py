@@ -20,7 +20,7 @@ KEYS = ["b/2", "a", "b/10", "b/", "b/é", "c", "b/1"]
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
-    monkeypatch.setattr(_scan, "_PAGE_ROWS", 2)
+    monkeypatch.setattr(_scan, "PAGE_ROWS", 2)
 
 
 @pytest.mark.asyncio

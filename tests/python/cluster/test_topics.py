@@ -9,6 +9,7 @@ import pytest
 import aioraft
 from aioraft import MissedMessagesError, UnreadableValueError
 from aioraft.objects import Counter, Topic
+from aioraft.objects._tables import _scan
 from aioraft.objects._topics import _audience, _feed, _topic
 from aioraft.testing import Cluster
 from deployments import Deployment, side_by_side
@@ -66,7 +67,8 @@ def sent(monkeypatch):
 @readers
 @pytest.mark.parametrize("page_rows", [2, 500])
 async def test_subjects_and_prefixes_from_any_position(reader, page_rows, monkeypatch):
-    monkeypatch.setattr(_topic, "_PAGE_ROWS", page_rows)
+    for module in _scan, _topic:
+        monkeypatch.setattr(module, "PAGE_ROWS", page_rows)
     async with topics(reader) as (_, _, topic):
 
         def three(after):

@@ -192,7 +192,7 @@ async def test_a_scan_that_runs_again_still_reads_a_page_at_a_time(monkeypatch, 
                 await other(it.own.stock.update, dict.fromkeys("abcde", 1))
 
     monkeypatch.setattr(_journal, "_BYTES_MAX", 0)
-    monkeypatch.setattr(_scan, "_PAGE_ROWS", 1)
+    monkeypatch.setattr(_scan, "PAGE_ROWS", 1)
     async with shops() as it:
         other = beside()
         await it.own.stock.update(dict.fromkeys("abcde", 0))

@@ -16,6 +16,7 @@ from aioraft._log._remote_wait import RemoteWait
 from aioraft._wire._outcomes import DeclinedError
 from aioraft.objects import Dict, Objects, Queue, wait_until, watch_query
 from aioraft.objects._queues import _turns
+from aioraft.objects._tables import _scan
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
 from beside import beside
@@ -163,7 +164,7 @@ async def test_writes_cost_nothing_for_the_watchers_of_other_keys(
 
 
 @pytest.mark.parametrize(
-    ("limit", "size", "kept"), [("_PAGE_KEYS", 5, 1000), ("_PAGE_BYTES", 30, 1000), ("_PAGE_KEYS", 1, 1)]
+    ("limit", "size", "kept"), [("PAGE_ROWS", 2, 1000), ("_PAGE_BYTES", 8, 1000), ("PAGE_ROWS", 1, 1)]
 )
 async def test_the_whole_content_comes_in_pages_as_one_update(
     cluster: Cluster[Any],
@@ -178,7 +179,7 @@ async def test_the_whole_content_comes_in_pages_as_one_update(
         for number in range(10**6):
             await keys.update({"a/": number, "a/z": number})
 
-    monkeypatch.setattr(_waiting, limit, size)
+    monkeypatch.setattr(_scan, limit, size)
     monkeypatch.setattr(_waiting, "_KEPT", kept)
     keys, still = Dict[Any].on(cluster.nodes[0], "keys"), {f"a/{number}": 0 for number in range(200)}
     await keys.update({**still, "a/": -1, "a/z": -1, "b": 0})
@@ -189,6 +190,33 @@ async def test_the_whole_content_comes_in_pages_as_one_update(
     assert (whole.is_whole, whole.items) == (True, {**still, "a/": last, "a/z": last})
     assert steps[0] < 10
     assert kept == 1 or later.items == {"a/": last + 1, "a/z": last + 1}
+
+
+@pytest.mark.parametrize(("limit", "size"), [("PAGE_ROWS", 3), ("_PAGE_BYTES", 2500)])
+async def test_a_slow_watcher_gets_whole_entries_a_page_at_a_time(caller, steps, monkeypatch, limit, size):
+    monkeypatch.setattr(_scan, limit, size)
+    keys, turns = Dict[Any].on(caller, "keys"), []
+    await anext(watch := keys.watch("a/"))
+    written = [{"a/1": number, "a/2": "x" * 1000} for number in range(8)]
+    for items in written:
+        await keys.update({"b": 0, **items})
+        await keys.put("b", "x" * 5000)
+    asyncio.get_running_loop().call_soon(turns.append, "another task")
+    assert [(await anext(watch)).items for _ in written] == written
+    assert (steps, turns) == ([0, 6, 6, 4], ["another task"])
+
+
+async def test_the_changes_between_two_pages_of_the_whole_content_come_in_pages_too(cluster, steps, monkeypatch):
+    monkeypatch.setattr(_scan, "PAGE_ROWS", 1)
+    keys = Dict[Any].on(cluster.nodes[0], "keys")
+    await keys.update(dict.fromkeys("uvwxyz", 0))
+    async with beside(anext(watch := keys.watch())):
+        while not steps:
+            await asyncio.sleep(0)
+    for key in "abcdefghij":
+        await keys.put(key, 1)
+    assert (await anext(watch)).items == await keys.items()
+    assert steps == [4, 4, 8]
 
 
 async def test_a_client_polls_a_node_of_a_former_release(

@@ -69,6 +69,9 @@ class CheckedState(Protocol):
     @property
     def copies(self) -> StateComparison: ...
 
+    @property
+    def _is_midway(self) -> bool: ...
+
     def digests_for_check(self) -> tuple[Digests, bool]:
         """Return digests of the parts of the state, and whether these are all parts."""
         ...
@@ -249,7 +252,7 @@ class ReplayCheck:
 
     def store(self) -> None:
         """Store a check of the present state."""
-        if self._core is None or not self._is_passed:
+        if self._core is None or not self._is_passed or self._machine._is_midway:
             if not self.has_ended:
                 self._schedule.add(self)
             return

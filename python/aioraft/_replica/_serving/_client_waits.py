@@ -19,10 +19,11 @@ from ...objects._collections._dict import Dict
 from ...objects._queues._queue import Queue
 from ...objects._topics._audience import Listening
 from ...objects._topics._topic import Topic
-from ...objects._watching._waiting import Cursor
+from ...objects._watching._waiting import Cursor, entry_ended
 
 if TYPE_CHECKING:
     from ..._core import Core
+    from ...objects._classes._replicated import Home
     from ._answers import Answers
     from ._orders import Orders
     from ._results import Results
@@ -33,7 +34,8 @@ __all__ = ["ClientWaits"]
 class ClientWaits:
     """The waits of clients at the objects of one log, by their tokens."""
 
-    def __init__(self, answers: Answers, results: Results) -> None:
+    def __init__(self, home: Home, answers: Answers, results: Results) -> None:
+        self._home = home
         self._answers = answers
         self._results = results
         self._core: Core | None = None
@@ -75,6 +77,7 @@ class ClientWaits:
             return encoder()(await self._orders.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
         if not isinstance(asked := decode_object_question(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
+        await entry_ended(self._home)
         (kind, detail, _), (_, query, arguments, _) = wait, asked
         target, signature = self._answers.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):

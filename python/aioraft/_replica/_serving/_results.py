@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
+from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._transactions._scopes import ready_made_methods, scope_of
 from ..._wire._outcomes import digest_of
 from ..._wire._transactions import KEY
 from ...objects._collections._ready_made import Map
 from ...objects._declarations import ready_made_base
-from ...objects._watching._waiting import Waiters
+from ...objects._watching._waiting import Waiters, entry_ended
 
 if TYPE_CHECKING:
     from ..._wire._questions import RunQuery
-    from ...objects._classes._replicated import Replicated
+    from ...objects._classes._replicated import Home, Replicated
     from .._contents._lookup import Lookup
     from .._journal import Journal
 
@@ -107,13 +109,14 @@ class _Watched:
 class Results:
     """The queries for whose results tasks and clients wait at this node."""
 
-    def __init__(self, lookup: Lookup, journal: Journal) -> None:
-        self._lookup, self._journal = lookup, journal
+    def __init__(self, home: Home, lookup: Lookup, journal: Journal) -> None:
+        self._home, self._lookup, self._journal = home, lookup, journal
         self.watched: dict[str, _Watched] = {}
         """By the names of their objects."""
         self._due: dict[_Result, None] = {}
         """The next round of slices refreshes these, and the results of changed objects that have no key."""
         self._is_scheduled = False
+        self._paused: asyncio.Task[None] | None = None
 
     async def next(self, asked: RunQuery, seen: bytes | None) -> bytes:
         """Return the encoded result of a query once its digest differs from `seen`; with None, once it is true."""
@@ -165,7 +168,15 @@ class Results:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._refresh, deque[_Result]())
 
+    async def _refresh_after_entry(self, outdated: deque[_Result]) -> None:
+        with contextlib.suppress(RaftError):  # the end of the node reaches each watcher itself
+            await entry_ended(self._home)
+            self._refresh(outdated)
+
     def _refresh(self, outdated: deque[_Result]) -> None:
+        if self._home._is_midway:
+            self._paused = asyncio.create_task(self._refresh_after_entry(outdated))
+            return
         began = runtime.monotonic()
         if not outdated:
             outdated.extend(self._due)

@@ -99,6 +99,11 @@ class Home(Protocol):
         ...
 
     @property
+    def _is_midway(self) -> bool:
+        """Whether `entry` is applied only in part, so that the state must not be shown (rule C8)."""
+        ...
+
+    @property
     def _has_mends(self) -> bool:
         """False while commands must do what they did in format 6 (rule R2)."""
         ...
@@ -128,6 +133,7 @@ class Unattached:
     route = None
     open_log = None
     is_frozen = False
+    _is_midway = False
     _has_mends = True
 
     def __init__(self) -> None:

@@ -62,8 +62,9 @@ class Deadlines(Generic[K]):
                 del times[key]
                 yield key
         finally:
-            self._owner._quiet_until = times._rows.last_time(now + _SHARED_S, _SHARED_KEYS_MAX) or 0.0
-            self._schedule_wake()
+            if not self._owner._home.is_frozen:  # otherwise the node has ended between two steps
+                self._owner._quiet_until = times._rows.last_time(now + _SHARED_S, _SHARED_KEYS_MAX) or 0.0
+                self._schedule_wake()
 
     def restart(self) -> None:
         """Rebuild the schedule from the times in the table."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpack
 
 from ..._codec._validation import looks_up
@@ -405,22 +405,29 @@ class Dict(Collection[V]):
         if self._changes.is_watched:
             self._changes.add(key, DELETED)
 
-    def _remove_due(self, wall_time: float) -> None:
+    def _remove_due(self, wall_time: float) -> Iterator[None]:
         while (key := self._end_dates._rows.first_due(wall_time)) is not None:
             self._remove(key)
+            yield
 
-    def _remove_excess(self) -> None:
+    def _remove_excess(self) -> Iterator[None]:
         rows, (maxsize, max_bytes, _) = self._items._rows, self._cache_limits
         for key in rows.newest(1) if max_bytes else ():
             if len(key.encode()) + len(rows.get(key) or b"") > max_bytes:  # it would push out all others, and then go
                 self._remove(key)
         while 0 < maxsize < len(rows) or 0 < max_bytes < rows.size()[1]:
             self._remove(next(iter(self._items)))
+            yield
 
     def wake(self) -> None:
         """Remove expired keys."""
+        for _ in self._wake_in_steps():
+            pass
+
+    def _wake_in_steps(self) -> Iterator[None]:
         for key in self._deadlines.due():
             self._remove(key)
+            yield
 
     def load(self, saved: None) -> None:
         self._deadlines.restart()

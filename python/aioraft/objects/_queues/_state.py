@@ -523,6 +523,10 @@ class QueueState(Collection[V]):
 
     def wake(self) -> None:
         """Take back the items whose lease has ended, offer those whose delay has ended, and forget old results."""
+        for _ in self._wake_in_steps():
+            pass
+
+    def _wake_in_steps(self) -> Iterator[None]:
         for key in self._deadlines.due():
             if key in self._leases:
                 if (job := self._close_lease(key)) is not None:
@@ -531,6 +535,7 @@ class QueueState(Collection[V]):
                 self._end_delay(abs(key))
             else:
                 self._forget_job_record(-key)
+            yield
 
     # Snapshots
 

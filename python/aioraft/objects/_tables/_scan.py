@@ -1,4 +1,4 @@
-"""`Scan`: iterates over an object of any size, a page at a time."""
+"""`Scan`: iterates over an object of any size, a page at a time. Subscribers and watchers get such pages too."""
 
 from __future__ import annotations
 
@@ -10,23 +10,34 @@ from typing import Any, Final, TypeVar
 from ..._errors import UnreadableValueError
 from ._table import Table
 
-__all__ = ["Scan", "page_of"]
+__all__ = ["PAGE_ROWS", "Scan", "first_page", "page_of"]
 
 T = TypeVar("T")
 
-_PAGE_ROWS: Final = 500
+PAGE_ROWS: Final = 500
 _PAGE_BYTES: Final = 256 << 10
+_SCALED_BYTES_MAX: Final = 64 << 20
+"""Any number of pages must fit into one message."""
+
+
+def first_page(rows: Iterable[tuple[T, int]], scale: int = 1) -> tuple[list[T], bool]:
+    """Take rows, each given with its bytes, until they fill `scale` pages. Return them, and whether more may follow."""
+    page: list[T] = []
+    room_bytes = min(scale * _PAGE_BYTES, _SCALED_BYTES_MAX)
+    for row, size_bytes in rows:
+        page.append(row)
+        if (room_bytes := room_bytes - size_bytes) <= 0 or len(page) == scale * PAGE_ROWS:
+            return page, True
+    return page, False
 
 
 def page_of(
-    table: Table[Any, Any], prefix: str, after: Any, end: str | None = None, *, reverse: bool = False
+    table: Table[Any, Any], prefix: str, after: Any, end: str | None = None, *, reverse: bool = False, scale: int = 1
 ) -> tuple[list[Any], Any]:
     """Return the keys of the next page, and the last of them if more may follow."""
-    keys, room_bytes = table._sorted_keys(prefix, after, _PAGE_ROWS, end, reverse=reverse), _PAGE_BYTES
-    for count, key in enumerate(keys, 1):
-        if (room_bytes := room_bytes - len(str(key)) - len(table._find(key) or b"")) <= 0:
-            return keys[:count], key
-    return keys, keys[-1] if len(keys) == _PAGE_ROWS else None
+    keys = table._sorted_keys(prefix, after, scale * PAGE_ROWS, end, reverse=reverse)
+    keys, is_full = first_page(((key, len(str(key)) + len(table._find(key) or b"")) for key in keys), scale)
+    return keys, keys[-1] if is_full else None
 
 
 class Scan(AsyncIterator[T]):

@@ -11,17 +11,21 @@ import contextvars
 import copy
 import functools
 from collections.abc import Awaitable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, Generic, cast
 
 from ..._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._log._log import Log
 from ..._log._starts import Start
 from ..._runtime import runtime
 from ..._wire._transactions import decoder_of
+from .._collections._value_signature import V
 from .._watching._prefixes import Prefixes
 from .._watching._waiting import Limit, wait_at
 from ._audience import Listening
 from ._messages import END, Heads, Message, Page
+
+if TYPE_CHECKING:
+    from ._topic import Topic
 
 __all__ = ["Feed", "Inbox"]
 
@@ -32,7 +36,7 @@ _MESSAGE_BYTES: Final = 100
 """What a message counts for beside its stored size."""
 
 
-class Inbox:
+class Inbox(Generic[V]):
     """The messages that one subscriber has yet to take. In the place of an unreadable value they have its error."""
 
     def __init__(self, pattern: str, after: str | None) -> None:
@@ -41,7 +45,7 @@ class Inbox:
         """It has had all its messages up to this position; while it is live, also up to that of the feed."""
         self.start: Start | None = None
         """Set while it waits for its first position."""
-        self.messages: list[Message[Any]] = []
+        self.messages: list[Message[V]] = []
         self.size_bytes = 0
         self.is_live = self.is_reading = False
         self.error: Exception | None = None
@@ -57,33 +61,32 @@ class Inbox:
         self.wake()
 
 
-class _Channel:
+class _Channel(Generic[V]):
     """The inboxes with one pattern."""
 
     __slots__ = ("inboxes", "since")
 
     def __init__(self) -> None:
-        self.inboxes: dict[Inbox, None] = {}
+        self.inboxes: dict[Inbox[V], None] = {}
         self.since: str | None = None
         """The feed has yet to bring all messages after this position. None until the node knows the pattern."""
 
 
-class Feed:
-    def __init__(self, topic: Any) -> None:
-        """`topic` is a `Topic`, whose module imports this one."""
+class Feed(Generic[V]):
+    def __init__(self, topic: Topic[V]) -> None:
         self._topic = topic
-        self._channels = Prefixes[_Channel](END)
+        self._channels: Prefixes[_Channel[V]] = Prefixes(END)
         self._changed: dict[str, None] = {}
         """The patterns that have come or gone since the last request."""
         self._position = ""
         self._listening: asyncio.Task[None] | None = None
         self._quiet_wait = Limit(None)
         """Ends a request without changes, when there are some."""
-        self._wanted: dict[tuple[str, str], list[Inbox]] = {}
+        self._wanted: dict[tuple[str, str], list[Inbox[V]]] = {}
         """The pages that are about to be read, by their patterns and positions."""
         self._reads = set[asyncio.Task[None]]()
 
-    def begin(self, inbox: Inbox) -> None:
+    def begin(self, inbox: Inbox[V]) -> None:
         """Let an inbox without a position begin now. It is woken when it has one, or an error."""
         home = self._topic._home
         if (log := home.open_log) is None:
@@ -99,7 +102,7 @@ class Feed:
 
         start.own_read.add_done_callback(end)
 
-    def serve(self, inbox: Inbox) -> None:
+    def serve(self, inbox: Inbox[V]) -> None:
         """Take the next step for an empty inbox that is not live. It is woken after that step."""
         if inbox.through is None and inbox.start is None:
             try:
@@ -125,7 +128,7 @@ class Feed:
             self._reads.add(read := asyncio.create_task(self._read(*key), context=contextvars.Context()))
             read.add_done_callback(self._reads.discard)
 
-    def leave(self, inbox: Inbox) -> None:
+    def leave(self, inbox: Inbox[V]) -> None:
         if (channel := self._channels.values.get(inbox.pattern)) is not None:
             channel.inboxes.pop(inbox, None)
             if not channel.inboxes:
@@ -198,9 +201,10 @@ class Feed:
                     for inbox in channel.inboxes:
                         inbox.wake()
 
-    def _take_changes(self) -> tuple[dict[str, _Channel], list[str]]:
+    def _take_changes(self) -> tuple[dict[str, _Channel[V]], list[str]]:
         """Return as many as fit into a request."""
-        added, removed, log = dict[str, _Channel](), list[str](), self._topic._home.log
+        added: dict[str, _Channel[V]] = {}
+        removed, log = list[str](), self._topic._home.log
         room_bytes = 1 if log is None else min(log.config.max_entry_bytes // 4, _INBOX_BYTES)
         while self._changed and room_bytes > 0:
             pattern, _ = self._changed.popitem()
@@ -211,8 +215,8 @@ class Feed:
                 removed.append(pattern)
         return added, removed
 
-    def _deliver(self, found: list[tuple[Message[Any], int]]) -> None:
-        shares: dict[_Channel, list[tuple[Message[Any], int]]] = {}
+    def _deliver(self, found: list[tuple[Message[V], int]]) -> None:
+        shares: dict[_Channel[V], list[tuple[Message[V], int]]] = {}
         for it in found:
             for channel in self._channels.matching(it[0].subject + END):
                 shares.setdefault(channel, []).append(it)
@@ -230,36 +234,39 @@ class Feed:
                     inbox.size_bytes += size_bytes
                     inbox.wake()
 
-    def _detach(self, inbox: Inbox) -> None:
+    def _detach(self, inbox: Inbox[V]) -> None:
         if inbox.is_live:
             inbox.is_live, inbox.through = False, max(inbox.through or "", self._position)
         inbox.wake()
 
 
-async def _read_position(log: Log, topic: Any) -> str:
-    page: Page[Any] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
+async def _read_position(log: Log, topic: Topic[V]) -> str:
+    page: Page[V] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
     return page.through
 
 
-async def _ask(asked: Listening, topic: Any) -> Any:
+async def _ask(asked: Listening, topic: Topic[V]) -> Page[V] | None:
     home, query = topic._home, topic._schema().queries["_news"]
-    if home.open_log is None:
+    if home.open_log is None or home.route is None:
         raise home.refusal("Topic.subscribe")
+    page: Page[V] | None
     if (remote := home.remote_wait(topic)) is not None:
-        return await remote.ask("messages", None, "_news", query.encode(tuple(asked), {}))
-    home.route.running_core()
-    await topic._audience.wait(asked)
-    return await home.route.query((topic, "_news", tuple(asked), {}), True, None)
+        page = await remote.ask("messages", None, "_news", query.encode(tuple(asked), {}))
+    else:
+        home.route.running_core()
+        await topic._audience.wait(asked)
+        page = await home.route.query((topic, "_news", tuple(asked), {}), True, None)
+    return page
 
 
-async def _opened(answer: Awaitable[Page[Any] | None]) -> tuple[Page[Any] | None, list[tuple[Message[Any], int]]]:
+async def _opened(answer: Awaitable[Page[V] | None]) -> tuple[Page[V] | None, list[tuple[Message[V], int]]]:
     """Return a page, and its messages with their sizes."""
     try:
         if (page := await answer) is None:
             return None, []
     except UnreadableValueError as error:
-        rest: Page[Any] = error.rest
-        page = rest._replace(values=rest.values | {at: _unreadable_error(error, at) for at in error.values})
+        rest: Page[V] = error.rest
+        page = rest._replace(values=rest.values | {at: cast("V", _unreadable_error(error, at)) for at in error.values})
     heads: Heads = decoder_of(Heads)(page.heads)
     return page, [
         (Message(page.values[at], subject, at, context), size_bytes + _MESSAGE_BYTES)

@@ -7,7 +7,7 @@ import contextlib
 import copy
 import weakref
 from collections.abc import AsyncIterator
-from typing import Any, Self
+from typing import Self
 
 from ..._errors import NodeClosedError, ReentrantCallError, UnreadableValueError
 from .._classes._replicated import Replicated
@@ -25,9 +25,9 @@ class Subscription(AsyncIterator[Message[V]]):
     when its node or client is closed.
     """
 
-    def __init__(self, topic: Replicated, feed: Feed, inbox: Inbox) -> None:
+    def __init__(self, topic: Replicated, feed: Feed[V], inbox: Inbox[V]) -> None:
         self._topic, self._feed, self._inbox = topic, feed, inbox
-        self._taken: list[Message[Any]] = []
+        self._taken: list[Message[V]] = []
         """The next message is the last."""
         self._has_begun = self._is_closed = False
 
@@ -85,7 +85,9 @@ class Subscription(AsyncIterator[Message[V]]):
         return waiter
 
 
-def _leave_soon(loop: asyncio.AbstractEventLoop, find_feed: weakref.ref[Feed], find_inbox: weakref.ref[Inbox]) -> None:
+def _leave_soon(
+    loop: asyncio.AbstractEventLoop, find_feed: weakref.ref[Feed[V]], find_inbox: weakref.ref[Inbox[V]]
+) -> None:
     """Any thread may call this, as the garbage collector does."""
     if (feed := find_feed()) is not None and (inbox := find_inbox()) is not None:
         with contextlib.suppress(RuntimeError):  # the loop is closed

@@ -19,6 +19,7 @@ from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local, Unattached
 from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
+from .._tables._scan import PAGE_ROWS, first_page
 from .._tables._table import Table
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox
@@ -26,9 +27,6 @@ from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, 
 from ._subscription import Subscription
 
 __all__ = ["Topic"]
-
-_PAGE_ROWS: Final = 500
-_PAGE_BYTES: Final = 256 << 10
 
 # The state depends on these numbers, so all replicas and all later releases must use the same.
 _DROPPED_SUBJECTS_MAX: Final = 10_000
@@ -75,7 +73,7 @@ class Topic(Collection[V]):
     _cache_limits: Local[Limits] = NO_LIMITS
     """Those that hold, from the catalog."""
     _audience: Local[Audience]
-    _feed: Local[Feed]
+    _feed: Local[Feed[V]]
 
     def __init__(self, *, keep: int = 100_000, max_bytes: int = 0, max_age: Duration = 0) -> None:
         for name, limit in (("keep", keep), ("max_bytes", max_bytes)):
@@ -127,7 +125,7 @@ class Topic(Collection[V]):
             raise ConfigError("subscribe() takes a subject or a prefix, not both")
         check_position(after)
         pattern = check_subject(prefix) if subject is None else check_subject(subject) + END
-        inbox = Inbox(pattern, after)
+        inbox: Inbox[V] = Inbox(pattern, after)
         if after is None:
             with contextlib.suppress(RaftError, RuntimeError):  # not running, or not on its loop: the first step begins
                 self._feed.begin(inbox)
@@ -165,36 +163,34 @@ class Topic(Collection[V]):
         positions = self._audience.news(Listening(listener, version, after, added, removed))
         if positions is None or (positions and positions[0] not in self._items):
             return None
-        return self._page_of([*islice(positions, _PAGE_ROWS)], "")
+        return self._page_of([*islice(positions, PAGE_ROWS)], "")
 
     @query
-    def _page(self, pattern: str, after: str | None) -> Page[V] | None:
+    def _page(self, pattern: str, after: str | None, **_: Unpack[Reads]) -> Page[V] | None:
         """Return the next messages of one subscriber; None if it would miss some."""
         if after is None:
             return self._page_of([], pattern)
         if after and (self._is_foreign(after) or self._has_dropped(pattern, after)):
             return None
         if pattern.endswith(END):
-            keys = self._by_subject._sorted_keys(pattern, pattern + after, _PAGE_ROWS)
-        elif self._by_subject._rows.count(pattern) <= 4 * _PAGE_ROWS:
+            keys = self._by_subject._sorted_keys(pattern, pattern + after, PAGE_ROWS)
+        elif self._by_subject._rows.count(pattern) <= 4 * PAGE_ROWS:
             keys = self._by_subject._sorted_keys(pattern)
         else:
-            keys = self._items._sorted_keys("", after, _PAGE_ROWS)
-        return self._page_of(sorted(at for key in keys if (at := key[-len(ORIGIN) :]) > after)[:_PAGE_ROWS], pattern)
+            keys = self._items._sorted_keys("", after, PAGE_ROWS)
+        return self._page_of(sorted(at for key in keys if (at := key[-len(ORIGIN) :]) > after)[:PAGE_ROWS], pattern)
 
     def _page_of(self, positions: Sequence[str], pattern: str) -> Page[V]:
-        """Unless there are `_PAGE_ROWS` positions, the reader has no others."""
+        """Unless there are `PAGE_ROWS` positions, the reader has no others."""
         heads: Heads = []
-        values, room_bytes = dict[str, V](), _PAGE_BYTES
-        through = positions[-1] if len(positions) == _PAGE_ROWS else self._newest
-        for position in positions:
-            (subject, context, _), value = self._items._read(row := self._items._find(position) or b"")
+        values = dict[str, V]()
+        rows, is_full = first_page(((at, row := self._items._find(at) or b""), len(row)) for at in positions)
+        for position, row in rows:
+            (subject, context, _), value = self._items._read(row)
             if (subject + END).startswith(pattern):
                 heads.append((position, subject, context, len(row)))
                 values[position] = value
-            if (room_bytes := room_bytes - len(row)) < 0:
-                through = position
-                break
+        through = rows[-1][0] if is_full else self._newest
         return Page(through, self._newest, encoder()(heads), values)
 
     def _is_foreign(self, position: str) -> bool:

@@ -7,12 +7,15 @@ change.
 from __future__ import annotations
 
 import asyncio
+import bisect
 import dataclasses
 import enum
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
+from itertools import groupby, islice
+from operator import itemgetter
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from ..._core import Core
 from ..._errors import NodeClosedError, UnreadableValueError
@@ -20,13 +23,21 @@ from ..._log._remote_wait import RemoteWait
 from ..._runtime._pacing import paced_call
 from ..._wire._entries import epoch_of
 from ..._wire._outcomes import DeclinedError
+from .._tables._scan import first_page, page_of
 from ._prefixes import Prefixes
 
 if TYPE_CHECKING:
-    from .._classes._replicated import Replicated
+    from .._classes._replicated import Home, Replicated
     from .._tables._table import Table
 
-__all__ = ["DELETED", "Changes", "Cursor", "Limit", "Update", "Waiters", "Watch", "current", "wait_at"]
+__all__ = ["DELETED", "Changes", "Cursor", "Limit", "Update", "Waiters", "Watch", "current", "entry_ended", "wait_at"]
+
+
+async def entry_ended(home: Home) -> None:
+    """Wait until no entry is applied only in part (rule C8). Raises `NodeClosedError` and `FatalError`."""
+    while home._is_midway and home.route is not None:
+        core = home.route.started_core()
+        await core.wait_applied(core.applied)
 
 
 class Waiters:
@@ -52,6 +63,8 @@ class Waiters:
         self.waiting[future] = None
         try:
             await future
+            if home._is_midway:
+                await entry_ended(home)
         except asyncio.CancelledError:
             if not future.cancelled():
                 self.wake(1)  # this task was woken before it was cancelled: wake another one in its place
@@ -125,10 +138,12 @@ further behind starts again with the whole content."""
 _SAVED_CHARS: Final = 32 * 1024
 """Limits the keys of these changes that a snapshot has. It has no former values, which would reach backups."""
 
-_PAGE_KEYS: Final = 2000
-_PAGE_BYTES: Final = 1024 * 1024
-_PAGE_BYTES_MAX: Final = 64 * 1024 * 1024
-"""The whole content is read in pages, so that it neither blocks the node's event loop nor exceeds a message."""
+_WHOLE_PAGES: Final = 4
+"""How many pages of the whole content one step has at first."""
+
+_SCALE_MAX: Final = 1 << 20
+
+_index_of: Final = itemgetter(0)
 
 
 class _Gone(enum.Enum):
@@ -142,6 +157,9 @@ class _Unknown(enum.Enum):
 
 DELETED: Final = _Gone.GONE
 """Marks a deleted key. None would not do, since it may be a value."""
+
+_Change: TypeAlias = tuple[int, str, V | _Gone | _Unknown, int]
+"""The index of its entry; the key; its value; and in the first change of an entry, the bytes of that."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -179,6 +197,8 @@ class Cursor:
     """While it reads the whole content: the last key of the last page."""
     page_scale: int = 1
     """Multiplies the size of pages. It doubles if too much has changed between two pages, so that the reading ends."""
+    is_behind: bool = False
+    """Whether its last step at this node has filled a page with changes."""
 
 
 class _Readers(Waiters):
@@ -204,7 +224,7 @@ class Changes(Generic[V]):
         self.is_shared = False
         """Whether the other replicas record them too."""
         self._readers = Prefixes[_Readers]()
-        self._recent: deque[tuple[int, str, V | _Gone | _Unknown, int]] = deque()
+        self._recent: deque[_Change[V]] = deque()
         self._bytes = 0
         self._complete_after = 0  # `_recent` has every change after the entry with this index
         self._first_seen = 0  # the first index of this log that was seen here
@@ -282,11 +302,13 @@ class Changes(Generic[V]):
             self.watch()
             if (note := route.announce_watch(self._owner)) is not None and cursor.position is None:
                 await asyncio.wait([note])  # so that the reader's first position is one that all replicas can continue
+        await entry_ended(self._owner._home)
         while not (found := self.step(cursor))[0]:
             core = self._core
             if core is not None and (cursor.position or 0) > self._owner.entry.index:
                 # Either this node lags, or the index is from another history. Any entry can show which.
                 await core.wait_applied(core.applied)
+                await entry_ended(self._owner._home)
             else:
                 await self._wait(cursor)
         return found
@@ -297,7 +319,8 @@ class Changes(Generic[V]):
         try:
             await readers.wait()
         finally:
-            quiet_through = self._owner.entry.index if readers.quiet_through is None else readers.quiet_through
+            last_whole = self._owner.entry.index - self._owner._home._is_midway
+            quiet_through = last_whole if readers.quiet_through is None else readers.quiet_through
             cursor.position = max(position, quiet_through)
             if quiet_through:
                 self._first_seen = min(self._first_seen or quiet_through, quiet_through)
@@ -311,46 +334,44 @@ class Changes(Generic[V]):
         the page before, so all of them together give the content as of the last page.
         """
         self.watch()
-        index, updates = self._owner.entry.index, self._recorded_after(cursor.position, cursor.prefix)
-        if updates is not None and cursor.last_key is None:
-            return updates, None
+        index, updates = self._owner.entry.index, None
+        scale = _WHOLE_PAGES * cursor.page_scale
+        if (recorded := self._recorded_after(cursor.position, cursor.prefix)) is not None:
+            updates, cursor.is_behind = first_page(recorded, 1 if cursor.last_key is None else scale)
+            if cursor.last_key is None or (cursor.is_behind and next(recorded, None)):
+                return updates, cursor.last_key
         if (cursor.position or 0) > index:  # the earlier pages are from a node that is ahead
             updates = None
-        items, last_key = self._page(cursor, None if updates is None else cursor.last_key)
+        items, last_key = self._page(cursor.prefix, None if updates is None else cursor.last_key, scale)
         return [*(updates or ()), Update(index, items, frozenset(), is_whole=updates is None)], last_key
 
-    def _page(self, cursor: Cursor, after: str | None) -> tuple[dict[str, V], str | None]:
+    def _page(self, prefix: str, after: str | None, scale: int) -> tuple[dict[str, V], str | None]:
         """Return the items that follow the key `after`, and the last of their keys unless no more follow."""
-        table, limit = self._items, _PAGE_KEYS * cursor.page_scale
-        keys = table._sorted_keys(cursor.prefix, after, limit + 1)
-        bytes_left = min(_PAGE_BYTES * cursor.page_scale, _PAGE_BYTES_MAX)
-        for count, key in enumerate(keys):
-            bytes_left -= len(key) + len(table._find(key) or b"")
-            if count == limit or (count and bytes_left < 0):
-                return {key: table[key] for key in keys[:count]}, keys[count - 1]
-        return dict(table._under(cursor.prefix)) if after is None else {key: table[key] for key in keys}, None
+        keys, last_key = page_of(self._items, prefix, after, scale=scale)
+        if after is None and len(keys) == self._items._rows.count(prefix):
+            return dict(self._items._under(prefix)), None
+        return {key: self._items[key] for key in keys}, last_key
 
     def after(self, index: int | None, prefix: str) -> list[Update[V]]:
         """Return the updates after the entry `index`, or one with the whole content if some of them are no longer
         known.
         """
-        if (updates := self._recorded_after(index, prefix)) is not None:
-            return updates
+        if (recorded := self._recorded_after(index, prefix)) is not None:
+            return [update for update, _ in recorded]
         return [Update(self._owner.entry.index, dict(self._items._under(prefix)), frozenset(), is_whole=True)]
 
-    def _recorded_after(self, index: int | None, prefix: str) -> list[Update[V]] | None:
+    def _recorded_after(self, index: int | None, prefix: str) -> Iterator[tuple[Update[V], int]] | None:
         self._first_seen = self._first_seen or self._owner.entry.index
         if index is None or index < self._complete_after or self._is_foreign(index):
             return None
-        entries: dict[int, dict[str, V | _Gone]] = {}
-        for at, key, value, _ in reversed(self._recent):
-            if at <= index:
+        count = len(self._recent) - bisect.bisect(self._recent, index, key=_index_of)
+        changes = [*islice(reversed(self._recent), count)][::-1]
+        for _, key, value, _ in changes:
+            if value is not _Unknown.VALUE:  # those of a snapshot come first
                 break
             if key.startswith(prefix):
-                if value is _Unknown.VALUE:
-                    return None
-                entries.setdefault(at, {}).setdefault(key, value)  # the last change of a key in an entry counts
-        return [_update(at, changed) for at, changed in reversed(entries.items())]
+                return None
+        return _updates(changes, prefix)
 
     def _is_foreign(self, index: int) -> bool:
         """Whether a reader's index may be from entries that a recovery has lost, or from a removed group."""
@@ -365,9 +386,19 @@ class Changes(Generic[V]):
         return may_precede_log or epoch_of(index) != epoch_of(applied)
 
 
-def _update(index: int, changed: Mapping[str, V | _Gone]) -> Update[V]:
-    items = {key: value for key, value in changed.items() if value is not DELETED}
-    return Update(index, items, frozenset(changed.keys() - items.keys()), is_whole=False)
+def _updates(changes: list[_Change[V]], prefix: str) -> Iterator[tuple[Update[V], int]]:
+    """Yield what each entry has changed under `prefix`, with the bytes that this counts for in a page."""
+    for index, of_entry in groupby(changes, _index_of):
+        last: dict[str, V | _Gone] = {}
+        size_bytes = 0
+        for _, key, value, entry_bytes in reversed([*of_entry]):
+            size_bytes += entry_bytes
+            if key.startswith(prefix) and value is not _Unknown.VALUE:
+                last.setdefault(key, value)
+        if last:
+            items = {key: value for key, value in last.items() if value is not DELETED}
+            gone = frozenset(last.keys() - items.keys())
+            yield Update(index, items, gone, is_whole=False), size_bytes + sum(map(len, gone))
 
 
 class Watch(AsyncIterator[Update[V]]):
@@ -398,7 +429,8 @@ class Watch(AsyncIterator[Update[V]]):
         """
         try:
             while not self._buffer:
-                if self._cursor.last_key is not None:
+                if self._cursor.last_key is not None or self._cursor.is_behind:
+                    self._cursor.is_behind = False
                     await asyncio.sleep(0)  # other tasks run between two pages
                 found = await wait_at(self._owner, self._read)
                 if found[0]:
@@ -437,12 +469,12 @@ class Watch(AsyncIterator[Update[V]]):
     def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
         """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""
         cursor = self._cursor
-        has_pages, cursor.position, cursor.last_key = cursor.last_key is not None, updates[-1].index, last_key
-        if not has_pages and last_key is None:
+        key_before, cursor.position, cursor.last_key = cursor.last_key, updates[-1].index, last_key
+        if key_before is None and last_key is None:
             self._buffer.extend(updates)
             return
-        if has_pages and updates[0].is_whole:
-            cursor.page_scale = min(2 * cursor.page_scale, _PAGE_BYTES_MAX)
+        if key_before is not None and (updates[0].is_whole or last_key == key_before):
+            cursor.page_scale = min(2 * cursor.page_scale, _SCALE_MAX)
         for update in updates:
             update.into(self._pages)
         if last_key is None:

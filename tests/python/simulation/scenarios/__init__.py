@@ -3,9 +3,11 @@
 """
 
 import contextlib
+import functools
 import importlib
 import pkgutil
 import random
+from unittest import mock
 
 import aioraft
 
@@ -18,6 +20,19 @@ def config_of(seed, **settings):
     """In two runs of three, logs are so short that a node which was away needs a snapshot."""
     entries = random.Random(f"config {seed}").choice((20, 100, 100_000))
     return aioraft.Config(snapshot_entries=entries, snapshot_trail=entries // 10, **settings)
+
+
+def in_small_steps(run):
+    """With an odd seed, an entry pauses after each due key, and a page has one row."""
+
+    @functools.wraps(run)
+    def patched(seed):
+        with contextlib.ExitStack() as stack:
+            for name in ("_replica._objects._STEP_KEYS", "objects._tables._scan._PAGE_BYTES") if seed % 2 else ():
+                stack.enter_context(mock.patch(f"aioraft.{name}", 1))
+            return run(seed)
+
+    return patched
 
 
 def node_or_client(process, config, objects=None, **settings):

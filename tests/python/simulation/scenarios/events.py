@@ -7,7 +7,7 @@ import aioraft
 from aioraft.objects import Dict, Topic
 from aioraft.testing import World
 
-from . import config_of, despite_faults, node_or_client
+from . import config_of, despite_faults, in_small_steps, node_or_client
 
 BUGS = {
     "new-node-not-caught-up": (mock.patch("aioraft.objects._topics._feed.Feed._detach", lambda *_: None), "gap|behind"),
@@ -23,6 +23,7 @@ KEPT = 30
 SUBJECTS = "room/1", "room/10", "hall"
 
 
+@in_small_steps
 def run(seed):
     readers = {}
 

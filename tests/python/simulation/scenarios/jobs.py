@@ -10,7 +10,7 @@ from aioraft.objects import List, Queue, current_job
 from aioraft.objects._queues._state import QueueState
 from aioraft.testing import World
 
-from . import Outcomes, config_of, despite_faults, node_or_client
+from . import Outcomes, config_of, despite_faults, in_small_steps, node_or_client
 
 
 async def finish_without_lease(t, job, result):
@@ -34,6 +34,7 @@ BUGS = {
 }
 
 
+@in_small_steps
 def run(seed):
     outcomes, cancelled = Outcomes(), set()
 

@@ -9,7 +9,7 @@ import aioraft
 from aioraft.objects import Dict, watch_query
 from aioraft.testing import World
 
-from . import despite_faults, node_or_client
+from . import despite_faults, in_small_steps, node_or_client
 
 BUGS = {
     "only-the-host-records": (
@@ -26,6 +26,7 @@ SETTLED = 20
 """By this number, the watch is announced despite faults."""
 
 
+@in_small_steps
 def run(seed):
     readers, started_with = {}, [SETTLED]
 
