@@ -252,7 +252,7 @@ class Objects(StateMachine[Any]):
     def _work_through(self, entries: Sequence[Entry], results: list[Any]) -> Iterator[None]:
         """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
         steps, upkeep, clock = self._dispatch_info, self.upkeep, runtime.monotonic
-        until = clock() + _STEP_S
+        until = clock() + _STEP_S if len(entries) > 1 else math.inf
         for entry in entries:
             if results and clock() > until:
                 return

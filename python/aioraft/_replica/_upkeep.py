@@ -61,11 +61,11 @@ class Upkeep(Caretaker):
         wall_time = self._host.entry.wall_time or 0.0
         targets = self._dated | self.pending if self.first_date <= wall_time else self.pending.copy()
         for name, target in targets.items():
-            size = len(target._items)
+            size = len(rows := target._items._rows)
             yield from target._remove_due(wall_time)
             if self.pending.pop(name, None) is not None:  # `_dated` and `first_date` lag, but not after a restore
                 yield from target._remove_excess()
-            if len(target._items) < size:
+            if len(rows) < size:
                 self._on_change(target)
         if any(_first_date(it) != self._first_dates.get(name, math.inf) for name, it in targets.items()):
             self.find_dates((self._dated | targets).values())

@@ -416,7 +416,8 @@ class Dict(Collection[V]):
             if len(key.encode()) + len(rows.get(key) or b"") > max_bytes:  # it would push out all others, and then go
                 self._remove(key)
         while 0 < maxsize < len(rows) or 0 < max_bytes < rows.size()[1]:
-            self._remove(next(iter(self._items)))
+            [oldest], _ = rows.page(0, 1)
+            self._remove(oldest)
             yield
 
     def wake(self) -> None:

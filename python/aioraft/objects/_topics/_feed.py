@@ -9,23 +9,20 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import copy
-import functools
-from collections.abc import Awaitable
-from typing import TYPE_CHECKING, Final, Generic, cast
+from collections.abc import Awaitable, Callable
+from typing import Final, Generic, cast
 
 from ..._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._log._log import Log
 from ..._log._starts import Start
 from ..._runtime import runtime
 from ..._wire._transactions import decoder_of
+from .._classes._replicated import Replicated
 from .._collections._value_signature import V
 from .._watching._prefixes import Prefixes
-from .._watching._waiting import Limit, wait_at
+from .._watching._waiting import Limit
 from ._audience import Listening
 from ._messages import END, Heads, Message, Page
-
-if TYPE_CHECKING:
-    from ._topic import Topic
 
 __all__ = ["Feed", "Inbox"]
 
@@ -73,8 +70,13 @@ class _Channel(Generic[V]):
 
 
 class Feed(Generic[V]):
-    def __init__(self, topic: Topic[V]) -> None:
-        self._topic = topic
+    def __init__(
+        self,
+        topic: Replicated,
+        read_page: Callable[[str, str], Awaitable[Page[V] | None]],
+        read_news: Callable[[Listening], Awaitable[Page[V] | None]],
+    ) -> None:
+        self._topic, self._read_page, self._read_news = topic, read_page, read_news
         self._channels: Prefixes[_Channel[V]] = Prefixes(END)
         self._changed: dict[str, None] = {}
         """The patterns that have come or gone since the last request."""
@@ -145,7 +147,7 @@ class Feed(Generic[V]):
         await asyncio.sleep(0)  # also in an eager task, the subscribers that were woken together share this read
         inboxes = self._wanted.pop((pattern, after))
         try:
-            page, found = await _opened(wait_at(self._topic, lambda it: it._page(pattern, after, timeout=None)))
+            page, found = await _opened(self._read_page(pattern, after))
         except Exception as error:
             for inbox in inboxes:
                 inbox.fail(error)
@@ -190,7 +192,7 @@ class Feed(Generic[V]):
             added, removed = self._take_changes()
             asked = Listening(listener, version, self._position, [*added], removed)
             async with Limit(None) if added or removed else self._quiet_wait:
-                page, found = await _opened(wait_at(self._topic, functools.partial(_ask, asked)))
+                page, found = await _opened(self._read_news(asked))
                 if page is None:
                     return
                 version += bool(added or removed)
@@ -240,23 +242,9 @@ class Feed(Generic[V]):
         inbox.wake()
 
 
-async def _read_position(log: Log, topic: Topic[V]) -> str:
-    page: Page[V] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
+async def _read_position(log: Log, topic: object) -> str:
+    page: Page[object] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
     return page.through
-
-
-async def _ask(asked: Listening, topic: Topic[V]) -> Page[V] | None:
-    home, query = topic._home, topic._schema().queries["_news"]
-    if home.open_log is None or home.route is None:
-        raise home.refusal("Topic.subscribe")
-    page: Page[V] | None
-    if (remote := home.remote_wait(topic)) is not None:
-        page = await remote.ask("messages", None, "_news", query.encode(tuple(asked), {}))
-    else:
-        home.route.running_core()
-        await topic._audience.wait(asked)
-        page = await home.route.query((topic, "_news", tuple(asked), {}), True, None)
-    return page
 
 
 async def _opened(answer: Awaitable[Page[V] | None]) -> tuple[Page[V] | None, list[tuple[Message[V], int]]]:

@@ -64,8 +64,9 @@ class Subscription(AsyncIterator[Message[V]]):
                     raise
                 await self.aclose()
         message = self._taken.pop()
-        if type(message[0]) is UnreadableValueError:
-            raise copy.copy(message[0])
+        value: object = message[0]
+        if type(value) is UnreadableValueError:
+            raise copy.copy(value)
         return message
 
     def _change(self) -> asyncio.Future[None]:

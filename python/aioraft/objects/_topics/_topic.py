@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from itertools import islice
-from typing import Any, ClassVar, Final, Unpack
+from typing import Any, ClassVar, Final, Unpack, cast
 
 from ..._codec._values import encoder
 from ..._config import Duration, as_seconds
@@ -21,6 +21,7 @@ from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
 from .._tables._scan import PAGE_ROWS, first_page
 from .._tables._table import Table
+from .._watching._waiting import wait_at
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, check_subject, mark_of, position_after
@@ -83,7 +84,7 @@ class Topic(Collection[V]):
         if type(max_age) not in (int, float) or not 0 <= max_age < 2**32:
             raise ConfigError(f"Topic(max_age={safe_repr(max_age)}): give a number of seconds, or 0 for no limit")
         self._declared_limits = Limits(keep, max_bytes, math.ceil(max_age * 1000))
-        self._audience, self._feed = Audience(self), Feed(self)
+        self._audience, self._feed = Audience(self), Feed(self, self._read_page, self._read_news)
 
     @command
     @since_level(CATALOG_LEVEL)
@@ -156,6 +157,22 @@ class Topic(Collection[V]):
         return len(self._items)
 
     # For `Feed`
+
+    def _read_page(self, pattern: str, after: str) -> Awaitable[Page[V] | None]:
+        return wait_at(self, lambda it: it._page(pattern, after, timeout=None))
+
+    def _read_news(self, asked: Listening) -> Awaitable[Page[V] | None]:
+        return wait_at(self, lambda it: it._wait_for_news(asked))
+
+    async def _wait_for_news(self, asked: Listening) -> Page[V] | None:
+        home, query = self._home, self._schema().queries["_news"]
+        if home.open_log is None or home.route is None:
+            raise home.refusal("Topic.subscribe")
+        if (remote := home.remote_wait(self)) is not None:
+            return cast("Page[V] | None", await remote.ask("messages", None, "_news", query.encode(tuple(asked), {})))
+        home.route.running_core()
+        await self._audience.wait(asked)
+        return cast("Page[V] | None", await home.route.query((self, "_news", tuple(asked), {}), True, None))
 
     @query
     def _news(self, listener: int, version: int, after: str, added: list[str], removed: list[str]) -> Page[V] | None:
