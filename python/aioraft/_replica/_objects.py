@@ -81,6 +81,9 @@ _STEP_KEYS: Final = 250
 """A step begins no entry after this time, and pauses once it has handled this many due keys or jobs. No state depends
 on these numbers."""
 
+_WAKES_IN_STEPS: Final = Dict[object].wake, Queue[object].wake
+"""The `wake` of an application's class cannot pause."""
+
 _log = logging.getLogger("aioraft.objects")
 
 
@@ -552,7 +555,7 @@ class Objects(StateMachine[Any]):
                 target._alarm = None
                 self._journal.note_wake(target)
                 try:
-                    if type(target).wake in (Dict.wake, Queue.wake):  # that of a subclass must run once
+                    if type(target).wake in _WAKES_IN_STEPS:
                         yield from cast("Dict[object] | Queue[object]", target)._wake_in_steps()
                     else:
                         target.wake()

@@ -12,6 +12,7 @@ import pytest
 
 import aioraft
 from aioraft._replica import _objects
+from aioraft._replica._serving._client_waits import ClientWaits
 from aioraft.objects import Dict, Objects, Queue, watch_query
 from aioraft.testing import TEST_CONFIG, Cluster
 from beside import beside
@@ -128,6 +129,20 @@ async def test_no_call_sees_a_part_of_an_entry(place):
         assert (change.gone, size, read in (0, len(ITEMS))) == ({*ITEMS}, 0, True)
         assert (await asyncio.wait_for(anext(last), DEADLINE_S)).gone == {"29"}
         await advance
+
+
+async def test_a_clients_wait_that_begins_within_an_entry_sees_its_end(monkeypatch):
+    async def late(*arguments, serve=ClientWaits._serve):
+        write = asyncio.ensure_future(cluster[1].update(ITEMS))
+        await until_midway(cluster[1])
+        await serve(*arguments)
+        await write
+
+    async with Deployment(None, it=functools.partial(Dict[int], maxsize=1)) as cluster, cluster.connect() as client:
+        sizes = watch_query(Dict[int].on(client, "it").size)
+        assert await anext(sizes) == 0
+        monkeypatch.setattr(ClientWaits, "_serve", late)
+        assert await anext(sizes) == 1
 
 
 @pytest.mark.parametrize("place", ["node", "group"])
