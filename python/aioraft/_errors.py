@@ -229,7 +229,9 @@ class MemoryLimitError(NotCommittedError):
     """A voter has no memory for this command of a replicated object, or the state is at `Config.max_state_bytes`.
 
     Reads and deletions go on. Repeating the call helps only after data was deleted or the limit was raised, or with
-    less data in one call. The message names the node and its limit.
+    less data in one call. The message names the node, its limit, and the largest objects.
+
+    A read raises it if there is no memory for its result: use `scan`, or read less at once.
     """
 
     _limit = "memory"

@@ -25,6 +25,7 @@ pub mod _core {
             inspect::{inspect, recorded},
             kernel_file::read_kernel_file,
             listen_at::listeners,
+            long_answer::LongAnswer,
             machines::Machines,
             owner::notice_fork,
             recover::recover,

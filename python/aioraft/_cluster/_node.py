@@ -551,7 +551,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
-        core = replica.open(NodeParts(self._id, self._checks, self._answer), make_core)
+        core = replica.open(NodeParts(self._id, self._checks, self._answer, self._client_socket is not None), make_core)
         self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()
         try:

@@ -11,6 +11,7 @@ from typing import Final
 from .._errors import ConfigError, MemoryLimitError, NotCommittedError, RaftError
 
 __all__ = [
+    "IN_PAGES",
     "NEVER_FITS",
     "QUEUE_FULL",
     "from_node",
@@ -24,6 +25,7 @@ __all__ = [
 ]
 
 NEVER_FITS: Final = "; it would not fit into an empty store either"
+IN_PAGES: Final = "read less at once, as scan() does, or raise the limit"
 QUEUE_FULL: Final = "the queue is full, with"
 
 _MODULES: Final = {
@@ -54,8 +56,8 @@ def says_no_transactions(error: ConfigError) -> bool:
 
 
 def says_never_fits(error: MemoryLimitError) -> bool:
-    """With a further argument, released clients would no longer recognise the class."""
-    return NEVER_FITS in str(error)
+    """With a further argument, released clients would no longer recognise the class. Reads count too."""
+    return NEVER_FITS in str(error) or IN_PAGES in str(error)
 
 
 def says_another_queue_full(error: BaseException, own_name: str | None) -> bool:

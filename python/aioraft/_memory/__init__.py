@@ -3,14 +3,14 @@
 | module | what |
 |---|---|
 | `_system` | the limits that the operating system sets, and what counts against them |
-| `_process` | how much of the tightest limit is left: for the state, and for a moment |
+| `_process` | how much of the tightest limit is left: for the state, for a moment, and for reads |
 | `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
 
 `Growth` estimates what a command needs. `_replica._gate` connects a log's objects with the `Budget`.
 """
 
 from ._budget import ROW_BYTES, Budget, Need, Size
-from ._process import UNCHECKED_BYTES, check_spare, fit_to_memory, is_half_used
+from ._process import UNCHECKED_BYTES, check_read, check_spare, fit_to_memory, is_half_used
 
 __all__ = [
     "ROW_BYTES",
@@ -18,6 +18,7 @@ __all__ = [
     "Budget",
     "Need",
     "Size",
+    "check_read",
     "check_spare",
     "fit_to_memory",
     "is_half_used",

@@ -7,11 +7,12 @@ from typing import Final, NamedTuple
 
 from .._config import Config
 from .._errors import MemoryLimitError, format_bytes
+from .._former.errors import IN_PAGES
 from .._runtime import runtime
 from .._wire._status import reserve_bytes
 from . import _system
 
-__all__ = ["UNCHECKED_BYTES", "Gauge", "Usage", "check_spare", "fit_to_memory", "is_half_used"]
+__all__ = ["UNCHECKED_BYTES", "Gauge", "Usage", "check_read", "check_spare", "fit_to_memory", "is_half_used"]
 
 UNCHECKED_BYTES: Final = 1 << 20
 """A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
@@ -26,6 +27,12 @@ _BUFFER_SHARE: Final = 32
 the state is at its limit, such as during a restart."""
 
 _INFLIGHT_MESSAGES_MIN: Final = 4
+
+_READ_RESERVE_BYTES_MAX: Final = 128 << 20
+"""Reads leave a part of the reserve free, for buffers that do not grow with the limit."""
+
+_unmeasured_bytes = 0
+"""What reads have taken since the last measurement. Threads may lose an addition, which only delays the next one."""
 
 
 class Usage(NamedTuple):
@@ -108,6 +115,29 @@ def check_spare(needed_bytes: int, what: str, *, keeps_reserve: bool = False) ->
             f"{format_bytes(spare_bytes)} to spare of {format_bytes(reading.limit_bytes)}: send less at once, "
             "or raise its memory limit; nothing was sent"
         )
+
+
+def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
+    """Raise `MemoryLimitError` if this process has no memory for the result of a read (rule B2).
+
+    The process is measured, so results that callers hold, or that wait in sockets, count without any bookkeeping.
+    One that `is_long` must leave more free, for pages and single values.
+    """
+    global _unmeasured_bytes
+    _unmeasured_bytes += needed_bytes
+    if _unmeasured_bytes <= UNCHECKED_BYTES:
+        return
+    limit = _tightest_limit()
+    kept_bytes = min(reserve_bytes(limit.limit_bytes), _READ_RESERVE_BYTES_MAX) // (2 if is_long else 8)
+    if needed_bytes > limit.limit_bytes - limit.used_bytes - kept_bytes:
+        heap_bytes, limit = _system.free_heap_bytes(limit), _tightest_limit()
+        left_bytes = limit.limit_bytes - limit.used_bytes
+        if needed_bytes > (spare_bytes := max(0, left_bytes + min(heap_bytes // 2, left_bytes) - kept_bytes)):
+            raise MemoryLimitError(
+                f"the result of a read needs {format_bytes(needed_bytes)} or more, in a process that has "
+                f"{format_bytes(spare_bytes)} to spare of {format_bytes(limit.limit_bytes)}: {IN_PAGES}"
+            )
+    _unmeasured_bytes = 0
 
 
 def fit_to_memory(config: Config) -> Config:

@@ -12,10 +12,11 @@ from .._core import Core
 from .._errors import ConfigError, FatalError
 from .._log._claims import Leftovers
 from .._log._log import Log
-from .._memory import Budget
+from .._memory import Budget, check_read
 from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
 from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
 from ..objects._classes._hidden import hide_machine, hide_state
+from ..objects._tables._listing import Listing
 from ._checks._comparison import StateComparison
 from ._checks._replay import CheckSchedule, ReplayCheck
 from ._compared_machine import ComparedMachine
@@ -38,6 +39,8 @@ class NodeParts(NamedTuple):
     checks: CheckSchedule | None
     """None without a data directory."""
     answer: Callable[[NodeQuestion], object]
+    has_workers: bool
+    """Whether clients on its machine may share its memory. One takes twice an answer's size to receive it."""
 
 
 class Placement(NamedTuple):
@@ -146,7 +149,12 @@ class Replica(LocalRoute):
             return self.node.answer(decode_node_question(question))
         if not isinstance(self.machine, Objects):
             raise ConfigError("these nodes have no replicated objects")
-        return self.machine.query_object(question)
+        result = self.machine.query_object(question)
+        return result.answer(copies=3 if self.node.has_workers else 1) if type(result) is Listing else result
+
+    def check_answer(self, size_bytes: int) -> None:
+        """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""
+        check_read(size_bytes)
 
     def _leftovers(self) -> Leftovers | None:
         return None if self._group is None else self._group.leftovers()

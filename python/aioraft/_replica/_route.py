@@ -18,6 +18,7 @@ from .._wire._transactions import Ask, Read, Reading, entry_of
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
+from ..objects._tables._listing import Listing
 from ._builds._agreement import Agreement
 from ._checks._replay import ReplayCheck
 from ._objects import Objects
@@ -109,7 +110,9 @@ class LocalRoute(Route):
         if (signature := lookup.own_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
         result = signature.function(target, *signature.decode(arguments))
-        return result if type(result) in signature.plain else signature.copy(result)
+        if (kind := type(result)) is Listing:
+            return result.written_by(signature.write).decoded(signature.read_answer)
+        return result if kind in signature.plain else signature.copy(result)
 
     def answers_at(self, index: int) -> Answers | None:
         core, machine = self.core, self.machine

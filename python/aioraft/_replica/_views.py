@@ -18,15 +18,16 @@ from .._codec._lowering import unchanged
 from .._codec._shapes import Shape
 from .._codec._translation import WHOLE, Manner, Misfit, NeedsReader
 from .._codec._values import builtin, decoder, encoder, raw, trusting_writer
-from .._wire._outcomes import Encoded
+from .._wire._outcomes import ENVELOPE, Encoded, Envelope
 from ..objects._classes._replicated import Schema
 from ..objects._classes._signature import Signature
 from ..objects._collections._numbers import Numbers
 from ..objects._collections._ready_made import Set
 from ..objects._collections._unknown_keys import MembersSignature
-from ..objects._collections._value_signature import ENVELOPE, Envelope, ValueSignature, each_value
+from ..objects._collections._value_signature import ValueSignature, each_value
 from ..objects._declarations import declaration_of
 from ..objects._tables._kept import TOKEN, unreadable_error
+from ..objects._tables._listing import Listing
 
 __all__ = ["UntypedView", "View", "ViewSignature"]
 
@@ -193,12 +194,12 @@ class ViewSignature(Signature):
         peek = None if query is None else self.view.held.queries[query].function
 
         @functools.wraps(function)
-        def run(target: object, *args: Any) -> Encoded | None:
+        def run(target: object, *args: Any) -> Encoded | Listing | None:
             key = args[0] if has_key else None
             if peek is not None:
                 each_value(peek(target, *args), self._check_readable, key)
             result = function(target, *args)
-            return None if result is None else Encoded(result, show(result, key), read)
+            return result if result is None or type(result) is Listing else Encoded(result, show(result, key), read)
 
         return run
 

@@ -76,6 +76,7 @@ from .._wire._transactions import (
 from ..objects._classes._methods import Method
 from ..objects._classes._raised import revive
 from ..objects._classes._replicated import Replicated
+from ..objects._tables._listing import Listing
 from ._asking import Poll
 from ._generations import Generations
 from ._key_lifetime import KeyLifetime
@@ -257,6 +258,8 @@ class RemoteRoute(Route):
             try:
                 if answers is not None:
                     result = answers.run_query(target._name, name, arguments, self._generations.of(target))
+                    if type(result) is Listing:
+                        return result.decoded(signature.read_answer)
                     return signature.read(encode_result(result))
             except Exception:  # noqa: S110 - asked again below, so that all workers get the same error
                 pass
@@ -295,6 +298,8 @@ class RemoteRoute(Route):
                 index, encoded = await send(encode_query(target._name, name, arguments, generation))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
+            except NotCommittedError as error:
+                raise from_node(error) from None
             except ConfigError as error:
                 await self.follow_generation(target, generation, error, Deadline(None))
             else:

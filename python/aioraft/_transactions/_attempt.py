@@ -22,6 +22,7 @@ from .._log._route import Call, Route, not_sent_error
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
+from .._wire._outcomes import SHORT_ANSWER_BYTES
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
     AS_PARCEL,
@@ -242,6 +243,8 @@ class Attempt:
         self._note_read(read, call.subject)
         if error is not None:
             raise revive(error, signature.raises) if call.is_query and not key[-1] else self.failed_step_error(error)
+        if len(result) > SHORT_ANSWER_BYTES:
+            signature.check_answer(result)
         try:
             return signature.read(result)
         except UnreadableValueError as unreadable:

@@ -12,12 +12,13 @@ import functools
 import hashlib
 import json
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from .. import _errors
 from .._codec._hints import msgspec
 from .._codec._lowering import lower_untyped
 from .._codec._values import raw
+from .._core import LongAnswer
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 from .._former.errors import module_on_wire
 from ._entries import APPLICATION
@@ -27,8 +28,12 @@ if TYPE_CHECKING:
     from .._state_machine import StateMachine
 
 __all__ = [
+    "ANSWER_BYTES_MAX",
+    "ENVELOPE",
+    "SHORT_ANSWER_BYTES",
     "DeclinedError",
     "Encoded",
+    "Envelope",
     "admits",
     "ask",
     "await_query",
@@ -40,12 +45,22 @@ __all__ = [
     "of_error",
     "of_result",
     "too_long",
+    "too_long_error",
     "unwrap_result",
     "wait",
 ]
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"
+
+ENVELOPE: Final = b"\xc1"
+"""No MessagePack begins with this byte."""
+
+ANSWER_BYTES_MAX: Final = (128 << 20) - (256 << 10) - 32
+"""As in src/core/messages/client.rs."""
+
+SHORT_ANSWER_BYTES: Final = 16 << 10
+"""Such a result of a read is never refused for lack of memory."""
 
 _SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
 """Modules whose exceptions every client has."""
@@ -66,6 +81,16 @@ NO_OBJECTS: Final = "these nodes have no replicated objects"
 def declare_error(kind: type, describe: Callable[[BaseException], object]) -> None:
     """Send `describe(error)` to clients in the place of the arguments, for this class and its subclasses."""
     _declared_errors[kind] = describe
+
+
+class Envelope(NamedTuple):
+    """A result with values that its reader has to convert. It follows `ENVELOPE`."""
+
+    lineage: bytes
+    reader: int
+    key: Any
+    """That of the call, if it has one."""
+    result: bytes
 
 
 class Encoded:
@@ -124,21 +149,32 @@ def digest_of(result: bytes) -> bytes:
 
 def too_long(size_bytes: int, max_bytes: int) -> bytes:
     """Encode the error that replaces a result or an answer that is too long for a message to a client."""
-    return of_error(
-        ValueError(f"the result has {size_bytes} bytes, and a client is sent {max_bytes} at most: return it in parts")
+    return of_error(too_long_error(size_bytes, max_bytes))
+
+
+def too_long_error(size_bytes: int, max_bytes: int) -> ValueError:
+    return ValueError(
+        f"the result has {size_bytes} bytes or more, and a client is sent {max_bytes} at most: return it in parts, as "
+        "scan() does"
     )
 
 
-def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes:
+def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes | LongAnswer:
     """Run a client's query, `question`, on the state machine or on its replicated objects, and encode the answer."""
     try:
+        replica = getattr(machine, "route", None)
         if kind == APPLICATION:
-            return of_result(machine.query(question))
-        if (replica := getattr(machine, "route", None)) is None:
-            raise ConfigError("these nodes have no replicated objects")
-        return of_result(replica.answer(question))
+            result = machine.query(question)
+        elif replica is None:
+            raise ConfigError(NO_OBJECTS)
+        elif type(result := replica.answer(question)) is LongAnswer:
+            result.prepend(_RESULT)
+            return result
+        if len(answer := of_result(result)) > SHORT_ANSWER_BYTES and replica is not None:
+            replica.check_answer(len(answer))
     except Exception as error:
         return of_error(error)
+    return answer
 
 
 def admits(machine: Any, commands: list[bytes]) -> bool:

@@ -240,6 +240,11 @@ impl Network {
         self.peers.services.clients.add_answer(connection, answer);
     }
 
+    /// As [`Self::send_to_client`], for a [`Reply::Answered`]. A long one is not copied.
+    pub fn answer_read(&self, connection: u64, call: u64, index: u64, answer: Vec<u8>) {
+        self.peers.services.clients.add_read_answer(connection, call, index, answer);
+    }
+
     /// Sends a client the reason, then closes its channel or connection.
     pub fn refuse_client(&self, connection: u64, refusal: Refusal) {
         self.peers.services.clients.refuse(&self.peers, connection, refusal);

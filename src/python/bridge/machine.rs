@@ -1,5 +1,6 @@
 //! Calls the user's state machine.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use super::chunks::Restoring;
 use super::core::Core;
 use super::entry::Entry;
 use super::errors::ApplyError;
+use super::long_answer::LongAnswer;
 use super::replay::Replay;
 use crate::engine::command::CommandKind;
 use crate::engine::replay::Stop;
@@ -120,9 +122,12 @@ impl Machine {
 
     /// The encoded answer, or an encoded error if it is too long.
     pub fn limit_length(&self, encoded: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-        let bytes = encoded.cast::<PyBytes>()?.as_bytes();
+        let bytes = match encoded.cast::<PyBytes>() {
+            Ok(bytes) => Cow::Borrowed(bytes.as_bytes()),
+            Err(_) => Cow::Owned(std::mem::take(&mut encoded.cast::<LongAnswer>()?.try_borrow_mut()?.0)),
+        };
         if bytes.len() <= ANSWER_BYTES_MAX {
-            return Ok(bytes.to_vec());
+            return Ok(bytes.into_owned());
         }
         let encoded = self.outcomes.bind(encoded.py()).call_method1("too_long", (bytes.len(), ANSWER_BYTES_MAX))?;
         Ok(encoded.cast::<PyBytes>()?.as_bytes().to_vec())

@@ -27,6 +27,7 @@
 //! | [`caller`] | `GroupRoutes`, `ClaimNumbers`, and the margins of leases |
 //! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from Python |
 //! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`dicts`], [`errors`] | conversions to Python |
+//! | [`long_answer`] | a result for a client that is encoded in parts |
 //! | [`admin`], [`rare_calls`] | `AdminClient`: an operator's requests to a node; the runtime on which they run |
 //! | [`inspect`], [`recover`] | reads a data directory without a node, or makes its node the only member |
 //! | [`restore`] | starts a new cluster from a backup, or reads a backup |
@@ -77,6 +78,7 @@ mod lifecycle;
 pub mod listen_at;
 pub mod locks;
 pub mod logging;
+pub mod long_answer;
 pub mod loop_waker;
 pub mod machine;
 pub mod machines;

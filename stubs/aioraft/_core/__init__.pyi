@@ -820,6 +820,22 @@ class Groups:
         """
 
 @final
+class LongAnswer:
+    """
+    An encoded answer. Sending it leaves it empty. Its methods raise MemoryError. Private.
+    """
+    def __len__(self, /) -> int: ...
+    def __new__(cls, /, expected_bytes: int) -> LongAnswer: ...
+    def append(self, /, data: "bytes") -> None:
+        """
+        Add bytes at the end.
+        """
+    def prepend(self, /, data: "bytes") -> None:
+        """
+        Add bytes at the beginning.
+        """
+
+@final
 class Machines:
     """
     The machines, disks and network of this thread's simulation. Private: use `aioraft.testing.World`.

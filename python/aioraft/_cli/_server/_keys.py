@@ -2,14 +2,24 @@
 
 from __future__ import annotations
 
+import json
+
 from aiohttp import web
 
 from aioraft.objects import Dict
 
+from ._long_json import json_in_pieces
 from ._openapi import PAGE_MAX
 from ._requests import bool_parameter, check_parameter_names, int_parameter, read_body, seconds_parameter
 
 __all__ = ["key_routes"]
+
+
+def _json_response(result: object, headers: dict[str, str]) -> web.Response:
+    response = json_in_pieces(result, lambda it: json.dumps(it).encode(), comma=b", ")
+    response.charset = "utf-8"
+    response.headers.update(headers)
+    return response
 
 
 def key_routes(keys: Dict[str]) -> web.RouteTableDef:
@@ -23,16 +33,12 @@ def key_routes(keys: Dict[str]) -> web.RouteTableDef:
         has_values = "values" not in request.query or bool_parameter(request, "values")
         limit, after = int_parameter(request, "limit", minimum=1, maximum=PAGE_MAX), request.query.get("after")
         if limit is None and after is None and has_values:
-            return web.json_response(await keys.items(prefix, stale=stale))
+            return _json_response(await keys.items(prefix, stale=stale), {})
         found = await keys.keys(prefix, after, None if limit is None else limit + 1, stale=stale)
         page, headers = found[:limit], dict[str, str]()
         if len(page) < len(found):
             headers["Link"] = f'<{request.rel_url.update_query(after=page[-1])}>; rel="next"'
-        if not has_values:
-            return web.json_response(page, headers=headers)
-        # Keys that were deleted meanwhile are left out.
-        values = {key: await keys.get(key, stale=True) for key in page}
-        return web.json_response({key: value for key, value in values.items() if value is not None}, headers=headers)
+        return _json_response(await keys.get_many(page, stale=True) if has_values else page, headers)
 
     @routes.get(r"/keys/{key:[\s\S]*}")  # clients can put any key, also "" and those with line breaks
     async def get(request: web.Request) -> web.Response:

@@ -18,6 +18,7 @@ from aioraft.objects import Dict, Replicated
 from aioraft.objects._classes._signature import Signature
 
 from .._data._kinds import make_served
+from ._long_json import json_in_pieces
 from ._openapi import INT_MAX, INT_MIN, duration_arguments, public_methods
 from ._requests import bool_parameter, check_parameter_names, int_parameter, read_body
 from ._settings import (
@@ -99,7 +100,8 @@ def _query_handler(call: Callable[..., Awaitable[Any]], signature: Signature) ->
             name: _parameter(request, name, hint) for name, hint in signature.hints.items() if name in request.query
         }
         stale = bool_parameter(request, "stale")
-        return json_response(await call_method(call, read_arguments(signature, arguments), stale=stale))
+        result = await _result_of(call, read_arguments(signature, arguments), stale=stale)
+        return json_in_pieces(result, _encode_result, comma=b",", end=b"\n")
 
     return handle
 
@@ -149,14 +151,18 @@ def read_arguments(signature: Signature, given: dict[str, Any]) -> dict[str, Any
     return arguments
 
 
-async def call_method(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any], **options: bool) -> bytes:
+async def call_method(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any]) -> bytes:
     """Return the result as JSON."""
+    return _encode_result(await _result_of(call, arguments))
+
+
+async def _result_of(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any], **options: bool) -> Any:
     try:
         result = await call(**arguments, **options)
     except TypeError as error:
         # The arguments were refused. If the command itself had raised a TypeError, it would arrive as an ApplyError.
         raise refusal_of(error, arguments) from None
-    return _encode_result([*map(_with_names, result)] if result.__class__ is list else _with_names(result))
+    return [*map(_with_names, result)] if result.__class__ is list else _with_names(result)
 
 
 def _with_names(result: Any) -> Any:

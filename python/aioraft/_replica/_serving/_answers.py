@@ -28,6 +28,7 @@ from ..._wire._transactions import Reading
 from ...objects._classes._growth import check_decodable
 from ...objects._classes._replicated import Replicated
 from ...objects._classes._signature import Signature
+from ...objects._tables._listing import Listing
 from .._builds._agreement import Agreement
 from .._contents._lookup import Lookup
 from .._drafts._past import Past
@@ -97,7 +98,9 @@ class Answers:
     def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
         found, signature = self.find_query(name, query, arguments, generation)
         result = signature.function(found, *signature.read_arguments(arguments))
-        return result if type(result) in signature.plain else signature.reply(result)
+        if (kind := type(result)) is Listing:
+            return result.written_by(signature.write)
+        return result if kind in signature.plain else signature.reply(result)
 
     def read_together(self, question: ReadTogether) -> Reading:
         if (reading := self.reader.read(*question)) is None:

@@ -12,7 +12,8 @@ from ..._codec._values import encoder
 from ..._config import check_timeout
 from ..._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
 from ..._former.errors import to_client
-from ..._wire._outcomes import Encoded, of_error, of_result
+from ..._memory import check_read
+from ..._wire._outcomes import SHORT_ANSWER_BYTES, Encoded, of_error, of_result
 from ..._wire._questions import RunQuery, Wait, decode_object_question
 from ..._wire._transactions import decoder_of
 from ...objects._collections._dict import Dict
@@ -78,7 +79,9 @@ class ClientWaits:
         (kind, detail, _), (_, query, arguments, _) = wait, asked
         target, signature = self._answers.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):
-            return await self._results.next(asked, detail)
+            if len(result := await self._results.next(asked, detail)) > SHORT_ANSWER_BYTES:
+                check_read(2 * len(result))  # each watcher gets its own copy
+            return result
         if kind == "changes" and isinstance(target, Dict):
             cursor = Cursor(*signature.read_arguments(arguments))
             found = await cast(Any, target)._changes.read(cursor)

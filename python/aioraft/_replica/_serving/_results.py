@@ -13,6 +13,7 @@ from ..._wire._outcomes import digest_of
 from ..._wire._transactions import KEY
 from ...objects._collections._ready_made import Map
 from ...objects._declarations import ready_made_base
+from ...objects._tables._listing import Listing
 from ...objects._watching._waiting import Waiters
 
 if TYPE_CHECKING:
@@ -64,10 +65,11 @@ class _Result:
             target, signature = lookup.query(name, query, generation)
             arguments = signature.read_arguments(encoded)
             value = signature.function(target, *arguments)
-            data = signature.write(value)
+            is_long = type(value) is Listing
+            data = value.written_by(signature.write).encoded(copies=3) if is_long else signature.write(value)
             self._watched.file(self, target, _key_of(target, query, arguments))
             if data != self.data:
-                self.is_true, self.data, self.digest = signature.is_true(value), data, digest_of(data)
+                self.is_true, self.data, self.digest = is_long or signature.is_true(value), data, digest_of(data)
                 self.waiters.wake()
             self.changed_at = self._watched.trail.changed_at
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Collection, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
 
 from ..._codec._values import encoder
 from ..._core import Entry
 from ..._errors import ConfigError
+from ..._memory import UNCHECKED_BYTES, check_read
 from ..._transactions._scopes import Earlier, narrowed, read_of, ready_made_methods
 from ..._wire._catalog import STAMP_MIN
 from ..._wire._entries import epoch_of
@@ -27,6 +28,7 @@ from ..._wire._transactions import (
     reads_objects,
 )
 from ...objects._classes._growth import check_decodable
+from ...objects._tables._listing import Listing
 from .._contents._lookup import Lookup
 from .._drafts._draft import Draft, NoSuchStateError
 
@@ -36,6 +38,9 @@ if TYPE_CHECKING:
     from ._ledger import Ledger, Step
 
 __all__ = ["Reader"]
+
+_COPIES: Final = 4
+"""Results are copied into one answer, and that again on its way to a client."""
 
 
 class Reader:
@@ -57,14 +62,14 @@ class Reader:
         self._ledger.journal.note_read(index)
         try:
             if not any(map(has_draft, asks)):
-                answers = [self._answer(ask, None) for ask in asks]
+                answers = _while_they_fit(self._answer(ask, None) for ask in asks)
                 if index == now or (asks and is_unchanged([it[0] for it in answers if it[0] is not None], index)):
                     return index, answers
                 if reads is not None and index < now and is_unchanged(reads, index):
                     return now, answers
                 if reads is None or not asks:
                     return None
-            return index, [self._answer_at(index, ask) for ask in asks]
+            return index, _while_they_fit(self._answer_at(index, ask) for ask in asks)
         except NoSuchStateError:
             return None
 
@@ -152,6 +157,18 @@ class Reader:
         return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns)
 
 
+def _while_they_fit(answers: Iterable[Answer]) -> list[Answer]:
+    """A transaction asks for each key of a `get_many` alone. Raises `MemoryLimitError`."""
+    found: list[Answer] = []
+    size_bytes = checked_bytes = 0
+    for answer in answers:
+        if (size_bytes := size_bytes + len(answer[1])) > checked_bytes + UNCHECKED_BYTES:
+            check_read((_COPIES - 1) * size_bytes, is_long=bool(found))
+            checked_bytes = size_bytes
+        found.append(answer)
+    return found
+
+
 def _no_draft_error() -> ConfigError:
     """Former releases answer any draft with this class too."""
     return ConfigError("this node does not have the transaction's draft: send all its steps")
@@ -160,6 +177,8 @@ def _no_draft_error() -> ConfigError:
 def _run(signature: Signature, target: object, arguments: Sequence[Any], read: Read | None) -> Answer:
     """An exception is a result too: it tells the transaction something about the state."""
     try:
-        return read, signature.write(signature.function(target, *arguments)), None
+        if type(result := signature.function(target, *arguments)) is Listing:
+            return read, result.written_by(signature.write).encoded(copies=_COPIES), None
+        return read, signature.write(result), None
     except Exception as error:
         return read, b"", error

@@ -25,11 +25,13 @@ from ..._codec._values import (
     raw,
     writer,
 )
-from ..._codec._weights import surplus_of
+from ..._codec._weights import Surplus, surplus_of
 from ..._config import as_seconds
+from ..._core import weigh_msgpack
 from ..._errors import ConfigError, MemoryLimitError, describe_type
+from ..._memory import check_read
 from ..._wire._expiry import ttl_on_wire
-from ..._wire._outcomes import Encoded
+from ..._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._wire._transactions import decoder_of
 from ._growth import SMALL_BYTES, check_decodable
 
@@ -191,11 +193,24 @@ class Signature:
             raise TypeError(f"{self.what}: {self._with_argument_name(str(error))}; nothing was sent") from None
 
     def read_answer(self, data: bytes) -> Any:
-        """Decode the result of a query; raises TypeError if it has another type."""
+        """Decode the result of a query; raises TypeError if it has another type, and `MemoryLimitError`."""
+        if len(data) > SHORT_ANSWER_BYTES:
+            self.check_answer(data)
         try:
             return self.read(data)
         except ValueError as error:
             raise TypeError(f"{self.what} returned a type that this client's class does not declare: {error}") from None
+
+    def check_answer(self, data: bytes) -> None:
+        """Raise `MemoryLimitError` if a result cannot be decoded in this process, which may also run a node."""
+        if data[:1] == ENVELOPE:
+            check_read(2 * len(data))
+        else:  # a weight is an upper bound: it counts the names of the fields for each record
+            check_read(max(len(data), (weigh_msgpack(data)[0] + self._result_surplus(data)) // 2))
+
+    @functools.cached_property
+    def _result_surplus(self) -> Surplus:
+        return surplus_of(self.hint)
 
     def copy(self, result: Any) -> Any:
         """Encode and decode a result: the copy has the declared type."""

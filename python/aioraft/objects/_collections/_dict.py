@@ -17,6 +17,7 @@ from ..._wire._levels import since_level
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local
+from .._tables._listing import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table
 from .._watching._waiting import DELETED, Changes, Cursor, Update, Watch
@@ -249,7 +250,7 @@ class Dict(Collection[V]):
     @query
     def get_many(self, keys: list[str], **_: Unpack[Reads]) -> dict[str, V]:
         """Return the items with these keys, in their order. Keys without a value are left out."""
-        return {key: self._items[key] for key in keys if key in self._items}
+        return Selection.at(self._items, dict.fromkeys(keys)).items()
 
     @query
     @first_had(1)
@@ -267,8 +268,8 @@ class Dict(Collection[V]):
         With any other argument, return those of the keys that `keys` returns, in that order.
         """
         if after is None and limit is None and end is None and not reverse:
-            return self._under(prefix)
-        return {key: self._items[key] for key in self._items._sorted_keys(prefix, after, limit, end, reverse=reverse)}
+            return Selection.under(self._items, prefix).items()
+        return Selection.between(self._items, prefix, after, limit, end, reverse=reverse, has_values=True).items()
 
     @query
     @first_had(3)
@@ -286,7 +287,7 @@ class Dict(Collection[V]):
         For one page, pass its size as `limit`, and the last key of the page before as `after`. The list stops before
         the key `end`. Both follow its direction.
         """
-        return self._items._sorted_keys(prefix, after, limit, end, reverse=reverse)
+        return Selection.between(self._items, prefix, after, limit, end, reverse=reverse, has_values=False).keys()
 
     def scan(
         self,
@@ -361,9 +362,6 @@ class Dict(Collection[V]):
         values = [*map(self._items._over, items, items.values())]  # first, because one may be refused
         for key, value in zip(items, values, strict=True):
             self._put(key, value, ttl)
-
-    def _under(self, prefix: str) -> dict[str, V]:
-        return dict(self._items._under(prefix))
 
     def _put(self, key: str, value: V, ttl: Ttl) -> None:
         if ttl is not None or self._ends._rows or self._end_dates._rows:

@@ -20,6 +20,7 @@ from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
+from .._tables._listing import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table
 from ._caller_steps import compares, removes
@@ -148,7 +149,7 @@ class Set(Replicated, Generic[E]):
     @query
     def all(self, **_: Unpack[Reads]) -> list[E]:
         """Return all elements, in the order in which they were added."""
-        return list(self.elements)
+        return Selection.under(self.elements).keys()
 
     def scan(self, **options: Unpack[Reads]) -> AsyncIterator[E]:
         """Iterate over the elements, sorted, as `Dict.scan` does."""
@@ -258,7 +259,7 @@ class List(Collection[V]):
     @query
     def items(self, start: int = 0, stop: int | None = None, **_: Unpack[Reads]) -> list[V]:
         """Return all items, or those of a slice."""
-        return [self._items[self._first + index] for index in range(*slice(start, stop).indices(len(self._items)))]
+        return Selection.at(self._items, range(self._first, self._first + len(self._items))[start:stop]).values(list)
 
     @query
     def size(self, **_: Unpack[Reads]) -> int:
@@ -267,7 +268,7 @@ class List(Collection[V]):
 
     @query
     def _stored(self) -> list[tuple[bytes, V]]:
-        return self._with_tokens(item for _, item in self._items._under(""))
+        return Selection.under(self._items).values(self._with_tokens)
 
     def _place(self, index: int) -> int | None:
         size = len(self._items)
@@ -381,7 +382,7 @@ class Map(Collection[V], Generic[K, V]):
     @looks_up("keys")
     def get_many(self, keys: list[K], **_: Unpack[Reads]) -> dict[K, V]:
         """Return the items with these keys, in their order. Keys without a value are left out."""
-        return self._items_at(map(self._encode_key, keys))
+        return Selection.at(self._items, dict.fromkeys(map(self._encode_key, keys))).values(_as_dict)
 
     def scan(self, **options: Unpack[Reads]) -> AsyncIterator[tuple[K, V]]:
         """Iterate over the items as `Dict.scan` does, in the order of their encoded keys."""
@@ -390,15 +391,12 @@ class Map(Collection[V], Generic[K, V]):
     @query
     def _scan_page(self, after: str | None, **_: Unpack[Reads]) -> tuple[dict[K, V], str | None]:
         keys, cursor = page_of(self._items, "", after)
-        return self._items_at(keys), cursor
-
-    def _items_at(self, encoded: Iterable[str]) -> dict[K, V]:
-        return {_hashable(key): value for key, value in filter(None, map(self._items.get, encoded))}
+        return _as_dict(self._items[key] for key in keys), cursor
 
     @query
     def items(self, **_: Unpack[Reads]) -> dict[K, V]:
         """Return all items."""
-        return {_hashable(key): value for key, value in self._items.values()}
+        return Selection.under(self._items).values(_as_dict)
 
     @query
     def size(self, **_: Unpack[Reads]) -> int:
@@ -443,6 +441,10 @@ class Map(Collection[V], Generic[K, V]):
             for _, (key, value) in former:
                 items[self._encode_key(key)] = (key, value)
                 yield
+
+
+def _as_dict(pairs: Iterable[tuple[K, V]]) -> dict[K, V]:
+    return {_hashable(key): value for key, value in pairs}
 
 
 def _hashable(key: Any) -> Any:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import types
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..._codec._hints import fill_in, hints_of, msgspec
 from ..._codec._keys import has_members
@@ -21,6 +21,7 @@ from ..._codec._translation import WHOLE, Misfit
 from ..._codec._validation import Role, roles_of
 from ..._codec._values import PLAIN, argument_writer, builtin, decoder, encoder, raw
 from ..._errors import Outcome, UnreadableValueError
+from ..._wire._outcomes import ENVELOPE, Envelope
 from ..._wire._transactions import decoder_of
 from .._classes._growth import check_decodable
 from .._classes._raised import check_raises
@@ -29,24 +30,13 @@ from .._tables._kept import unreadable_error
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 
-__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "fills", "first_had", "has_values"]
+__all__ = ["K", "V", "ValueSignature", "each_value", "fills", "first_had", "has_values"]
 
 K = TypeVar("K")
 V = TypeVar("V")
 F = TypeVar("F", bound=Callable[..., object])
 
-ENVELOPE: Final = b"\xc1"
-"""No MessagePack begins with this byte."""
-
 _LEFT_OUT: Final = object()
-
-
-class Envelope(NamedTuple):
-    lineage: bytes
-    reader: int
-    key: Any
-    """That of the call, if it has one."""
-    result: bytes
 
 
 def each_value(found: Any, change: Callable[[Any, Any], Any], key: Any = None) -> Any:

@@ -24,6 +24,7 @@ from .._classes._options import Reads, Seconds, Writes, command, query
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
+from .._tables._listing import Selection
 from .._watching._waiting import Limit, current, wait_at
 from ._calls import Leased
 from ._consumer import Consumer
@@ -385,7 +386,7 @@ class Queue(QueueState[V]):
     @query
     def failed(self, **_: Unpack[Reads]) -> list[V]:
         """Return the items that were set aside after too many attempts."""
-        return [item for _, item in self._failed.values()]
+        return Selection.under(self._failed).values(lambda rows: [item for _, item in rows])
 
     @query
     def attempts(self, lease: int, **_: Unpack[Reads]) -> int:
@@ -413,7 +414,7 @@ class Queue(QueueState[V]):
         It has up to `limit` jobs, and about 1 MiB. For the next one, pass the `position` of its last job as `after`.
         """
         page, room_bytes = list[FailedJob[V]](), _PAGE_BYTES
-        for number in self._failed._sorted_keys("", after, limit):
+        for number in self._failed._sorted_keys("", after, min(limit, _PAGE_BYTES // ROW_BYTES + 1)):
             id, _state, attempts, error, failed_at = self._status_of_job(number)
             page.append(FailedJob(id, self._failed[number][1], attempts, error, failed_at, number))
             if (room_bytes := room_bytes - len(self._failed._find(number) or b"") - len(error or "") - ROW_BYTES) <= 0:

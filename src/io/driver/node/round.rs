@@ -9,6 +9,7 @@ use crate::driver::captures;
 use crate::engine::{GroupId, SnapshotMarker};
 use crate::messages::client::Reply;
 use crate::messages::{Refusal, RefusalCode};
+use crate::node::output::ToClient;
 use crate::node::round::Environment;
 use crate::node::{ClockReading, Node, Output, Routes};
 use crate::port::Completion;
@@ -88,6 +89,9 @@ impl Environment for Driver {
                 }
                 Output::Write(task) => self.data.tasks.push(task),
                 Output::Deliver(group, completion) => self.ports.deliver(group, completion),
+                Output::SendToClient { connection, answer: ToClient::Answered { call, index, answer } } => {
+                    self.network.answer_read(connection, call, index, answer);
+                }
                 Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
                 Output::AnswerStatus { group, connection, call } => {
                     let status = self.service().status_for_clients(group);

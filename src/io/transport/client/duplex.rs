@@ -12,9 +12,9 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::messages::client::channels::ChannelId;
-use crate::messages::client::FRAME_BYTES_SOFT_MAX;
+use crate::messages::client::{Reply, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::{encode_refusal, Refusal};
-use crate::messages::wire::{begin, end, FrameKind, Header, WireError};
+use crate::messages::wire::{begin, end, FrameKind, Header, WireError, HEADER_LEN};
 use crate::transport::framing::backlog::Backlog;
 use crate::transport::framing::read_buffer::{free_if_large, ReadBuffer};
 
@@ -71,6 +71,21 @@ impl Duplex {
         if self.open_frame.is_some_and(|(start, _)| self.write_buffer.len() - start > FRAME_BYTES_SOFT_MAX) {
             self.close_frame();
         }
+    }
+
+    /// Appends a [`Reply::Answered`] as a frame of its own, without copying `answer`.
+    pub fn put_long_answer(&mut self, channel: ChannelId, call: u64, index: u64, mut answer: Vec<u8>) {
+        self.close_frame();
+        let buffer = &mut self.write_buffer;
+        let start = begin(buffer, self.version, self.kind, channel);
+        Reply::Answered { call, index, answer: &[] }.put(buffer);
+        // The frame begins with the length of its body, and so far ends with that of the answer.
+        let end = buffer.len();
+        for (at, length) in [(start, end - start - HEADER_LEN + answer.len()), (end - 4, answer.len())] {
+            buffer[at..at + 4].copy_from_slice(&(length as u32).to_le_bytes());
+        }
+        self.backlog.push(buffer, 0);
+        self.backlog.push(&mut answer, 0);
     }
 
     /// Appends a whole frame to this round's frames.

@@ -29,6 +29,12 @@ use crate::transport::peer::peers::Peers;
 /// Why a closing node refuses new connections and channels.
 const CLOSING_REASON: &str = "this node closes: connect to another one";
 
+/// A client that is far behind still gets such answers, as those to its requests for the status.
+const SHORT_ANSWER_BYTES_MAX: usize = 16 << 10;
+
+/// A longer answer is worth a write of its own.
+const COPIED_ANSWER_BYTES_MAX: usize = 64 << 10;
+
 /// The clients that are connected.
 #[derive(Default)]
 pub(in crate::transport) struct ServedClients {
@@ -57,6 +63,9 @@ struct ServedClient {
     /// The client's process, if it runs on this machine.
     process: Option<LocalProcess>,
     duplex: RefCell<Duplex>,
+    /// An upper bound for the unsent bytes that belong to long answers of reads. These do not count against the limit
+    /// of the backlog: a client that was cut off would repeat its reads at each node. Further ones fail instead.
+    unsent_read_bytes: Cell<usize>,
     /// Notified when the stream has not taken all answers of a round.
     has_backlog: Notify,
     channels: RefCell<Channels>,
@@ -127,6 +136,7 @@ pub(in crate::transport) fn serve(
         may_write: handshake.rights.write,
         process: handshake.process,
         duplex: RefCell::new(Duplex::new(stream, handshake.version, FrameKind::ClientAnswer)),
+        unsent_read_bytes: Cell::new(0),
         has_backlog: Notify::new(),
         channels: RefCell::new(Channels::new(number, peers.options.client_in_flight_max)),
         answered: Notify::new(),
@@ -188,31 +198,53 @@ impl ServedClients {
     /// Adds an answer to this round's frames for a client. Does nothing if the client has disconnected. An answer that
     /// is too large for a frame is replaced with an error.
     pub fn add_answer(&self, connection: u64, answer: Reply<'_>) {
-        let channels = self.channels.borrow();
-        let Some((client, id)) = channels.get(&connection) else { return };
-        if !client.duplex.borrow().has_new_frames() {
-            self.unflushed.borrow_mut().push(Rc::clone(client));
+        if let Some((client, id)) = self.admit_answer(connection, answer) {
+            client.duplex.borrow_mut().put(id, |buffer| answer.put(buffer));
         }
-        if !client.count_answer(*id, &answer) {
-            return;
+    }
+
+    /// As [`Self::add_answer`], for a [`Reply::Answered`]. A long one is not copied.
+    pub fn add_read_answer(&self, connection: u64, call: u64, index: u64, answer: Vec<u8>) {
+        let reply = Reply::Answered { call, index, answer: &answer };
+        if answer.len() <= COPIED_ANSWER_BYTES_MAX {
+            self.add_answer(connection, reply);
+        } else if let Some((client, id)) = self.admit_answer(connection, reply) {
+            client.duplex.borrow_mut().put_long_answer(id, call, index, answer);
+        }
+    }
+
+    /// Returns where an answer goes. `None` if no client awaits it, or if an error has taken its place.
+    fn admit_answer(&self, connection: u64, answer: Reply<'_>) -> Option<(Rc<ServedClient>, ChannelId)> {
+        let (client, id) = self.channels.borrow().get(&connection).cloned()?;
+        if !client.duplex.borrow().has_new_frames() {
+            self.unflushed.borrow_mut().push(Rc::clone(&client));
+        }
+        if !client.count_answer(id, &answer) {
+            return None;
         }
         let limit = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX;
-        let is_behind = client.duplex.borrow().unsent_bytes() > ANSWERS_BYTES_MAX;
-        let put = |answer: Reply<'_>| client.duplex.borrow_mut().put(*id, |buffer| answer.put(buffer));
+        let (size, unsent) = (answer.size(), client.duplex.borrow().unsent_bytes());
+        let put = |answer: Reply<'_>| client.duplex.borrow_mut().put(id, |buffer| answer.put(buffer));
         match answer {
-            Reply::Answered { call, .. } if is_behind => {
-                let reason = "too many answers are unread: request less at once";
+            Reply::Answered { call, .. } if unsent > ANSWERS_BYTES_MAX && size > SHORT_ANSWER_BYTES_MAX => {
+                let reason = "too many answers are unread: request less at once, or read in pages, as scan() does";
                 put(Reply::Failed { call, problem: ReadFailure::Refused, reason });
             }
-            answer if answer.size() <= limit => put(answer),
+            _ if size <= limit => {
+                let added =
+                    if matches!(answer, Reply::Answered { .. }) && size > SHORT_ANSWER_BYTES_MAX { size } else { 0 };
+                client.unsent_read_bytes.set(client.unsent_read_bytes.get().min(unsent) + added);
+                return Some((client, id));
+            }
             Reply::Outcome { number, index, .. } => put(Reply::WithoutResult { number, index }),
             Reply::Answered { call, .. } => {
-                let reason = format!("the answer has {} bytes, and the limit is {limit}: request less", answer.size());
+                let reason = format!("the answer has {size} bytes, and the limit is {limit}: request less");
                 put(Reply::Failed { call, problem: ReadFailure::Refused, reason: &reason });
             }
             // Error messages and addresses always fit.
             _ => {}
         }
+        None
     }
 
     pub fn flush(&self, peers: &Peers) {
@@ -275,8 +307,9 @@ impl ServedClients {
 impl ServedClient {
     fn flush(&self, peers: &Peers) {
         // The long answers of some groups must not disconnect the others. Reads fail before this much is unsent.
-        let shared_bytes = if self.channels.borrow().are_several() { 2 * ANSWERS_BYTES_MAX } else { 0 };
-        let backlog_bytes_max = peers.options.client_backlog_bytes_max.saturating_add(shared_bytes);
+        let exempt_bytes =
+            if self.channels.borrow().are_several() { 2 * ANSWERS_BYTES_MAX } else { self.unsent_read_bytes.get() };
+        let backlog_bytes_max = peers.options.client_backlog_bytes_max.saturating_add(exempt_bytes);
         let mut duplex = self.duplex.borrow_mut();
         // One long answer must not disconnect a client that keeps reading. So only bytes from earlier rounds count.
         let backlog_bytes = duplex.backlog_bytes();

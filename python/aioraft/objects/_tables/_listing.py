@@ -1,0 +1,175 @@
+"""`Listing`: the result of a query that grows with a table. It is measured first, and then built in parts (rule B2)."""
+
+from __future__ import annotations
+
+import contextlib
+import operator
+from collections.abc import Callable, Iterable, Iterator
+from functools import reduce
+from itertools import chain
+from typing import Any, Final, Self, TypeAlias, TypeVar, cast
+
+from ..._codec._values import encoder
+from ..._core import LongAnswer
+from ..._errors import UnreadableValueError
+from ..._memory import UNCHECKED_BYTES, check_read
+from ..._wire._outcomes import ANSWER_BYTES_MAX, ENVELOPE, Envelope, too_long_error
+from ..._wire._transactions import decoder_of
+from ._table import Table
+
+__all__ = ["Listing", "Selection"]
+
+T = TypeVar("T")
+
+_PART_ROWS: Final = 2000
+_PART_BYTES: Final = 256 << 10
+
+_Part: TypeAlias = tuple[list[Any], list[bytes]]
+"""Keys, and their stored values."""
+
+
+class Selection:
+    """Some rows of a table. Its results are for a query to return: a long one is really a `Listing`."""
+
+    def __init__(self, table: Table[Any, Any], parts: Callable[[], Iterator[_Part]]) -> None:
+        """`parts` must not use the table: a draft lets go of its rows when the query returns."""
+        self._read, self._parts = table._read, parts
+
+    @classmethod
+    def at(cls, table: Table[Any, Any], keys: Iterable[Any]) -> Self:
+        """`keys` is iterated several times. Those without a row are left out."""
+        rows = table._rows
+        return cls(table, lambda: _in_parts(keys, map(rows.get, keys)))
+
+    @classmethod
+    def under(cls, table: Table[Any, Any], prefix: str = "") -> Self:
+        """As `Table._under`."""
+        rows = table._rows
+        return cls(table, lambda: chain.from_iterable(_in_parts(*it) for it in iter(rows.under(prefix).read, None)))
+
+    @classmethod
+    def between(
+        cls,
+        table: Table[Any, Any],
+        prefix: str,
+        after: str | None,
+        limit: int | None,
+        end: str | None,
+        *,
+        reverse: bool,
+        has_values: bool,
+    ) -> Self:
+        """As `Table._sorted_keys`."""
+        rows = table._rows
+
+        def parts() -> Iterator[_Part]:
+            cursor, left = after, len(rows) if limit is None else limit
+            while left > 0 and (keys := rows.sorted_keys(prefix, cursor, min(left, _PART_ROWS), end, reverse)):
+                yield from _in_parts(keys, map(rows.get, keys)) if has_values else [(keys, [])]
+                cursor, left = keys[-1], left - len(keys) if len(keys) == _PART_ROWS else 0
+
+        return cls(table, parts)
+
+    def keys(self) -> list[Any]:
+        return _result(self._parts, lambda keys, _: keys)
+
+    def items(self) -> dict[Any, Any]:
+        return _result(self._parts, lambda keys, values: dict(zip(keys, map(self._read, values), strict=True)))
+
+    def values(self, build: Callable[[Iterator[Any]], T]) -> T:
+        """`build` returns a list or a dict."""
+        return _result(lambda: (([], it) for _, it in self._parts()), lambda _, values: build(map(self._read, values)))
+
+
+def _in_parts(keys: Iterable[Any], values: Iterable[bytes | None]) -> Iterator[_Part]:
+    part: _Part = [], []
+    room_bytes = _PART_BYTES
+    for key, value in zip(keys, values, strict=True):
+        if value is not None:
+            part[0].append(key)
+            part[1].append(value)
+            if (room_bytes := room_bytes - len(value) - _PART_BYTES // _PART_ROWS) <= 0:
+                yield part
+                part, room_bytes = ([], []), _PART_BYTES
+    if part[0]:
+        yield part
+
+
+def _result(parts: Callable[[], Iterator[_Part]], build: Callable[[list[Any], list[bytes]], T]) -> T:
+    found = parts()
+    first: _Part = next(found, None) or ([], [])
+    return build(*first) if next(found, None) is None else cast("T", Listing(parts, build))
+
+
+class Listing:
+    """Use it before the next entry is applied, and call `written_by` first. Its methods raise `MemoryLimitError`."""
+
+    def __init__(self, parts: Callable[[], Iterator[_Part]], build: Callable[[list[Any], list[bytes]], Any]) -> None:
+        self._parts, self._build = parts, build
+
+    def written_by(self, write: Callable[[Any], bytes]) -> Self:
+        self._write = write
+        return self
+
+    def decoded(self, read: Callable[[bytes], Any]) -> Any:
+        """Return the result, for a caller in this process."""
+        self._measure(copies=1)
+        with contextlib.suppress(UnreadableValueError):  # that error has to describe the whole result
+            empty = self._build([], [])
+            parts = (read(self._write(self._build(*part))) for part in self._parts())
+            return reduce(operator.ior if type(empty) is dict else operator.iadd, parts, empty)
+        return read(self.encoded(copies=3))
+
+    def encoded(self, *, copies: int) -> bytes:
+        """`copies` is how many times its size must be free."""
+        self._measure(copies=copies)
+        pieces: list[bytes] = []
+        head = self._encode(pieces.append)
+        return b"".join([head, *pieces])
+
+    def answer(self, *, copies: int) -> LongAnswer:
+        """As `encoded`, for a client. Raises ValueError if it is too long for one."""
+        size_bytes = self._measure(copies=copies, is_sent=True)
+        answer = LongAnswer(size_bytes + size_bytes // 64)
+        answer.prepend(self._encode(answer.append))
+        return answer
+
+    def _measure(self, *, copies: int, is_sent: bool = False) -> int:
+        """A refusal takes time by the room that there is, and not by the size of the table."""
+        size_bytes, next_check_bytes = 0, UNCHECKED_BYTES
+        for keys, values in self._parts():
+            size_bytes += len(encoder()(keys)) + sum(map(len, values))
+            if is_sent and size_bytes > ANSWER_BYTES_MAX:
+                raise too_long_error(size_bytes, ANSWER_BYTES_MAX)
+            if size_bytes > next_check_bytes:
+                check_read(copies * size_bytes, is_long=True)
+                next_check_bytes = 2 * size_bytes
+        check_read(copies * size_bytes, is_long=size_bytes > UNCHECKED_BYTES)
+        return size_bytes
+
+    def _encode(self, append: Callable[[bytes], None]) -> bytes:
+        """Pass on the encoded items, and return what precedes them in MessagePack."""
+        count = size_bytes = 0
+        envelope: Envelope | None = None
+        is_map = type(self._build([], [])) is dict
+        for part in self._parts():
+            data = self._write(items := self._build(*part))
+            if data[:1] == ENVELOPE:
+                envelope = cast("Envelope", decoder_of(Envelope)(data[1:]))
+                data = envelope.result
+            check_read(len(data))  # in the reader's shape, values may be longer than their rows
+            append(data := data[len(_head(len(items), is_map=is_map)) :])
+            count, size_bytes = count + len(items), size_bytes + len(data)
+        head = _head(count, is_map=is_map)
+        if envelope is None:
+            return head
+        around = encoder()(envelope._replace(result=b"")).removesuffix(encoder()(b""))
+        return ENVELOPE + around + b"\xc6" + (len(head) + size_bytes).to_bytes(4) + head
+
+
+def _head(count: int, *, is_map: bool) -> bytes:
+    """Return the beginning of a map or an array in MessagePack."""
+    short, medium, long = b"\x80\xde\xdf" if is_map else b"\x90\xdc\xdd"
+    if count < 16:
+        return bytes([short + count])
+    return bytes([medium]) + count.to_bytes(2) if count < 1 << 16 else bytes([long]) + count.to_bytes(4)
