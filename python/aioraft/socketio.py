@@ -1,7 +1,7 @@
 """Client managers for python-socketio, on a `Topic`. Needs `pip install 'aioraft[socketio]'`.
 
 ```python
-emitted = Topic[str](max_age=600)  # one of the node's objects
+emitted = Topic[str](max_age=600, max_bytes=16 << 20)  # one of the node's objects
 server = socketio.AsyncServer(client_manager=aioraft.socketio.AsyncManager(emitted))
 ```
 
@@ -28,6 +28,8 @@ from socketio.pubsub_manager import PubSubManager
 
 from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
 from ._runtime._inside import outside_of_transactions
+from ._runtime._reaching import SyncObject
+from ._runtime._usage import warn_of_usage
 
 if TYPE_CHECKING:
     from . import objects, sync
@@ -37,6 +39,16 @@ __all__ = ["AsyncManager", "Manager"]
 _log: Final = logging.getLogger("aioraft.objects")
 
 _RETRY_S: Final = 1.0
+
+
+def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
+    made = topic._unwrapped() if isinstance(topic, SyncObject) else topic
+    route = made._home.route
+    if not made._declared_limits.max_bytes and (route is None or route.declares(made._name)):
+        warn_of_usage(
+            "this topic keeps events that no client waits for, and they can fill the store: limit it, as in "
+            "Topic[str](max_age=600, max_bytes=16 << 20)"
+        )
 
 
 class _Cursor:
@@ -62,6 +74,7 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
     """For the library's log."""
 
     def __init__(self, topic: objects.Topic[str], **options: Any) -> None:
+        _warn_if_unbounded(topic)
         super().__init__(**options)
         self._topic, self._cursor, self._listens = topic, _Cursor(), asyncio.Event()
 
@@ -93,6 +106,7 @@ class Manager(PubSubManager):  # type: ignore[misc]
     """For the library's log."""
 
     def __init__(self, topic: sync.Topic[str], **options: Any) -> None:
+        _warn_if_unbounded(topic)
         super().__init__(**options)
         self._topic, self._cursor, self._listens = topic, _Cursor(), threading.Event()
 

@@ -28,7 +28,7 @@ def on_aiohttp(port):
     async def ask(sid, other):
         return await server.call("name", to=other)
 
-    app, sessions, emitted = web.Application(), Dict[str](), Topic[str]()
+    app, sessions, emitted = web.Application(), Dict[str](), Topic[str](max_bytes=1 << 20)
     aioraft.aiohttp.setup(app, aioraft.Node.from_env(objects={"sessions": sessions, "emitted": emitted}))
     aiohttp_session.setup(app, aioraft.aiohttp_session.Storage(sessions, max_age=3600))
     server = socketio.AsyncServer(client_manager=aioraft.socketio.AsyncManager(emitted))
@@ -40,7 +40,10 @@ def on_aiohttp(port):
 
 
 def on_flask(port):
-    app, node = flask.Flask(__name__), aioraft.sync.Node.from_env(objects={"n": Dict[int](), "emitted": Topic[str]()})
+    app, node = (
+        flask.Flask(__name__),
+        aioraft.sync.Node.from_env(objects={"n": Dict[int](), "emitted": Topic[str](max_bytes=1 << 20)}),
+    )
     app.config.update(RATELIMIT_STORAGE_URI="aioraft://n", RATELIMIT_STORAGE_OPTIONS={"node": node})
     for strategy in ("fixed-window", "moving-window", "sliding-window-counter"):
         limiter = flask_limiter.Limiter(lambda: "all", app=app, strategy=strategy, key_prefix=strategy)

@@ -29,6 +29,7 @@ MODULES: Final = {
     "_data._keys": ("get", "put", "delete", "watch"),
     "_data._export": ("export",),
     "_data._import": ("import",),
+    "_data._clear": ("clear",),
     "_data._catalog": ("switch", "drop"),
     "_completion": ("completion",),
 }

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 __all__ = [
     "NOT_EXECUTABLE",
     "columns",
+    "is_confirmed",
     "local_time",
     "plural",
     "printable",
@@ -46,6 +47,14 @@ def sections(parts: Iterable[tuple[str, Sequence[str]]]) -> list[str]:
         for title, lines in parts
         for number, line in enumerate(lines)
     ]
+
+
+def is_confirmed(question: str, expected: str) -> bool:
+    try:
+        return input(question) == expected
+    except EOFError:
+        sys.stdout.write("\n")
+        return False
 
 
 def plural(count: int, noun: str) -> str:

@@ -230,6 +230,10 @@ class Route(abc.ABC):
     async def next_result(self, target: Target, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         """As `Results.next`."""
 
+    def declares(self, name: str) -> bool:
+        """Whether this process has made that object. A client that has only found it does not know its limits."""
+        return True
+
     def answers_at(self, index: int) -> Answering | None:
         """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
         return None

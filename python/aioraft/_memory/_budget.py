@@ -13,6 +13,7 @@ import asyncio
 import collections
 import contextlib
 import dataclasses
+import heapq
 import logging
 import math
 import weakref
@@ -51,6 +52,10 @@ without it a full store could not move a job on to its next queue."""
 _WARNING_FILL: Final = 0.85
 """The `MemoryStatus.fill` from which the status names a voter. The alert in examples/prometheus has the same."""
 
+_LARGEST_NAMED: Final = 3
+_LARGEST_LOGS: Final = 16
+"""Refusals and the status name so many objects, from so many logs."""
+
 _ALLOWANCE_BYTES: Final = 4 << 20
 """Small commands may take this much before the figures are renewed."""
 
@@ -82,6 +87,10 @@ class Size(NamedTuple):
     keys: int = 0
     """The number of idempotency keys."""
 
+    @property
+    def state_bytes(self) -> int:
+        return self.content_bytes + self.rows * ROW_BYTES
+
 
 class Need(NamedTuple):
     """The memory that a command takes on each node, at most."""
@@ -106,6 +115,10 @@ class Counted(Protocol):
         ...
 
     def size(self) -> Size: ...
+
+    def parts(self) -> dict[str, int]:
+        """Return the `Size.state_bytes` of each object, by its name in a message."""
+        ...
 
 
 @dataclasses.dataclass(slots=True)
@@ -161,6 +174,8 @@ class Budget:
         """The recent sizes of the groups that only some nodes have, with their times."""
         self._recent_sizes: collections.deque[tuple[float, int]] = collections.deque()
         """Likewise for the whole state."""
+        self._largest: str | None = None
+        """Kept until the next report: a node may have thousands of groups, and of refusals."""
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
@@ -191,7 +206,8 @@ class Budget:
             if node_id != self._id and node_id not in counted:
                 continue
             if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
-                hints = self._absence_hint(node_id, member) + (NEVER_FITS if self._never_fits(member, need) else "")
+                hints = self._absence_hint(node_id, member)
+                hints += NEVER_FITS if self._never_fits(member, need) else self._largest_hint()
                 error = MemoryLimitError(f"{what} was refused: {refusal}{hints}")
                 error._limit = "memory" if excess is None else excess[0]
                 raise error
@@ -295,6 +311,13 @@ class Budget:
             return ""
         return f"; node {node_id} is absent, and counts until it is removed or Config.absence_timeout has passed"
 
+    def _largest_hint(self) -> str:
+        if not self._largest:
+            logs = heapq.nlargest(_LARGEST_LOGS, self._sizes, key=lambda log: self._sizes[log].state_bytes)
+            parts = heapq.nlargest(_LARGEST_NAMED, ((size, name) for log in logs for name, size in log.parts().items()))
+            self._largest = ", ".join(f"{name} ({format_bytes(size)})" for size, name in parts if size)
+        return self._largest and f"; largest on node {self._id}: {self._largest}; `aioraft clear` empties an object"
+
     # Figures
 
     def forget(self, log: Counted) -> None:
@@ -328,7 +351,7 @@ class Budget:
     def _resize(self, log: Counted, size: Size) -> None:
         before = self._sizes.get(log, Size())
         self._sizes[log] = size
-        growth_bytes = size.content_bytes - before.content_bytes + (size.rows - before.rows) * ROW_BYTES
+        growth_bytes = size.state_bytes - before.state_bytes
         if -growth_bytes > UNCHECKED_BYTES:
             _remember(self._recent_sizes, self._loop.time(), self._state_bytes, _FREEING_S)
         self.keys += size.keys - before.keys
@@ -372,6 +395,7 @@ class Budget:
     # Reports
 
     def _report(self) -> None:
+        self._largest = None
         self._expire_promises()
         self.renew(measures=True)
         now, own = self._loop.time(), self._members[self._id].memory
@@ -380,10 +404,11 @@ class Budget:
         short = {node_id: self._projected(it) for node_id, it in self._members.items() if it.votes}
         short = {node_id: memory for node_id, memory in sorted(short.items()) if memory.fill >= _WARNING_FILL}
         trouble = "; ".join(_describe(node_id, memory) for node_id, memory in short.items())
-        self._core.set_memory(own, f"{trouble}: delete data, or raise the limit" if trouble else None)
+        advice = f"delete data, or raise the limit{self._largest_hint()}" if short else ""
+        self._core.set_memory(own, f"{trouble}: {advice}" if trouble else None)
         if own.fill >= _WARNING_FILL and not self._is_short:
             fields = {"node": self._id, "limit": "memory"}
-            _log.warning("%s: delete data, or raise the limit", _describe(self._id, own), extra={"aioraft": fields})
+            _log.warning("%s: %s", _describe(self._id, own), advice, extra={"aioraft": fields})
         self._is_short = own.fill >= _WARNING_FILL - 0.05 * self._is_short  # one warning while it stays near that
         interval_s = _BUSY_INTERVAL_S if self._was_busy or short else _IDLE_INTERVAL_S
         self._was_busy = False

@@ -48,6 +48,13 @@ class Gate:
         sizes = [Size(*getattr(it, table)._size()) for it in targets.values() for table in it._schema().tables]
         return Size(*map(sum, zip(*sizes, self._receipts(), strict=True)))
 
+    def parts(self) -> dict[str, int]:
+        where = "" if self._site.path is None else f" of group {self._site.path!r}"
+        return {f"idempotency keys{where}": self._receipts().state_bytes} | {
+            f"{it._name!r}{where}": sum(Size(*getattr(it, table)._size()).state_bytes for table in it._schema().tables)
+            for it in self._targets.values()
+        }
+
     def applied(self, entries: Sequence[Entry]) -> None:
         """Called after the objects have applied these entries, or restored a snapshot."""
         if not self._has_ended:

@@ -110,7 +110,10 @@ class Replica(LocalRoute):
         else:
             node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
         self.budget, catalogs = budget, NodeCatalogs() if group is None else group.first.site.catalogs
-        self.site = CopySite(self.node.id, self.config, core, node_core, budget, is_common, self.running_core, catalogs)
+        path = None if group is None else group.path
+        self.site = CopySite(
+            self.node.id, self.config, core, node_core, budget, is_common, self.running_core, catalogs, path
+        )
         if isinstance(self.machine, Objects):
             self.machine.attach(self.site)
             self._agreed, self._answers = self._agreement.agreed, self.machine.answers

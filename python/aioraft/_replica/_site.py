@@ -47,6 +47,8 @@ class CopySite:
     """Whether every node has a copy of this log."""
     check_running: Callable[[], object]
     catalogs: NodeCatalogs
+    path: str | None
+    """KIND/NAME of a group."""
 
     @property
     def is_group(self) -> bool:

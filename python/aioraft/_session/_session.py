@@ -112,6 +112,9 @@ class Session(RemoteRoute):
         self.has_ended = self.is_closing = True
         await wait_uninterrupted(self.started_core().close(0))
 
+    def declares(self, name: str) -> bool:
+        return name in self._given
+
     def find(self, kind: type[Replicated], name: str) -> Replicated:
         """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
         cls: Any = typing.get_origin(kind) or kind

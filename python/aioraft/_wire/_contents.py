@@ -31,6 +31,8 @@ class ListedObject(InGroup):
     name: str
     kind: str
     """The name of its class."""
+    ready_made: NotRequired[str | None]
+    """That of the ready-made class which it is, or extends. Nodes before format 7 leave it out."""
     entries: int
     size_bytes: int | None
     """The keys and encoded values in its tables. None if it has only plain fields."""

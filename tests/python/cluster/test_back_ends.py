@@ -88,7 +88,7 @@ async def test_the_blocking_storage_works_on_threads_and_refuses_the_nodes_loop(
 
 @pytest.mark.virtual
 async def test_a_manager_listens_before_its_first_client_and_reports_a_gap(caplog):
-    async with Deployment(None, it=lambda: Topic[str](keep=2)) as cluster:
+    async with Deployment(None, it=lambda: Topic[str](keep=2, max_bytes=1 << 20)) as cluster:
         manager, got = aioraft.socketio.AsyncManager(cluster[1]), asyncio.Queue()
         manager.set_server(mock.Mock(start_background_task=lambda run: asyncio.create_task(run())))
         manager.json, manager._handle_emit = json, got.put

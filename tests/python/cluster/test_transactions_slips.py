@@ -302,7 +302,12 @@ async def test_what_is_no_slip_draws_no_warning():
     async def handle(key):
         return await counts.increment(key)
 
-    objects = {"limits": Dict[int](), "sessions": Dict[str](), "emitted": Topic[str](), "jobs": Queue[str]()}
+    objects = {
+        "limits": Dict[int](),
+        "sessions": Dict[str](),
+        "emitted": Topic[str](max_bytes=1 << 20),
+        "jobs": Queue[str](),
+    }
     async with Cluster(2, objects=objects) as cluster:
         node, has_ended = cluster.nodes[0], asyncio.Event()
         counts, jobs = Dict[int].on(node, "limits"), Queue[str].on(node, "jobs")

@@ -35,6 +35,10 @@ __all__ = [
 ]
 
 
+_FULL = 0.99
+"""A `MemoryStatus.fill` stays below 1, because the command that would reach that is refused."""
+
+
 def fetch_members(arguments: argparse.Namespace) -> Members:
     return cast("Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False))
 
@@ -52,7 +56,8 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     write_result(arguments, status, *sections(_status_sections(status)), indent=2)
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
-    return ExitStatus.PROBLEM_FOUND if is_troubled else ExitStatus.OK
+    is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
+    return ExitStatus.PROBLEM_FOUND if is_troubled or is_full else ExitStatus.OK
 
 
 def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
@@ -78,7 +83,7 @@ _STATUS = Subcommand(
 Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
 connections to the others. Of several nodes it asks the first that can be reached.
 
-Ends with status 1 if the node knows of no leader, or if any group of the cluster has failed or has no leader.
+Ends with status 1 if the node knows of no leader or is full, or if any group has failed or has no leader.
 """,
     add_arguments=_add_query_arguments,
     run=_show_status,
@@ -90,8 +95,8 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     yield "node", [f"{status['id']} of cluster {status['cluster']!r} at {status['address']}, {starts}"]
     yield "version", [f"aioraft {status['version']}"]
     yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
-    if status["trouble"] is not None:
-        yield "trouble", [status["trouble"]]
+    if troubles := [*filter(None, [status["trouble"], status["memory_trouble"]])]:
+        yield "trouble", troubles
     if status["drain"] is not None:
         leaves = ", and is removed once it has stopped" if status["drain"] == "leaves" else ""
         yield "drain", [f"this node hands its votes over{leaves}; `aioraft drain --cancel` ends that"]
@@ -102,8 +107,7 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         waiting = f"the ready-made objects in {logs} of this node's logs wait for `aioraft switch`"
         yield "switch", [waiting, "it keeps fields safe from rollbacks, and ends the way back to aioraft c65567d6"]
     if (memory := status["memory"]) is not None:
-        trouble = status["memory_trouble"]
-        yield "memory", [_memory_line(memory), *([] if trouble is None else [trouble])]
+        yield "memory", [_memory_line(memory)]
     yield "log", list(_log_lines(status))
     snapshot = f"of entry {status['snapshot_index']}, {format_bytes(status['snapshot_bytes'])}"
     yield "snapshot", [snapshot if status["snapshot_index"] else "none yet"]

@@ -16,7 +16,7 @@ from .._client import add_client_arguments, client_config, connect_client, exit_
 from .._command import CommandError, ExitStatus, Subcommand
 from .._output import columns, local_time, printable, write_result
 
-__all__ = ["COMMANDS", "Listing"]
+__all__ = ["COMMANDS", "Listing", "list_contents"]
 
 Named = TypeVar("Named", ListedObject, ListedTimer)
 
@@ -61,7 +61,7 @@ async def _ask(arguments: argparse.Namespace, addresses: list[str]) -> Contents:
     raise CommandError("the node has not finished its list in time", ExitStatus.TIMED_OUT)
 
 
-async def _ask_all(arguments: argparse.Namespace) -> Listing:
+async def list_contents(arguments: argparse.Namespace, text: str) -> Listing:
     """A node knows only its own copies of groups, and only its own waiting commands."""
     answers, troubles = [await _ask(arguments, arguments.nodes)], list[str]()
 
@@ -76,8 +76,8 @@ async def _ask_all(arguments: argparse.Namespace) -> Listing:
     await asyncio.gather(*(ask(it) for it in answers[0]["members"] if it["id"] != answers[0]["node"]))
     builds = {(it["group_kind"] or "", it["node"]): it for answer in reversed(answers) for it in answer["builds"]}
     return Listing(
-        objects=_merge([(it["objects"], set(it["led"])) for it in answers], arguments.text),
-        timers=_merge([(it["timers"], set(it["led"])) for it in answers], arguments.text),
+        objects=_merge([(it["objects"], set(it["led"])) for it in answers], text),
+        timers=_merge([(it["timers"], set(it["led"])) for it in answers], text),
         builds=[builds[key] for key in sorted(builds)],
         waiting=[it for answer in answers for it in answer["waiting"]],
         troubles=sorted(troubles),
@@ -156,7 +156,7 @@ def _waiting(listing: Listing) -> Iterator[tuple[object, ...]]:
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
-    listing = asyncio.run(_ask_all(arguments))
+    listing = asyncio.run(list_contents(arguments, arguments.text))
     tables = [columns(table(listing)) for table in (_objects, _queues, _timers, _builds, _waiting)]
     parts = ["\n".join(lines) for lines in tables if len(lines) > 1] or ["no object or timer was found"]
     write_result(arguments, listing, "\n\n".join([*parts, *map(printable, listing["troubles"])]), indent=2)

@@ -17,7 +17,7 @@ from aioraft._errors import RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
-from .._output import columns, plural, sections, write_result
+from .._output import columns, is_confirmed, plural, sections, write_result
 from .._parser import did_you_mean
 
 __all__ = [
@@ -603,11 +603,7 @@ def _append_time_suffix(recovery: Recovery) -> str:
 
 
 def _is_confirmed(cluster: str) -> bool:
-    try:
-        return input(f"Type the cluster's name, {cluster}, to go on: ") == cluster
-    except EOFError:
-        sys.stdout.write("\n")
-        return False
+    return is_confirmed(f"Type the cluster's name, {cluster}, to go on: ", cluster)
 
 
 def _report_recovered(recovery: Recovery) -> str:

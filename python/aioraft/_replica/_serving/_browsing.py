@@ -34,7 +34,7 @@ _FIELDS: Final = "(fields)"
 
 def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObject:
     """Its time does not depend on the size of the object."""
-    schema = target._schema()
+    schema, base = target._schema(), ready_made_base(type(target))
     sizes = [getattr(target, table)._size()[1] for table in schema.tables]
     entries = sum(len(getattr(target, table)) for table in _tables(schema).values())
     fields: list[Any] = [getattr(target, field, None) for field in _fields(schema)]
@@ -43,9 +43,10 @@ def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObje
         **place,
         "name": name,
         "kind": type(target).__name__,
+        "ready_made": base and base.__name__,
         "entries": entries,
         "size_bytes": sum(sizes) if sizes else None,
-        "jobs": _count_jobs(target) if ready_made_base(type(target)) is Queue else None,
+        "jobs": _count_jobs(target) if base is Queue else None,
     }
 
 

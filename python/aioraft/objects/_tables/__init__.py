@@ -3,6 +3,7 @@
 | module | what |
 |---|---|
 | `_table`, `_scan` | the rows; their pages |
+| `_listing` | results that grow with the rows |
 | `_history` | what entries have changed |
 | `_kept` | values that stay encoded, in the catalog |
 | `_originals` | the fields that a build lacks, outside of the catalog |
