@@ -426,9 +426,11 @@ class Attempt:
                 "function end sooner, or raise the timeout"
             ) from None
 
-    def read_with(self, part: Read) -> Read:
-        """Return the read that covers the part which a verdict names."""
-        if part in self.reads or part[1] != KEY:
+    def read_with(self, part: Read, *, has_moved: bool) -> Read:
+        """Return the read that covers the part which a verdict names. If the last conflict was elsewhere, a range has
+        probably led to that key, and counts instead.
+        """
+        if (part in self.reads and not has_moved) or part[1] != KEY:
             return part
         wide = [it for it in self.reads if it[0] == part[0] and it[1] in (PREFIX, RANGE, KEYS)]
         return Ranges(wide).covering(part[2]) or part

@@ -37,6 +37,9 @@ from .._runtime._tracing import tracing
 from .._wire._outcomes import error_of
 from .._wire._transactions import (
     KEY,
+    KEYS,
+    PREFIX,
+    RANGE,
     RESULT_BYTES_MAX,
     WHOLE,
     Commit,
@@ -48,13 +51,15 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ..objects._classes._guarded import result_of
+from .._wire._ranges import Ranges
+from ..objects._tables._history import shortened
 from ._attempt import Attempt, Conflict, Wanted
 from ._direct import DirectCalls
 from ._marks import Marks, as_read, digest_fingerprint, marks_of_function
 from ._transaction import Transaction
 
 if TYPE_CHECKING:
-    from .._log._lines import Turn
+    from .._log._lines import Line, Turn
 
 __all__ = ["Keyed", "Run", "transact"]
 
@@ -73,6 +78,9 @@ _FAVOUR_MIN_S: Final = 0.02
 _FAVOUR_SPARE_S: Final = 1.5
 _FAVOUR_MAX_S: Final = 10.0
 _GIVE_WAY_S: Final = 0.002
+_DEFERRED_ROUNDS: Final = 6
+"""For each transaction that waits in the same line: these have to wait for several rounds in any case."""
+_DEFERRAL_MAX_S: Final = 0.5
 
 
 async def transact(run: Run, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> Any:
@@ -127,7 +135,9 @@ class Run:
         self._conflicts = self._reruns = 0
         self._prefetches = False
         self._causes: list[str] = []
-        self._turn: tuple[Read, Turn] | None = None
+        self._turn: tuple[Line, Turn] | None = None
+        self._lost_range: Read | None = None
+        self._defers_until = self._round_s = 0.0
         self.first_result: Any = None
 
     async def begin(self) -> Transaction | None:
@@ -181,12 +191,17 @@ class Run:
         return attempt.asked if self._prefetches else []
 
     async def _after_failed_read(self, call: Wanted) -> None:
-        """A writer that never reaches its commit asks for favour by an entry without steps."""
+        """A writer that never reaches its commit needs favour too."""
         attempt, read = self._attempt, (call.target._name, WHOLE, None)
         self._note_conflict(read, "kept changing")
-        if (attempt.steps or not call.is_query) and (favour_s := self._favour_s()) and attempt.index is not None:
+        if attempt.steps or not call.is_query:
+            await self._ask_for_favour([read, *attempt.reads])
+
+    async def _ask_for_favour(self, reads: list[Read]) -> None:
+        """Propose an entry without steps, once this transaction deserves favour."""
+        attempt = self._attempt
+        if (favour_s := self._favour_s()) and attempt.index is not None:
             self._age = self._age or (attempt.index, next(self._log.numbers))
-            reads = [read, *attempt.reads]
             commit = Commit(next(self._log.numbers), attempt.index, reads, [], self._age, favour_s, None, None)
             with contextlib.suppress(RaftError):  # the next attempt meets the same trouble, and reports it
                 await self._log.send(Compound(_WHAT, commit, []), self._deadline.seconds())
@@ -235,13 +250,15 @@ class Run:
             except Conflict:
                 return False
         self._age = age = self._age or (attempt.index or attempt.route.started_core().applied, next(self._log.numbers))
-        if self._turn is None and (lines := self._log.lines.by_read):
+        if self._turn is None and (lines := self._log.lines).by_read:
             for read in attempt.reads:
-                if read in lines and attempt.may_change(read):
+                if lines.find(read) and attempt.may_change(read):
                     self._join_line(read, age)
                     self._note_conflict(read, "kept changing")
                     return False
         try:
+            if self._began < self._defers_until:
+                await self._wait_for_quiet()
             verdict, about, error = await self._propose(age, result)
             if verdict is Verdict.UNTRACKED:
                 await attempt.read([])
@@ -260,19 +277,35 @@ class Run:
             raise failure
         if about is not None:
             if verdict is Verdict.GIVES_WAY:
+                self._defer()
                 await self._give_way(about)
             else:
                 self._note_conflict(about, "kept changing")
-            if attempt.may_change(read := attempt.read_with(about)):
-                self._join_line(read, age)
+            await self._line_up(verdict, about, age)
         if verdict is Verdict.APPLIED and self._direct.outer is not None:
             self._direct.outer.note_nested(attempt)
         return verdict is Verdict.APPLIED
 
     async def _give_way(self, about: Read) -> None:
         self._note_conflict(about, "was needed by an older transaction")
-        await asyncio.sleep(_GIVE_WAY_S * self._conflicts)
-        self._began += _GIVE_WAY_S * self._conflicts
+        await self._pause(_GIVE_WAY_S * self._conflicts)
+
+    async def _pause(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        self._began += seconds
+
+    def _defer(self) -> None:
+        """Let the other process work off its line. If all proposed in each round, all but one would lose."""
+        if self._turn is not None:
+            self._round_s = (now := runtime.monotonic()) - self._began
+            left_s = self._deadline.seconds()
+            most_s = _DEFERRAL_MAX_S if left_s is None else min(_DEFERRAL_MAX_S, left_s / 4)
+            self._defers_until = now + min(_DEFERRED_ROUNDS * len(self._turn[0].waiting) * self._round_s, most_s)
+
+    async def _wait_for_quiet(self) -> None:
+        """Raise `Conflict`, which costs no entry, if the other process still changes what this attempt has read."""
+        await self._pause(min(self._round_s * runtime.random.uniform(1, 3), self._defers_until - self._began))
+        await self._attempt.read([])
 
     async def _propose(self, age: tuple[int, int], result: object) -> Decision:
         attempt, route, index = self._attempt, self._log.current(), self._attempt.index or 0
@@ -309,11 +342,22 @@ class Run:
             raise OutcomeUnknownError(message)
         return Verdict.APPLIED if was_applied else Verdict.CONFLICT
 
+    async def _line_up(self, verdict: Verdict, about: Read, age: tuple[int, int]) -> None:
+        attempt = self._attempt
+        read = attempt.read_with(about, has_moved=self._turn is not None and self._turn[0].read != about)
+        if not attempt.may_change(read):
+            return
+        self._join_line(read, age)
+        if verdict is Verdict.CONFLICT and read[1] in (RANGE, KEYS):
+            before, self._lost_range = self._lost_range, read
+            if before is not None and not Ranges([before]).covering(about[2]):  # it outruns the favour of its range
+                await self._ask_for_favour([(read[0], PREFIX, shortened(attempt.reads[read] or ""))])
+
     def _join_line(self, read: Read, age: tuple[int, int]) -> None:
         """A transaction is in one line at a time, so two never wait for each other."""
         turn = self._log.lines.join(read, age)
         self._leave_line()
-        self._turn = read, turn
+        self._turn = turn
 
     def _leave_line(self) -> None:
         if self._turn is not None:

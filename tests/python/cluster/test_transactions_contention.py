@@ -1,0 +1,66 @@
+"""Transactions that all change what they read cost few entries, also if their range moves with each commit."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from aioraft._log._lines import Lines
+from aioraft._wire._ranges import Range
+from aioraft._wire._transactions import RANGE
+from aioraft.objects import Dict
+from deployments import Deployment
+
+pytestmark = pytest.mark.asyncio
+
+TASKS, EACH = 32, 6
+CALLS = TASKS * EACH
+
+
+async def append(t, rows):
+    [last] = await t.on(rows).keys("n/", limit=1, reverse=True)
+    await t.on(rows).put(f"n/{int(last[2:]) + 1:04}", 0)
+    return last
+
+
+async def take_first(t, rows):
+    [first] = await t.on(rows).keys("n/", limit=1)
+    await t.on(rows).pop(first)
+    return first
+
+
+async def count(t, rows):
+    await t.on(rows).put("hot", total := (await t.on(rows).get("hot") or 0) + 1)
+    return total
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize(
+    ("function", "processes", "most"),
+    [(append, 1, 1.5), (take_first, 1, 1.5), (append, 4, 2), (take_first, 4, 2.5), (count, 4, 2)],
+)
+async def test_entries_for_each_call(function, processes, most):
+    async def work(client):
+        return [await client.transact(function, Dict[int].on(client, "it"), timeout=60) for _ in range(EACH)]
+
+    async with Deployment(None, it=Dict[int]) as cluster, contextlib.AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(cluster.connect()) for _ in range(processes)]
+        await cluster[1].update({f"n/{number:04}": 0 for number in range(CALLS)})
+        before = await cluster.nodes[0].read_barrier()
+        results = await asyncio.gather(*(work(clients[task % processes]) for task in range(TASKS)))
+        assert len({it for some in results for it in some}) == CALLS
+        assert await cluster.nodes[0].read_barrier() - before < most * CALLS
+        assert not any(it._log.lines.by_read for it in clients)
+
+
+async def test_only_ranges_that_overlap_share_a_line():
+    def read(low, high, name="it"):
+        return name, RANGE, Range(low, high).as_key()
+
+    lines = Lines()
+    places = [lines.join(read("a", "z"), (1, 0)), lines.join(read("c", "e"), (2, 0))]
+    assert lines.find(read("d", "f")) is places[0][0]
+    assert lines.find(read("e", "f")) is lines.find(read("d", "f", "other")) is None
+    for place in places:
+        lines.leave(*place)
+    assert lines.find(read("d", "f")) is None
