@@ -3,7 +3,7 @@
     python benches/growth.py             # prints the table
     python benches/growth.py --publish   # also writes it into docs/performance.md
     python benches/growth.py --only date # only the subjects with this text in their names
-    python benches/growth.py --bursts    # only those of `bursts.py`
+    python benches/growth.py --bursts    # only those of `bursts.py` and `excesses.py`
 
 Each subject and size gets a new process, with its nodes on disk and its clients.
 """
@@ -28,6 +28,7 @@ from typing import Any, TypeAlias
 from aioraft.objects import Dict, List, Objects, Queue
 from aioraft.testing import Cluster
 from bursts import CASES, Case
+from excesses import EXCESSES
 from groups import resident_kib
 from report import publish, table
 from strain import Figures, stall_ms
@@ -187,7 +188,7 @@ def main() -> None:
     choice.add_argument("--publish", action="store_true", help="write the table into docs/performance.md")
     arguments = parser.parse_args()
     steady = [(size, name, functools.partial(on_one_node, subject)) for size, name, subject in SUBJECTS]
-    cases: list[tuple[int, str, Case]] = CASES if arguments.bursts else [*steady, *CASES]
+    cases: list[tuple[int, str, Case]] = [*([] if arguments.bursts else steady), *CASES, *EXCESSES]
     rows: list[list[str]] = []
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), max_tasks_per_child=1) as pool:
         for size, name, case in (it for it in cases if arguments.only in it[1]):

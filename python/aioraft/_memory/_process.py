@@ -128,7 +128,7 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
     if _unmeasured_bytes <= UNCHECKED_BYTES:
         return
     limit = _tightest_limit()
-    kept_bytes = min(reserve_bytes(limit.limit_bytes), _READ_RESERVE_BYTES_MAX) // (2 if is_long else 8)
+    kept_bytes = min(reserve_bytes(limit.limit_bytes), _READ_RESERVE_BYTES_MAX) // (2 if is_long else 4)
     if needed_bytes > limit.limit_bytes - limit.used_bytes - kept_bytes:
         heap_bytes, limit = _system.free_heap_bytes(limit), _tightest_limit()
         left_bytes = limit.limit_bytes - limit.used_bytes

@@ -21,6 +21,7 @@ from .._errors import (
     AppliedWithoutResultError,
     ApplyError,
     ConfigError,
+    MemoryLimitError,
     NotCommittedError,
     ProposalTooLargeError,
     RemoteError,
@@ -279,7 +280,12 @@ class RemoteRoute(Route):
                 await self.follow_generation(target, generation, error, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
-                return signature.read_answer(encoded)
+                break
+        try:
+            return signature.read_answer(encoded)
+        except MemoryLimitError as error:
+            del encoded  # the caller may keep the error, and with it these frames
+            raise error.with_traceback(None) from None
 
     def _answers_here(self, core: Core, index: int) -> Answering | None:
         """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""

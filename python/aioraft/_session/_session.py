@@ -14,6 +14,7 @@ from .._errors import ConfigError, NodeClosedError, RaftError
 from .._log._log import Log
 from .._log._remote_wait import RemoteWait
 from .._log._route import Route
+from .._memory import fit_to_memory
 from .._runtime import runtime
 from .._runtime._pacing import wait_uninterrupted
 from .._wire import _outcomes
@@ -91,7 +92,7 @@ class Session(RemoteRoute):
             addresses=addresses,
             cluster=cluster,
             session_ttl=self.session_ttl,
-            config=self.config,
+            config=fit_to_memory(self.config),
             state_machine=ResultDecoder(),
             group=None if shared is None else (shared, self.log_id.group, self.name),
             keeps_host=keeps_host,

@@ -35,6 +35,7 @@ from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import tracing
 from .._wire._outcomes import error_of
+from .._wire._ranges import Ranges
 from .._wire._transactions import (
     KEY,
     KEYS,
@@ -51,7 +52,6 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ..objects._classes._guarded import result_of
-from .._wire._ranges import Ranges
 from ..objects._tables._history import shortened
 from ._attempt import Attempt, Conflict, Wanted
 from ._direct import DirectCalls

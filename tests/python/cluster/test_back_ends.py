@@ -108,3 +108,16 @@ async def test_a_manager_listens_before_its_first_client_and_reports_a_gap(caplo
         assert (await got.get())["event"] == "later"
         manager.thread.cancel()
         await manager.thread
+
+
+@pytest.mark.filterwarnings("error::aioraft.UsageWarning")
+async def test_a_manager_warns_if_its_topic_is_known_to_have_no_limit_of_bytes(tmp_path):
+    blocking = aioraft.sync.Node.from_env(objects={"it": Topic[str]()}, data_dir=tmp_path)
+    with pytest.warns(aioraft.UsageWarning, match="max_bytes"):
+        aioraft.socketio.Manager(blocking.object(Topic[str], "it"))
+    await asyncio.to_thread(blocking.close)
+    with pytest.warns(aioraft.UsageWarning, match="max_bytes"):
+        aioraft.socketio.AsyncManager(Topic[str](max_age=600))
+    async with Deployment(None, it=lambda: Topic[str](max_bytes=1000)) as cluster, cluster.connect() as client:
+        aioraft.socketio.AsyncManager(cluster[1])
+        aioraft.socketio.AsyncManager(Topic[str].on(client, "it"))

@@ -106,6 +106,7 @@ class Listing:
 
     def __init__(self, parts: Callable[[], Iterator[_Part]], build: Callable[[list[Any], list[bytes]], Any]) -> None:
         self._parts, self._build = parts, build
+        self._is_map = type(build([], [])) is dict
 
     def written_by(self, write: Callable[[Any], bytes]) -> Self:
         self._write = write
@@ -114,10 +115,10 @@ class Listing:
     def decoded(self, read: Callable[[bytes], Any]) -> Any:
         """Return the result, for a caller in this process."""
         self._measure(copies=1)
+        join = operator.ior if self._is_map else operator.iadd
         with contextlib.suppress(UnreadableValueError):  # that error has to describe the whole result
-            empty = self._build([], [])
-            parts = (read(self._write(self._build(*part))) for part in self._parts())
-            return reduce(operator.ior if type(empty) is dict else operator.iadd, parts, empty)
+            # A variable would keep the unfinished result alive, in the traceback of a refusal.
+            return reduce(join, (read(self._write(self._build(*part))) for part in self._parts()))
         return read(self.encoded(copies=3))
 
     def encoded(self, *, copies: int) -> bytes:
@@ -151,16 +152,15 @@ class Listing:
         """Pass on the encoded items, and return what precedes them in MessagePack."""
         count = size_bytes = 0
         envelope: Envelope | None = None
-        is_map = type(self._build([], [])) is dict
         for part in self._parts():
             data = self._write(items := self._build(*part))
             if data[:1] == ENVELOPE:
                 envelope = cast("Envelope", decoder_of(Envelope)(data[1:]))
                 data = envelope.result
             check_read(len(data))  # in the reader's shape, values may be longer than their rows
-            append(data := data[len(_head(len(items), is_map=is_map)) :])
+            append(data := data[len(_head(len(items), is_map=self._is_map)) :])
             count, size_bytes = count + len(items), size_bytes + len(data)
-        head = _head(count, is_map=is_map)
+        head = _head(count, is_map=self._is_map)
         if envelope is None:
             return head
         around = encoder()(envelope._replace(result=b"")).removesuffix(encoder()(b""))
