@@ -110,9 +110,9 @@ class LocalRoute(Route):
         if (signature := lookup.own_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
         result = signature.function(target, *signature.decode(arguments))
-        if (kind := type(result)) is Listing:
+        if type(result) is Listing:
             return result.written_by(signature.write).decoded(signature.read_answer)
-        return result if kind in signature.plain else signature.copy(result)
+        return result if type(result) in signature.plain else signature.copy(result)
 
     def answers_at(self, index: int) -> Answers | None:
         core, machine = self.core, self.machine

@@ -16,6 +16,7 @@ import pytest_asyncio
 import aioraft
 from aioraft._wire._headers import command_header
 from aioraft.objects import Counter, Dict, Job, List, Map, Objects, Queue, Set
+from aioraft.objects._tables._listing import Listing
 from aioraft.objects._tables._table import Table
 from aioraft.objects._watching import _waiting
 from aioraft.testing import Cluster
@@ -29,7 +30,9 @@ LONG_S = 60.0
 
 def ask(target: Any, query: str, *arguments: object) -> object:
     """Return what a query returns, without a cluster."""
-    return target._schema().queries[query].function(target, *arguments)
+    signature = target._schema().queries[query]
+    result = signature.function(target, *arguments)
+    return result.written_by(signature.write).decoded(signature.read) if type(result) is Listing else result
 
 
 def make() -> Objects:

@@ -98,9 +98,9 @@ class Answers:
     def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
         found, signature = self.find_query(name, query, arguments, generation)
         result = signature.function(found, *signature.read_arguments(arguments))
-        if (kind := type(result)) is Listing:
+        if type(result) is Listing:
             return result.written_by(signature.write)
-        return result if kind in signature.plain else signature.reply(result)
+        return result if type(result) in signature.plain else signature.reply(result)
 
     def read_together(self, question: ReadTogether) -> Reading:
         if (reading := self.reader.read(*question)) is None:

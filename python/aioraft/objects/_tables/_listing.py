@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import operator
 from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
 from itertools import chain
@@ -90,7 +89,8 @@ def _in_parts(keys: Iterable[Any], values: Iterable[bytes | None]) -> Iterator[_
             part[1].append(value)
             if (room_bytes := room_bytes - len(value) - _PART_BYTES // _PART_ROWS) <= 0:
                 yield part
-                part, room_bytes = ([], []), _PART_BYTES
+                part = [], []
+                room_bytes = _PART_BYTES
     if part[0]:
         yield part
 
@@ -115,7 +115,7 @@ class Listing:
     def decoded(self, read: Callable[[bytes], Any]) -> Any:
         """Return the result, for a caller in this process."""
         self._measure(copies=1)
-        join = operator.ior if self._is_map else operator.iadd
+        join: Any = dict[Any, Any].__ior__ if self._is_map else list[Any].__iadd__
         with contextlib.suppress(UnreadableValueError):  # that error has to describe the whole result
             # A variable would keep the unfinished result alive, in the traceback of a refusal.
             return reduce(join, (read(self._write(self._build(*part))) for part in self._parts()))
