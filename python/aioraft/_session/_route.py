@@ -21,6 +21,7 @@ from .._errors import (
     AppliedWithoutResultError,
     ApplyError,
     ConfigError,
+    MemoryLimitError,
     NotCommittedError,
     ProposalTooLargeError,
     RemoteError,
@@ -76,6 +77,7 @@ from .._wire._transactions import (
 from ..objects._classes._methods import Method
 from ..objects._classes._raised import revive
 from ..objects._classes._replicated import Replicated
+from ..objects._tables._listing import Listing
 from ._asking import Poll
 from ._generations import Generations
 from ._key_lifetime import KeyLifetime
@@ -257,6 +259,8 @@ class RemoteRoute(Route):
             try:
                 if answers is not None:
                     result = answers.run_query(target._name, name, arguments, self._generations.of(target))
+                    if type(result) is Listing:
+                        return result.decoded(signature.read_answer)
                     return signature.read(encode_result(result))
             except Exception:  # noqa: S110 - asked again below, so that all workers get the same error
                 pass
@@ -276,7 +280,12 @@ class RemoteRoute(Route):
                 await self.follow_generation(target, generation, error, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
-                return signature.read_answer(encoded)
+                break
+        try:
+            return signature.read_answer(encoded)
+        except MemoryLimitError as error:
+            del encoded  # the caller may keep the error, and with it these frames
+            raise error.with_traceback(None) from None
 
     def _answers_here(self, core: Core, index: int) -> Answering | None:
         """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
@@ -295,6 +304,8 @@ class RemoteRoute(Route):
                 index, encoded = await send(encode_query(target._name, name, arguments, generation))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
+            except NotCommittedError as error:
+                raise from_node(error) from None
             except ConfigError as error:
                 await self.follow_generation(target, generation, error, Deadline(None))
             else:
