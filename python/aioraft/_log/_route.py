@@ -277,9 +277,14 @@ class Route(abc.ABC):
 
     @abc.abstractmethod
     async def read(
-        self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask], deadline: Deadline
+        self,
+        index: int | None,
+        reads: Collection[Read] | None,
+        asks: Sequence[Ask],
+        deadline: Deadline,
+        targets: Sequence[Target] = (),
     ) -> Reading:
-        """See `Reader.read`. The first read, without an `index`, is linearizable."""
+        """See `Reader.read`. The first read, without an `index`, is linearizable. `targets` are those of `asks`."""
 
     @abc.abstractmethod
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:

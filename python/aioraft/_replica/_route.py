@@ -191,7 +191,12 @@ class LocalRoute(Route):
         return (await self._agreement.negotiate_version(*call, deadline.seconds()))[0]
 
     async def read(
-        self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask], deadline: Deadline
+        self,
+        index: int | None,
+        reads: Collection[Read] | None,
+        asks: Sequence[Ask],
+        deadline: Deadline,
+        targets: Sequence[Replicated] = (),
     ) -> Reading:
         core = self.started_core()
         if index is None:

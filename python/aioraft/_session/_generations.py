@@ -40,7 +40,7 @@ class Generations:
         self._known: dict[_Key, int] = {}
         self._unconfirmed: dict[_Key, Introduce] = {}
         """The objects whose stamp no host has seen."""
-        self.unjudged: dict[str, _Key] = {}
+        self.unjudged: set[_Key] = set()
         """Those of them whose reads have to `show_defaults` first."""
         self.queued = Queued()
         self._doubted: dict[_Key, Introduce] = {}
@@ -56,7 +56,7 @@ class Generations:
             if (own := _introduction(*key)) is not None:
                 self._unconfirmed[key] = own
                 if has_defaults(own.declaration.values):
-                    self.unjudged[target._name] = key
+                    self.unjudged.add(key)
             self._known[key] = (
                 types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
             )
@@ -70,9 +70,9 @@ class Generations:
             self.queued.hold_for(key, functools.partial(self._introduce, key, own, _REVIEW_S))
         return self.queued.is_holding
 
-    async def show_defaults(self, name: str, seconds: float | None) -> None:
+    async def show_defaults(self, target: Replicated, seconds: float | None) -> None:
         """Raises `TypeError` if the host refuses the type."""
-        if (key := self.unjudged.get(name)) is not None:
+        if (key := (target._name, target._schema())) in self.unjudged:
             await self._introduce(key, self._unconfirmed[key], seconds)
 
     async def follow(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
@@ -113,7 +113,7 @@ class Generations:
             self._doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
             self._set(key, generation)
         self._unconfirmed.pop(key, None)
-        self.unjudged.pop(key[0], None)
+        self.unjudged.discard(key)
 
     def _set(self, key: _Key, generation: int) -> None:
         if self._known.get(key) != generation:

@@ -263,10 +263,9 @@ class RemoteRoute(Route):
             left = Deadline(seconds, began).seconds()
         while True:
             generation = self._generations.of(target)
-            if target._name in self._generations.unjudged:
-                await self._generations.show_defaults(target._name, left)
-                left = Deadline(seconds, began).seconds()
-                continue
+            if self._generations.unjudged:
+                await self._generations.show_defaults(target, left)
+                generation, left = self._generations.of(target), Deadline(seconds, began).seconds()
             question = encode_query(target._name, name, arguments, generation)
             try:
                 _, encoded = await await_query(core.query_in_task(question, OBJECT, stale, left))
@@ -290,7 +289,7 @@ class RemoteRoute(Route):
         signature = target._schema().queries[name]
         while True:
             generation = self.generation(target)
-            await self._generations.show_defaults(target._name, None)
+            await self._generations.show_defaults(target, None)
             try:
                 index, encoded = await send(encode_query(target._name, name, arguments, generation))
             except RemoteError as error:
@@ -373,7 +372,12 @@ class RemoteRoute(Route):
         return method
 
     async def read(
-        self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask], deadline: Deadline
+        self,
+        index: int | None,
+        reads: Collection[Read] | None,
+        asks: Sequence[Ask],
+        deadline: Deadline,
+        targets: Sequence[Replicated] = (),
     ) -> Reading:
         question = ReadTogether(index, None if reads is None else [*reads], [*asks])
         answers = None
@@ -384,8 +388,8 @@ class RemoteRoute(Route):
         if answers is not None:
             reading = answers.read_together(question)
         else:
-            for ask in asks if self._generations.unjudged else ():
-                await self._generations.show_defaults(ask.name, deadline.seconds())
+            for target in targets if self._generations.unjudged else ():
+                await self._generations.show_defaults(target, deadline.seconds())
             reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
         return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections import deque
-from collections.abc import Awaitable, Collection, Coroutine, Iterator
+from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from .._errors import (
@@ -285,7 +285,7 @@ class Attempt:
         while True:
             asks = [*map(self._ask_for, (call, *others.values()))]
             try:
-                answer, *more = await self.read(asks)
+                answer, *more = await self.read(asks, [it.target for it in (call, *others.values())])
             except (ConfigError, TypeError) as refusal:
                 self._forget_drafts()
                 if others:  # the fault may be theirs
@@ -330,20 +330,20 @@ class Attempt:
         for steps in self.steps_of.values():
             steps.forget_draft()
 
-    async def read(self, asks: list[Ask]) -> list[Answer]:
+    async def read(self, asks: list[Ask], targets: Sequence[Replicated] = ()) -> list[Answer]:
         """Without `asks`, this only advances the index to the present. Raises `Conflict`."""
         if asks and self._is_behind:  # with these as its reads, the node cannot advance the index
-            reading = await self._send({(ask.name, WHOLE, None): None for ask in asks}, asks)
+            reading = await self._send({(ask.name, WHOLE, None): None for ask in asks}, asks, targets)
             reading = reading if reading is not None and reading[0] == self.index else None
         elif not asks or len(self.reads) <= _FEW_READS:
-            reading = await self._send(self.reads, asks)
+            reading = await self._send(self.reads, asks, targets)
             for pause_s in _FIRST_READ_PAUSES_S:
                 if reading is not None or reads_objects(self.reads):
                     break
                 await asyncio.sleep(pause_s)
-                reading = await self._send(self.reads, asks)
-        elif (reading := await self._send(None, asks)) is None and not any(map(has_draft, asks)):
-            reading = await self._send(self.reads, asks)
+                reading = await self._send(self.reads, asks, targets)
+        elif (reading := await self._send(None, asks, targets)) is None and not any(map(has_draft, asks)):
+            reading = await self._send(self.reads, asks, targets)
             self._is_behind = reading is not None and reading[0] == self.index
         if reading is None:
             self.has_conflict = True
@@ -355,20 +355,24 @@ class Attempt:
             self._fetched.clear()
         return reading[1]
 
-    async def _send(self, reads: Collection[Read] | None, asks: list[Ask]) -> Reading:
+    async def _send(
+        self, reads: Collection[Read] | None, asks: list[Ask], targets: Sequence[Replicated] = ()
+    ) -> Reading:
         left_s = self._deadline.seconds()
         try:
-            return await self.log.on_route(lambda route: self._read_from(route, reads, asks))
+            return await self.log.on_route(lambda route: self._read_from(route, reads, asks, targets))
         except ReadTimeoutError as error:
             self._raise_if_late(left_s)
             raise not_sent_error("the transaction", str(error)) from error
 
-    def _read_from(self, route: Route, reads: Collection[Read] | None, asks: list[Ask]) -> Awaitable[Reading]:
+    def _read_from(
+        self, route: Route, reads: Collection[Read] | None, asks: list[Ask], targets: Sequence[Replicated]
+    ) -> Awaitable[Reading]:
         if route is not self.route and self.index is not None:
             self.has_conflict = True
             raise Conflict
         self.route = route
-        return route.read(self.index, reads, asks, self._deadline)
+        return route.read(self.index, reads, asks, self._deadline, targets)
 
     async def add_reads(self, others: list[tuple[Read, int, object]]) -> None:
         """Add reads of other states, each with its index and subject. Raises `Conflict`.

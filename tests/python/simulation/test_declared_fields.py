@@ -303,3 +303,22 @@ async def test_e13_a_client_that_changes_the_default_of_its_own_field_draws_a_wa
             async with cluster.connect(objects={"it": Dict[build]()}) as client:
                 await client.objects["it"].put("new", build("a"))
         assert "another default" in caplog.text
+
+
+@pytest.mark.asyncio
+@pytest.mark.virtual
+async def test_e13_a_refused_class_leaves_a_client_its_other_classes_of_that_object(tmp_path):
+    async with Deployment(tmp_path, it=Dict[Plain]) as cluster:
+        for build in Wrong, Plain:
+            await cluster.deploy(it=Dict[build])
+            await cluster[1].put("root", build("a"))
+        for read in (
+            lambda it: it.get("root"),
+            lambda it: client.transact(lambda t: t.on(it).get("root")),
+            lambda it: aioraft.objects.wait_until(it.get, "root"),
+        ):
+            async with cluster.connect() as client:
+                for accepted in Plain, Wrong, Wrong:  # `Wrong` has the stamp of `Right`
+                    with pytest.raises(TypeError, match=r"aioraft.added\(User, is_admin"):
+                        await read(Dict[Right].on(client, "it"))
+                    assert await read(Dict[accepted].on(client, "it")) == accepted("a")
