@@ -107,7 +107,7 @@ class Commits(AsyncIterator["Entry"]):
         return entries
 
 
-def _read_index(log: Log, _: None) -> Awaitable[int]:
+def _read_index(log: Log, _: object) -> Awaitable[int]:
     """It takes the route of commands, so a command that waits for it depends on no further node."""
 
     async def read(route: Route) -> int:

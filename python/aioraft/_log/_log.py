@@ -26,7 +26,7 @@ from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, hol
 from ._fences import Holding, fence_of
 from ._lines import Lines
 from ._room import propose_slices, wait_for_room
-from ._route import Call, Compound, Plain, Request, Route, Version
+from ._route import Call, Compound, Plain, Request, Route
 from ._starts import STARTING, HeldWrites, Start
 
 __all__ = ["Log"]
@@ -207,10 +207,6 @@ class Log:
         except CopyMovedError as error:
             error.raise_if_sent()
         return run(None if seconds is None else max(0.0, seconds - (clock() - began)), None)
-
-    async def agree(self, call: Call, deadline: Deadline) -> Version:
-        """See `Route.agree`."""
-        return await self.on_route(lambda route: route.agree(call, deadline))
 
     # Reading
 

@@ -13,7 +13,7 @@ import dataclasses
 import functools
 import math
 from collections.abc import Callable, Collection, Generator, Sequence
-from typing import Any, Final, Literal, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar
 
 from .. import _core
 from .._background._loops import Loops
@@ -38,6 +38,12 @@ from .._wire._transactions import (
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
 
+if (
+    TYPE_CHECKING
+):  # an object calls its log, whose route encodes by that object's class. This layer only passes them on.
+    from ..objects._classes._methods import Method
+    from ..objects._classes._replicated import Replicated
+
 __all__ = [
     "CHECK_AGAIN_S",
     "Answering",
@@ -47,8 +53,6 @@ __all__ = [
     "Plain",
     "Request",
     "Route",
-    "Target",
-    "Version",
     "before_sending",
     "not_sent_error",
     "pause_for_admission",
@@ -62,12 +66,7 @@ _FIRST_PAUSE_S: Final = 0.005
 
 T = TypeVar("T")
 
-Target: TypeAlias = Any
-Version: TypeAlias = Any
-"""A replicated object, and a `Method` of it. An object calls its log, whose route encodes by that object's class:
-so this layer, which only passes both on, cannot name their types. The routes do."""
-
-Call: TypeAlias = tuple[Target, str, tuple[Any, ...], dict[str, Any]]
+Call: TypeAlias = tuple["Replicated", str, tuple[Any, ...], dict[str, Any]]
 """An object, the name of a command or query, and the arguments."""
 
 
@@ -86,7 +85,7 @@ class Compound:
     what: str
     """Its name in errors."""
     content: Commit | Guarded
-    methods: list[Version]
+    methods: list[Method]
     """That of each step."""
 
     def as_sent(self) -> Commit | Guarded:
@@ -99,7 +98,7 @@ class Compound:
 
 Request: TypeAlias = Call | Plain | Compound
 
-Outgoing: TypeAlias = tuple[Data, Version, int | None, bool]
+Outgoing: TypeAlias = tuple[Data, "Method | None", int | None, bool]
 """The data of an entry; the version of a `Call`; the bytes that it counts for while it is in flight, or None if it must
 wait for them; and whether the host has yet to check it. A plain tuple, because each command makes one."""
 
@@ -112,7 +111,7 @@ class Answering(Protocol):
 
 
 class Route(abc.ABC):
-    objects: dict[str, Target]
+    objects: dict[str, Replicated]
 
     def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
         """`name` is for errors. `beside` is another route of the same node or client, if there is one."""
@@ -193,15 +192,15 @@ class Route(abc.ABC):
     async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         """Wait until all serving members can apply a request in some version, and encode it in that."""
 
-    async def reserve(self, request: Call | Compound, data: bytes, version: Version, deadline: Deadline) -> int:
+    async def reserve(self, request: Call | Compound, data: bytes, version: Method | None, deadline: Deadline) -> int:
         """Wait until the voters have memory for a request, and return the bytes that it counts for."""
         return 0
 
-    def decode(self, request: Request, version: Version, result: Any) -> Any:
+    def decode(self, request: Request, version: Method | None, result: Any) -> Any:
         """Return a result with its declared type. Called for remote routes."""
         return result
 
-    def cause_of(self, error: ApplyError, version: Version) -> BaseException | None:
+    def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
         """Return what a command has raised, with its declared class."""
         return error.__cause__
 
@@ -210,12 +209,12 @@ class Route(abc.ABC):
 
     # Objects and queries
 
-    def find(self, kind: Any, name: str) -> Target | None:
+    def find(self, kind: Any, name: str) -> Replicated | None:
         """Return the object called `name`, if there is one; `kind.on` checks its class."""
         return self.objects.get(name)
 
     @abc.abstractmethod
-    def own(self, target: Target) -> Target:
+    def own(self, target: Replicated) -> Replicated:
         """Return the object that stands for `target`, which may be of an earlier route."""
 
     @abc.abstractmethod
@@ -227,14 +226,14 @@ class Route(abc.ABC):
         """Return the answer of the application's state machine."""
 
     @abc.abstractmethod
-    async def next_result(self, target: Target, query: str, arguments: bytes, seen: bytes | None) -> bytes:
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         """As `Results.next`."""
 
     def answers_at(self, index: int) -> Answering | None:
         """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
         return None
 
-    def as_read(self, target: Target, query: str, result: T) -> T:
+    def as_read(self, target: Replicated, query: str, result: T) -> T:
         """Return a result with the types of this build, if it comes straight from this node's copy."""
         return result
 
@@ -246,7 +245,7 @@ class Route(abc.ABC):
     async def browse(self, asked: Browse) -> Page:
         """Return rows of an object for an operator, as a stale query would."""
 
-    def announce_watch(self, target: Target) -> asyncio.Future[Any] | None:
+    def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
         """See `WatchAnnouncer.announce`. For a client, its node does that."""
         return None
 
@@ -261,18 +260,18 @@ class Route(abc.ABC):
         """Raise unless a transaction can begin."""
 
     @abc.abstractmethod
-    def generation(self, target: Target) -> int: ...
+    def generation(self, target: Replicated) -> int: ...
 
     @abc.abstractmethod
-    async def follow_generation(self, target: Target, sent: int, error: ConfigError, deadline: Deadline) -> None:
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
         """Raise `error`, unless a call of `target` can be repeated with the node's generation."""
 
     @abc.abstractmethod
-    def agreed(self, target: Target, command: str) -> Version | None:
+    def agreed(self, target: Replicated, command: str) -> Method | None:
         """Return the newest version of a command, if every voter is known to have it."""
 
     @abc.abstractmethod
-    async def agree(self, call: Call, deadline: Deadline) -> Version:
+    async def agree(self, call: Call, deadline: Deadline) -> Method:
         """Return the newest version of a command that every voter knows, and that takes these arguments."""
 
     @abc.abstractmethod
@@ -282,7 +281,7 @@ class Route(abc.ABC):
         reads: Collection[Read] | None,
         asks: Sequence[Ask],
         deadline: Deadline,
-        targets: Sequence[Target] = (),
+        targets: Sequence[Replicated] = (),
     ) -> Reading:
         """See `Reader.read`. The first read, without an `index`, is linearizable. `targets` are those of `asks`."""
 

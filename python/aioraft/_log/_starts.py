@@ -12,12 +12,15 @@ import contextvars
 import weakref
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from ._fences import LogId
-from ._route import Compound, Plain, Request, Route, Target, not_sent_error
+from ._route import Compound, Plain, Request, Route, not_sent_error
+
+if TYPE_CHECKING:
+    from ..objects._classes._replicated import Replicated
 
 __all__ = ["STARTING", "HeldWrites", "Start"]
 
@@ -31,7 +34,7 @@ class Log(Protocol):
     held_writes: HeldWrites
 
 
-Read: TypeAlias = Callable[[Any, Target | None], Awaitable[Any]]
+Read: TypeAlias = Callable[[Any, "Replicated | None"], Awaitable[Any]]
 """Takes a log, and returns the position of its object; with None, its own. It is linearizable, and has no deadline."""
 
 STARTING: Final[dict[weakref.ref[Log], int]] = {}
@@ -41,7 +44,7 @@ STARTING: Final[dict[weakref.ref[Log], int]] = {}
 class Start:
     """Its reads are tasks of their own, so writes do not depend on whether the iteration runs, or is cancelled."""
 
-    def __init__(self, log: Log, target: Target | None, read: Read) -> None:
+    def __init__(self, log: Log, target: Replicated | None, read: Read) -> None:
         self._log, self._name, self._read = log, _name_of(target), read
         self._earlier = log.starts.get(self._name)
         """A read for this start also serves that one, so a write waits for one read however many iterations begin."""
@@ -56,7 +59,7 @@ class Start:
         _register(log)
 
     @classmethod
-    def now(cls, log: Log, target: Target | None, read: Read) -> Start:
+    def now(cls, log: Log, target: Replicated | None, read: Read) -> Start:
         """Return a start for the messages of `target`; with None, for the commands of the state machine."""
         newest = log.starts.get(_name_of(target))
         return cls(log, target, read) if newest is None or newest.is_asked else newest
@@ -69,7 +72,7 @@ class Start:
     def _holds_back(self, log: Log) -> bool:
         return _is_same(log, self._log) is not False and not any(_is_same(log, it) for it, _ in self._found)
 
-    def _read_through(self, log: Log, target: Target | None) -> asyncio.Task[None]:
+    def _read_through(self, log: Log, target: Replicated | None) -> asyncio.Task[None]:
         async def read() -> None:
             self.is_asked = True
             self._note(log, await self._read(log, target))
@@ -159,11 +162,11 @@ def _reads_before(log: Log, request: Request) -> list[asyncio.Task[None]]:
     ]
 
 
-def _name_of(target: Target | None) -> str | None:
-    return None if target is None else str(target._name)
+def _name_of(target: Replicated | None) -> str | None:
+    return None if target is None else target._name
 
 
-def _targets_of(request: Request) -> dict[str | None, Target | None]:
+def _targets_of(request: Request) -> dict[str | None, Replicated | None]:
     if isinstance(request, Compound):
         return {it.target._name: it.target for it in request.methods}
     return {None: None} if isinstance(request, Plain) else {request[0]._name: request[0]}

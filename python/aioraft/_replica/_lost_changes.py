@@ -16,7 +16,7 @@ from .._codec._lowering import revealing_encoder
 from .._codec._values import PLAIN
 from .._errors import ConfigError, safe_repr
 from ..objects._classes._methods import Method
-from ..objects._classes._replicated import Replicated
+from ..objects._classes._replicated import Replicated, tables_of
 from ..objects._tables._table import Table
 from ._objects import Objects
 
@@ -75,7 +75,7 @@ def _watching(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
 
 def _run(call: Callable[..., Any], target: Replicated, what: str, *arguments: Any) -> Any:
     schema, copies = target._schema(), _Copies()
-    tables: dict[str, Table[Any, Any]] = {name: getattr(target, name) for name in schema.tables}
+    tables = tables_of(target)
     # The object and its helpers hold these tables, so no wrapper can take their place. A hook in `Table` would slow
     # down every read outside of tests.
     for table in tables.values():

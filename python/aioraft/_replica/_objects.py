@@ -136,8 +136,7 @@ class Objects(StateMachine[Any]):
         self._ledger = Ledger(self, self._journal)
         self._digests = ObjectDigests(self.targets, state_machine)
         self._methods = Methods(self.declared)
-        self.lookup = Lookup(catalog, self._methods)
-        self.lookup.wrap_query = self.upkeep.hiding
+        self.lookup = Lookup(catalog, self._methods, self.upkeep.hiding)
         self.orders: Orders | None = None
         self._dispatch_info = _Dispatch(self._find_step)
         self._dispatched: dict[bytes, Method] = {}

@@ -80,9 +80,9 @@ class LocalRoute(Route):
         method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
         return method.as_sent(data), method, None, False
 
-    async def reserve(self, request: Call | Compound, data: bytes, version: Method, deadline: Deadline) -> int:
+    async def reserve(self, request: Call | Compound, data: bytes, version: Method | None, deadline: Deadline) -> int:
         if isinstance(request, tuple):
-            return await self._agreement.gate.admit(version, data, deadline.seconds())
+            return await self._agreement.gate.admit(cast(Method, version), data, deadline.seconds())
         pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
         while isinstance(verdict := self._answers.admission.check_record(request.content), str):
             self.running_core()

@@ -11,7 +11,7 @@ from .._core import Entry
 from .._errors import ConfigError
 from .._former.snapshots import CATALOG_BARRIER, MIGRATION_BARRIER, export_barrier, originals_chunk
 from .._state_machine import SnapshotData, StateMachine
-from ..objects._classes._replicated import Replicated
+from ..objects._classes._replicated import Replicated, tables_of
 from ..objects._classes._stored_types import types_of
 from ..objects._tables._originals import Originals
 from ._builds._known_commands import KnownCommands
@@ -75,7 +75,7 @@ class SnapshotCodec:
             if fields or target._alarm is not None:
                 check_fields(target, fields)
                 parts.append([encoder()(("object", name, target._alarm, fields))])
-            parts += [_table_chunks(name, table, getattr(target, table)) for table in target._schema().tables]
+            parts += [_table_chunks(name, table, it) for table, it in tables_of(target).items()]
         parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
         if self._catalog.is_in_use:
             parts.append([encoder()(CATALOG_BARRIER)])
@@ -146,7 +146,7 @@ def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
 
 
 def originals_of(target: Replicated) -> dict[str, Originals]:
-    return {it: found for it in target._schema().tables if (found := getattr(target, it)._originals) and found.rows}
+    return {name: found for name, it in tables_of(target).items() if (found := it._originals) and found.rows}
 
 
 def _original_chunks(name: str, table: str, originals: Originals) -> Iterator[bytes]:

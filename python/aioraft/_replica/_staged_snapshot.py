@@ -13,7 +13,7 @@ from .._errors import ConfigError, safe_repr
 from .._former.snapshots import read_chunks, todays_head
 from .._memory import is_half_used
 from .._runtime import runtime
-from ..objects._classes._replicated import Replicated
+from ..objects._classes._replicated import Replicated, tables_of
 from ..objects._classes._stored_types import Upgrade, types_of, upgrade_of
 from ..objects._tables._kept import KeptValues
 from ..objects._tables._table import Table
@@ -42,7 +42,7 @@ class StagedSnapshot:
         self.held: dict[str, Held] = {}
         """The objects in the snapshot's catalog."""
         self._node = node
-        self._tables = _tables_of(catalog.targets)
+        self._tables = _all_tables(catalog.targets)
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
@@ -95,7 +95,7 @@ class StagedSnapshot:
             self.machine = chain([beginning], data)
         self.held = self._catalog.stage(catalog := self.head["catalog"])
         self._targets = self._catalog.targets_with(self.held)
-        self._tables += _tables_of(self._targets)
+        self._tables += _all_tables(self._targets)
         described, builds = self.head["types"]["own"], self.head["types"]["nodes"]
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}
@@ -159,8 +159,8 @@ class StagedSnapshot:
         return self._readers[id(self._targets[name])]
 
 
-def _tables_of(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
-    return [getattr(target, table) for target in targets.values() for table in target._schema().tables]
+def _all_tables(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
+    return [table for target in targets.values() for table in tables_of(target).values()]
 
 
 class _ObjectReader:
@@ -174,7 +174,7 @@ class _ObjectReader:
         self.links: Mapping[str, Any] = {}
         """The shapes of the `Originals` of each table."""
         self._name = name
-        self._tables = {table: getattr(target, table)._stage(kept.get(table)) for table in target._schema().tables}
+        self._tables = {table: it._stage(kept.get(table)) for table, it in tables_of(target).items()}
         self._target = target
         self._upgrade = upgrade
         self._fields: Fields = {}

@@ -199,7 +199,7 @@ class Attempt:
             self.outer.before_command((target, command, args, kwargs), is_nested=True)
         if command == "take" and ready_made_base(target.__class__) is Queue:
             command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
-        method: Method = self.route.agreed(target, command) or await self._agree((target, command, args, kwargs))
+        method = self.route.agreed(target, command) or await self._agree((target, command, args, kwargs))
         if tracing.is_on and (submit := as_submit((target, command, args, kwargs), self.log)) is not None:
             return await self._command(target, submit[1], False, *submit[2:])
         data = method.head + method.signature.encode(args, kwargs)
@@ -228,7 +228,7 @@ class Attempt:
     async def _agree(self, call: Call) -> Method:
         left_s = self._deadline.seconds()
         try:
-            return cast(Method, await self.log.agree(call, self._deadline))
+            return await self.log.on_route(lambda route: route.agree(call, self._deadline))
         except ProposalTimeoutError:
             self._raise_if_late(left_s)
             raise

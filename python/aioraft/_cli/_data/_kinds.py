@@ -6,10 +6,11 @@ import dataclasses
 import datetime
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from aioraft import objects
 from aioraft.objects import Replicated
+from aioraft.objects._queues._state import JobRecord
 from aioraft.objects._topics._messages import check_context, check_subject
 
 from ._content import Record
@@ -20,10 +21,13 @@ Call: TypeAlias = tuple[str, dict[str, Any]]
 """The name of a command, and its arguments."""
 
 
-class Stored(NamedTuple):
+R = TypeVar("R", bound=Replicated)
+
+
+class Stored(NamedTuple, Generic[R]):
     """An object, as a backup has it."""
 
-    target: Any
+    target: R
     now: float
     """The replicated time of the backup, in seconds."""
     changed_fields: set[str]
@@ -41,7 +45,7 @@ class Kind:
     """The JSON keys of a line. Keys that end with ? are optional."""
     settings_key: str | None = None
     """The only key of a line that has settings of the object, not an item."""
-    records: Callable[[Stored], Iterable[Record]]
+    records: Callable[[Stored[Any]], Iterable[Record]]
     """Returns the lines of an object."""
     problem: Callable[[Record], str | None] = lambda _: None
     """Returns why a line cannot be imported, if it cannot."""
@@ -69,7 +73,7 @@ def _dict_problem(row: Record) -> str | None:
     return None if isinstance(row["key"], str) else "a key of a Dict must be a string: use a Map for other keys"
 
 
-def _dict_records(stored: Stored) -> Iterator[Record]:
+def _dict_records(stored: Stored[objects.Dict[object]]) -> Iterator[Record]:
     target = stored.target
     for key, value in target._items.items():
         ttl: Record = {"ttl": stored.remaining_s(target._ends[key])} if key in target._ends else {}
@@ -78,12 +82,12 @@ def _dict_records(stored: Stored) -> Iterator[Record]:
         yield {"key": key, "value": value, **ttl}
 
 
-def _list_records(stored: Stored) -> Iterator[Record]:
+def _list_records(stored: Stored[objects.List[object]]) -> Iterator[Record]:
     target = stored.target
     return ({"value": target._items[target._first + index]} for index in range(len(target._items)))
 
 
-def _queue_records(stored: Stored) -> Iterator[Record]:
+def _queue_records(stored: Stored[objects.Queue[object]]) -> Iterator[Record]:
     """Return the items of a queue. Items that a worker has leased are included, since they are not done yet."""
     target = stored.target
     target._job_records._attach(target._home, target._schema().tables["_job_records"])  # gives its rows their type
@@ -107,8 +111,8 @@ def _queue_records(stored: Stored) -> Iterator[Record]:
         yield {"limits": {"maxsize": target._maxsize, "attempts": target._attempts_max}}
 
 
-def _job_of(record: Any) -> Record:
-    job = {"id": record.id, "ordering_key": record.ordering_key, "keep": record.keep_s} if record.id else {}
+def _job_of(record: JobRecord) -> Record:
+    job: Record = {"id": record.id, "ordering_key": record.ordering_key, "keep": record.keep_s} if record.id else {}
     if record.error is not None:
         job["error"] = record.error
     if record.ended_at is not None:
@@ -125,7 +129,7 @@ def _queue_put(row: Record) -> Call:
     return "_put_exported" if row.keys() & {"attempts", "failed"} else "put", arguments
 
 
-def _topic_records(stored: Stored) -> Iterator[Record]:
+def _topic_records(stored: Stored[objects.Topic[object]]) -> Iterator[Record]:
     for (subject, context, _), value in stored.target._items.values():
         yield {"value": value, "subject": subject, **({"context": context} if context else {})}
 

@@ -14,7 +14,7 @@ from ..._codec._migrations import TypeChanged
 from ..._errors import ConfigError
 from ..._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Mend, Registration
 from ..._wire._notes import Note
-from ...objects._classes._replicated import Replicated, schema_of
+from ...objects._classes._replicated import Replicated, schema_of, tables_of
 from ...objects._declarations import declaration_of, held_class, is_plain
 from .._former.unswitched import shared_decoded
 from ._accepted import AcceptedBuilds
@@ -27,7 +27,7 @@ __all__ = ["Catalog", "has_rows"]
 
 
 def has_rows(target: Replicated) -> bool:
-    return any(getattr(target, table) for table in target._schema().tables)
+    return any(tables_of(target).values())
 
 
 class Catalog:

@@ -65,9 +65,11 @@ class Judge(Protocol):
 
 
 class Lookup:
-    def __init__(self, catalog: Catalog, methods: Methods) -> None:
+    def __init__(
+        self, catalog: Catalog, methods: Methods, wrap_query: Callable[[Replicated, str, Signature], Signature]
+    ) -> None:
         """`methods` are those of this build's classes, which run for the objects outside of the catalog."""
-        self._catalog, self._methods = catalog, methods
+        self._catalog, self._methods, self._wrap_query = catalog, methods, wrap_query
         self._introduced: dict[tuple[str, int], Declaration] = {}
         """The shapes of this node's clients. One enters the log only when its client writes."""
         self._commands: dict[bytes, Method] = {}
@@ -76,7 +78,6 @@ class Lookup:
         self.relatives: Iterable[Lineage] = ()
         """The lineages of this node's other groups."""
         self._judge: Judge | None = None
-        self.wrap_query: Callable[[Replicated, str, Signature], Signature] = lambda target, query, signature: signature
 
     def attach(self, judge: Judge, relatives: Iterable[Lineage]) -> None:
         self._judge, self.relatives = judge, relatives
@@ -274,7 +275,7 @@ class Lookup:
             is_lasting = view is not None and len(view.lineage.links) == len(held.lineage.links)
         if signature is None:
             raise unknown_method_error(target, query)
-        signature = self.wrap_query(target, query, signature)
+        signature = self._wrap_query(target, query, signature)
         if is_lasting:
             self._queries[name, query, generation] = target, signature
         return target, signature

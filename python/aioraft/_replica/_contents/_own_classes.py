@@ -18,7 +18,7 @@ from ..._codec._shapes import Shape, load, shape_of
 from ..._codec._translation import WHOLE, Misfit
 from ..._codec._values import builtin, decoder, encoder, raw
 from ..._errors import ConfigError, UnreadableValueError
-from ...objects._classes._replicated import Replicated
+from ...objects._classes._replicated import Replicated, tables_of
 from ...objects._classes._signature import Signature
 from ...objects._classes._stored_types import types_of
 from ...objects._declarations import declaration_of, key_hint, overridden_helpers, value_hint
@@ -95,7 +95,7 @@ def hand_over(name: str, held: Held, heir: Replicated | None) -> None:
                 raise TypeChanged(f"a stored value of {name!r} cannot be read: {problem}") from None
     for table in held.tables:
         _keep_unknown_fields(held, heir, table, tables[table])
-    for _ in heir._prepare_load({it: getattr(heir, it) for it in heir._schema().tables} | tables, has_new_types=True):
+    for _ in heir._prepare_load(tables_of(heir) | tables, has_new_types=True):
         pass
     for table in tables:
         getattr(heir, table)._take_staged()

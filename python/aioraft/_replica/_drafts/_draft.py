@@ -27,7 +27,7 @@ class Draft:
     """A second object of the same class, without waiters and watchers. Use it as `with draft.at(entry) as it`."""
 
     def __init__(self, target: Replicated) -> None:
-        self._target: Any = target
+        self._target = target
         schema = target._schema()
         self._base = ready_made_base(target.__class__)
         self._home = Unattached()

@@ -14,7 +14,7 @@ from ..._codec._values import builtin, decoder, raw
 from ..._errors import ConfigError, safe_repr
 from ..._wire._contents import InGroup, ListedJobs, ListedObject, Page, Row
 from ..._wire._questions import Browse
-from ...objects._classes._replicated import Replicated, Schema, schema_of
+from ...objects._classes._replicated import Replicated, Schema, schema_of, tables_of
 from ...objects._collections._ready_made import List, Map
 from ...objects._declarations import key_hint, ready_made_base, value_hint
 from ...objects._queues._jobs import JobStatus
@@ -35,7 +35,7 @@ _FIELDS: Final = "(fields)"
 def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObject:
     """Its time does not depend on the size of the object."""
     schema = target._schema()
-    sizes = [getattr(target, table)._size()[1] for table in schema.tables]
+    sizes = [it._size()[1] for it in tables_of(target).values()]
     entries = sum(len(getattr(target, table)) for table in _tables(schema).values())
     fields: list[Any] = [getattr(target, field, None) for field in _fields(schema)]
     entries += sum(len(it) if it.__class__ in (list, dict, set) else 1 for it in fields)

@@ -15,6 +15,7 @@ from ..._runtime import runtime
 from ..._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Plan, Registration
 from ..._wire._entries import NOTE, OBJECT
 from ..._wire._notes import Note
+from ...objects._classes._replicated import tables_of
 from .._builds._known_commands import KnownCommands
 from .._contents._fields import write_fields
 from .._site import CopySite
@@ -151,7 +152,7 @@ class Orders:
     def _digest(self, name: str) -> int:
         """Unlike the usual comparison, this counts every byte."""
         target = self._catalog.targets[name]
-        tables = [getattr(target, table)._rows.digest() for table in target._schema().tables]
+        tables = [it._rows.digest() for it in tables_of(target).values()]
         return zlib.crc32(repr((tables, write_fields(target))).encode())
 
     async def _propose(self, data: bytes, kind: int) -> None:

@@ -140,7 +140,9 @@ class _GuardedCall:
         log, (target, command, args, kwargs), (_, holding, fingerprint, _) = self.log, self.call, self.guards
         if holding is not None:
             claim_of(holding, log.id)
-        method = log.current().agreed(target, command) or await log.agree(self.call, self.deadline)
+        method = log.current().agreed(target, command) or await log.on_route(
+            lambda route: route.agree(self.call, self.deadline)
+        )
         guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, fingerprint)
         receipt = await log.send(Compound(method.signature.what, guarded, [method]), self.deadline.seconds(), holding)
         if isinstance(receipt, str):

@@ -64,6 +64,7 @@ __all__ = [
     "members_of",
     "query_caller",
     "schema_of",
+    "tables_of",
 ]
 
 
@@ -670,6 +671,10 @@ def _has_default(cls: type, name: str) -> bool:
 @functools.cache
 def schema_of(kind: Any) -> Schema:
     return Schema(kind)
+
+
+def tables_of(target: Replicated) -> dict[str, Table[Any, Any]]:
+    return {name: getattr(target, name) for name in target._schema().tables}
 
 
 def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]:

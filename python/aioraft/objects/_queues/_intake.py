@@ -8,11 +8,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from typing import Final
+from typing import Final, cast
 
 from ..._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
 from ..._runtime import runtime
 from ..._wire._catalog import STAMP_MIN
+from .._classes._replicated import Replicated
 from .._watching._waiting import Limit
 from ._calls import QueueCalls
 from ._jobs import Job
@@ -140,7 +141,7 @@ class Intake:
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)
         backlog, self._backlog = self._backlog, 0
-        stamp = log_of(self._queue).current().generation(self._queue)
+        stamp = log_of(self._queue).current().generation(cast(Replicated, self._queue))
         if stamp >= STAMP_MIN or self._is_kept:
             try:
                 return await self._take_from_catalog(self.avoided, count, stamp)

@@ -12,7 +12,7 @@ import enum
 from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, MutableMapping
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 from ..._core import Core
 from ..._errors import NodeClosedError, UnreadableValueError
@@ -105,8 +105,7 @@ def current(owner: Awaited) -> Awaited:
     log, route = owner._home.log, owner._home.route
     if log is None or route is None or not log.can_move or (route.is_remote and route.is_open):
         return owner
-    found: Awaited = log.current().own(owner)
-    return found
+    return cast(Awaited, log.current().own(owner))
 
 
 def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:
