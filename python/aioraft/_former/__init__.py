@@ -6,5 +6,6 @@ Release c65567d6 has format 5, and a25c7c7c format 6. What needs a replica's cla
 |---|---|
 | `modules`, `errors` | the names of their modules; the forms of their errors |
 | `snapshots`, `notes` | completes their snapshots, and keeps them from misreading ours; what their notes lack |
+| `classes` | completes the types that they describe; the shorter arguments of their queries |
 | `digests` | keeps the digests of a state comparable with theirs |
 """

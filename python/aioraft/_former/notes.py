@@ -4,15 +4,26 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Any, Final
 
-__all__ = ["ANY_DEFAULTS", "digest_of_commands", "lists_class"]
+__all__ = ["ANY_DEFAULTS", "digest_of_commands", "lists_class", "todays_note"]
 
 ANY_DEFAULTS: Final = -1
 """Stands for the digest of a build's defaults, which format 6 does not record."""
 
 _LATER_COMMANDS: Final = {"Dict": ("increment", "delete_prefix", "replace"), "Queue": ("_put_exported", "_take_as")}
 """The first release lacks these. The state of its objects is the same."""
+
+
+def todays_note(note: dict[str, Any]) -> dict[str, Any]:
+    """Add what its release has not recorded."""
+    types, stamps = note.get("types", {}), note.get("stamps", {})
+    return note | {
+        "types": {name: types.get(name) for name in note["knows"]},
+        "stamps": stamps,
+        "defaults": dict.fromkeys(stamps, ANY_DEFAULTS) | note.get("defaults", {}),
+        "knows_catalog": "stamps" in note,
+    }
 
 
 def digest_of_commands(commands: Iterable[str]) -> int:

@@ -474,17 +474,17 @@ class Objects(StateMachine[Any]):
             note = self._known_commands.receive(entry.data)
         except TypeChanged as error:
             raise ObjectsMismatch(str(error)) from None
-        if "state" in note:
-            return self.copies.receive(entry, note["node"], note["state"], self._digests_for_comparison)
+        if note.state is not None:
+            return self.copies.receive(entry, note.node, note.state, self._digests_for_comparison)
         if self.catalog.is_in_use:
             self.catalog.noted_at = entry.index
         if (agreement := self.agreement) is None or self.orders is None:
             return
-        if note["asks"]:
-            agreement.answer(note["node"])
+        if note.asks:
+            agreement.answer(note.node)
         self.orders.receive(note)
         registrar = agreement.registrar
-        if note.get("run") == agreement.run and (not registrar.has_caught_up or registrar.has_failed_trial):
+        if note.run == agreement.run and (not registrar.has_caught_up or registrar.has_failed_trial):
             if not registrar.has_caught_up:
                 registrar.on_own_note()
             if (refusal := registrar.verdict()) is not None:

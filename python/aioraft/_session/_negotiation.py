@@ -91,7 +91,7 @@ class Negotiation:
                     method.drops_offsets, known[method] = method.may_use_offsets, []
                     break
                 known[method] = builtin(answer)
-                has_former = any(not stored_types(it).has_all_arguments for it, _ in known[method])
+                has_former = any(stored_types(it).is_former for it, _ in known[method])
                 method.drops_offsets = method.may_use_offsets and has_former
                 self._checked_until = 0.0 if has_former else self._time() + _CHECKED_S
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypedDict
+from typing import Any, NamedTuple, TypeAlias
 
 from .._codec._hints import msgspec
+from .._former.notes import todays_note
 
 __all__ = ["DigestReport", "Note", "Versions", "decode_note"]
 
@@ -13,8 +15,9 @@ Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""
 
 
-class _FirstNote(TypedDict):
-    """What every release expects in a note."""
+@dataclasses.dataclass(frozen=True, slots=True)
+class Note:
+    """It is encoded as a map. Every release expects the first four keys."""
 
     node: int
     knows: Versions
@@ -22,32 +25,31 @@ class _FirstNote(TypedDict):
     """The initial fields of its objects."""
     asks: bool
     """Whether the other nodes should repeat their notes."""
-
-
-class Note(_FirstNote, total=False):
-    types: Mapping[str, Any]
+    types: dict[str, bytes | None]
     """The described types of its objects."""
-    gone: Sequence[int]
-    """Former members, whose types no longer count."""
     stamps: dict[str, tuple[int, int]]
-    """The stamp and the number of migrations of each object that the catalog can hold. Former releases lack this."""
+    """The stamp and the number of migrations of each object that the catalog can hold."""
     defaults: dict[str, int]
-    """A digest of the defaults of each of those. Format 6 lacks this."""
-    limits: dict[str, tuple[int, ...]]
+    """A digest of the defaults of each of those."""
+    knows_catalog: bool
+    """Whether its release has stamps. This is not encoded."""
+    limits: dict[str, tuple[int, ...]] = dataclasses.field(default_factory=dict[str, tuple[int, ...]])
     """The `Limits` of its caches and topics."""
-    run: int
+    gone: Sequence[int] = ()
+    """Former members, whose types no longer count."""
+    run: int | None = None
     """Tells this note from those of the node's earlier runs."""
-    compares: int
+    compares: int | None = None
     """A random number, which asks each member for `copy` before a switch."""
-    copy: tuple[int, dict[str, tuple[int, int]]]
+    copy: tuple[int, dict[str, tuple[int, int]]] | None = None
     """That number, and for each object that would be switched, its stamp and a digest of its content."""
-    lossless: list[str]
+    lossless: Sequence[str] = ()
     """Beside `copy`: the objects that keep no fields beside their rows, which a switch would erase. Since format 7."""
-    heeds_uses: bool
+    heeds_uses: bool = False
     """Whether the node refuses a new class that lacks something in use. Since format 7."""
-    watches: str
+    watches: str | None = None
     """The name of a `Dict` whose changes every replica records from now on."""
-    state: bytes
+    state: bytes | None = None
     """A `DigestReport`, as JSON."""
 
 
@@ -59,5 +61,5 @@ class DigestReport(NamedTuple):
 
 
 def decode_note(data: bytes) -> Note:
-    note: Note = msgspec().msgpack.decode(data, type=Note)
+    note: Note = msgspec().convert(todays_note(msgspec().msgpack.decode(data)), Note)
     return note

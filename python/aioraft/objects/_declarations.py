@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from .._codec._descent import describe, fingerprint, shape_in
 from .._codec._hints import fill_in, parameters
-from .._codec._keys import builtin_hint, has_members, is_holdable
+from .._codec._keys import builtin_hint, is_holdable
 from .._codec._shapes import Shape, dump, load, shape_of
 from .._codec._values import builtin, encoder, raw
 from .._wire._catalog import STAMP_MIN, Declaration
@@ -27,10 +27,11 @@ __all__ = [
     "held_class",
     "is_plain",
     "key_hint",
+    "overridden",
     "overridden_helpers",
+    "own_queries",
     "ready_made_base",
     "value_hint",
-    "was_always_plain",
 ]
 
 _CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set, Topic)}
@@ -66,7 +67,7 @@ def declaration_of(schema: Schema) -> Declaration | None:
     return Declaration(base.__name__, keys, STAMP_MIN | int.from_bytes(digest) & ~1, values, generation)
 
 
-def _own_queries(schema: Schema) -> set[str]:
+def own_queries(schema: Schema) -> set[str]:
     inherited = members_of(ready_made_base(schema.cls))
     return {name for name in schema.queries if schema.members[name] is not inherited.get(name)}
 
@@ -74,11 +75,11 @@ def _own_queries(schema: Schema) -> set[str]:
 def _types_of_own_queries(schema: Schema) -> list[Shape]:
     """Return the parts of their arguments and results, apart from those of the object's values."""
     of_values = {it.name for it in shape_of(value_hint(schema)).walk()}
-    hints = [hint for it in map(schema.queries.__getitem__, _own_queries(schema)) for hint in (it.arguments, it.hint)]
+    hints = [hint for it in map(schema.queries.__getitem__, own_queries(schema)) for hint in (it.arguments, it.hint)]
     return [it for hint in hints for it in shape_of(hint).walk() if it.name not in of_values]
 
 
-def _overridden(schema: Schema) -> list[str]:
+def overridden(schema: Schema) -> list[str]:
     inherited, own = members_of(ready_made_base(schema.cls)), members_of(schema.cls)
     return [
         name for name, it in inherited.items() if callable(it) and not name.startswith("__") and own[name] is not it
@@ -90,7 +91,7 @@ def overridden_helpers(schema: Schema) -> dict[str, Callable[..., Any]]:
     """Return the ready-made class's own forms of the overridden methods through which entries change the state."""
     if (base := ready_made_base(schema.cls)) is None:
         return {}
-    found = {name: getattr(base, name) for name in _overridden(schema) if name.startswith("_") or name == "wake"}
+    found = {name: getattr(base, name) for name in overridden(schema) if name.startswith("_") or name == "wake"}
     return {name: it for name, it in found.items() if not hasattr(it, "made_by")}
 
 
@@ -104,15 +105,7 @@ def is_plain(schema: Schema) -> bool:
         (schema.state, schema.commands.keys()) == (own.state, own.commands.keys())
         and schema.queries.keys() >= own.queries.keys()
         and types_of(schema).version == 1
-        and not any(it.startswith("_") or it in own.commands or hasattr(Replicated, it) for it in _overridden(schema))
-    )
-
-
-@functools.cache
-def was_always_plain(schema: Schema) -> bool:
-    """Whether a class is plain in format 6 too. Others have `Originals` even in a log without a catalog."""
-    return is_plain(schema) and not (
-        _own_queries(schema) or _overridden(schema) or has_members(shape_of(key_hint(schema)))
+        and not any(it.startswith("_") or it in own.commands or hasattr(Replicated, it) for it in overridden(schema))
     )
 
 

@@ -56,10 +56,10 @@ class KnownCommands:
         """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
         theirs. `gone` are former members, whose types no longer count.
         """
-        fields, types = self.initial_fields.fields, self.types.announced
-        note = Note(node=node, knows=self._own, new=fields, asks=asks, types=types, gone=gone, heeds_uses=True)
+        note: dict[str, object] = {"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks}
+        note |= {"types": self.types.announced, "gone": gone, "heeds_uses": True}
         if self.catalog.own_limits:
-            note["limits"] = {**self.catalog.own_limits}
+            note["limits"] = self.catalog.own_limits
         note["defaults"] = {name: digest_of_defaults(it) for name, it in self.catalog.plain.items()}
         return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
 
@@ -67,21 +67,20 @@ class KnownCommands:
         """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
         note lists the commands too, because older builds expect them in every note.
         """
-        return encoder()(Note(node=node, knows=self._own, new={}, asks=False, state=report))
+        return encoder()({"node": node, "knows": self._own, "new": {}, "asks": False, "state": report})
 
     def receive(self, data: bytes) -> Note:
         """Store a note's commands and types."""
         note = decode_note(data)
-        if self.nodes.get(note["node"]) != note["knows"]:
-            self.nodes[note["node"]] = note["knows"]
+        if self.nodes.get(note.node) != note.knows:
+            self.nodes[note.node] = note.knows
             self.agreed.clear()
-        described = {name: note.get("types", {}).get(name) for name in note["knows"]}
-        if "state" not in note and self.types.receive(note["node"], described, note.get("gone", ())):
+        if note.state is None and self.types.receive(note.node, note.types, note.gone):
             self.agreed.clear()
-        self.initial_fields.receive(note["new"], described)
+        self.initial_fields.receive(note.new, note.types)
         if self.catalog.receive(note):
             self.agreed.clear()
-        if "watches" in note and (changes := changes_of(self.catalog.targets.get(note["watches"]))) is not None:
+        if note.watches is not None and (changes := changes_of(self.catalog.targets.get(note.watches))) is not None:
             changes.share()
         return note
 

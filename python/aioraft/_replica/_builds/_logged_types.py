@@ -43,7 +43,7 @@ def later_builds(builds: Builds, node: int, own: Described) -> list[Described]:
     all the same, it must stop: its copy would lack a field, also after its upgrade (rule E5).
     """
     later = [*builds][[*builds].index(own) + 1 :] if node in builds.get(own, ()) else []
-    return [it for it in later if stored_types(it).has_all_arguments]  # former releases do not wait
+    return [it for it in later if not stored_types(it).is_former]  # former releases do not wait
 
 
 class LoggedTypes:
@@ -137,7 +137,7 @@ class LoggedTypes:
     def of_former_release(self, name: str) -> list[int]:
         """Return the nodes that run an object with a former release of aioraft."""
         builds = self._builds.get(name, {}).items()
-        return [node for it, nodes in builds if not stored_types(it).has_all_arguments for node in nodes]
+        return [node for it, nodes in builds if stored_types(it).is_former for node in nodes]
 
     def takes_other_values(self, method: Method, members: Container[int]) -> bool:
         """Whether each call of `method` needs a look at its `loss`."""

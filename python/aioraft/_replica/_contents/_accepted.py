@@ -59,9 +59,9 @@ class AcceptedBuilds:
         return others or [stamp for it, stamp in running.items() if it == node]
 
     def receive(self, note: Note) -> None:
-        for name, (stamp, _) in note.get("stamps", {}).items():
-            digest = note.get("defaults", {}).get(name, ANY_DEFAULTS)
-            self._claims.setdefault(name, {})[note["node"]] = stamp, digest
+        for name, (stamp, _) in note.stamps.items():
+            digest = note.defaults[name]
+            self._claims.setdefault(name, {})[note.node] = stamp, digest
             if digest == ANY_DEFAULTS:
                 self._digests.setdefault(name, {})[stamp] = [ANY_DEFAULTS]
             self._settle(name)

@@ -106,19 +106,19 @@ class Catalog:
 
     def receive(self, note: Note) -> bool:
         """Return whether its node runs another build than before."""
-        if "state" in note:
+        if note.state is not None:
             return False
-        before = self.stamps.get(note["node"])
-        self.is_new &= "stamps" in note
-        stamps = self.stamps[note["node"]] = note.get("stamps", {})
+        before = self.stamps.get(note.node)
+        self.is_new &= note.knows_catalog
+        stamps = self.stamps[note.node] = note.stamps
         self.accepted.receive(note)
-        self.limits.pop(note["node"], None)
-        if limits := note.get("limits", {}):
-            self.limits[note["node"]] = limits
+        self.limits.pop(note.node, None)
+        if limits := note.limits:
+            self.limits[note.node] = limits
         for name, held in self.held.items():
-            if name in note["knows"]:
+            if name in note.knows:
                 held.set_limits(held.limits.widened(limits.get(name, NO_LIMITS)))
-                held.add_member(self.stamp_on(note["node"], name))
+                held.add_member(self.stamp_on(note.node, name))
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)

@@ -33,12 +33,12 @@ class Uses:
 
     def receive(self, note: Note, held: Mapping[str, Held], plain_before: Container[str] | None) -> None:
         """`plain_before` is from the same node's previous note, if there is one."""
-        for name, commands in note["knows"].items():
+        for name, commands in note.knows.items():
             found = name, digest_of_commands(commands)
-            if not note.get("heeds_uses"):
-                if name not in note.get("stamps", ()):
+            if not note.heeds_uses:
+                if name not in note.stamps:
                     self._former.add(found)
-            elif name not in note.get("stamps", ()):
+            elif name not in note.stamps:
                 if found in self._former or not _uses_of(held.get(name)):
                     self._accepted.add(found)
             elif plain_before is not None and name not in plain_before:

@@ -2,18 +2,29 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Mapping
 
+from ..._codec._keys import has_members
+from ..._codec._shapes import shape_of
 from ..._core import Core
 from ...objects._classes._replicated import Replicated, Schema
-from ...objects._declarations import was_always_plain
+from ...objects._declarations import is_plain, key_hint, overridden, own_queries
 
 __all__ = ["UnswitchedLogs", "keeps_originals", "shared_decoded"]
 
 
+@functools.cache
+def _was_always_plain(schema: Schema) -> bool:
+    """Whether a class is plain in format 6 too. Others have `Originals` even in a log without a catalog."""
+    return is_plain(schema) and not (
+        own_queries(schema) or overridden(schema) or has_members(shape_of(key_hint(schema)))
+    )
+
+
 def keeps_originals(schema: Schema, *, has_catalog: bool) -> bool:
     """False for a ready-made object in the log of a former release, whose dropped fields never return."""
-    return has_catalog or not was_always_plain(schema)
+    return has_catalog or not _was_always_plain(schema)
 
 
 def shared_decoded(declared: Mapping[str, Replicated]) -> set[str]:
@@ -22,7 +33,7 @@ def shared_decoded(declared: Mapping[str, Replicated]) -> set[str]:
     return {
         name
         for name, it in declared.items()
-        if id(it) in referred and hasattr(it, "_value_tables") and not was_always_plain(it._schema())
+        if id(it) in referred and hasattr(it, "_value_tables") and not _was_always_plain(it._schema())
     }
 
 

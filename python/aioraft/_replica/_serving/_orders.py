@@ -107,8 +107,7 @@ class Orders:
             names = [
                 name
                 for name in strays()
-                if all(name in it.get("lossless", ()) for it in answers)
-                and len({_copy_in(it)[name] for it in answers}) == 1
+                if all(name in it.lossless for it in answers) and len({_copy_in(it)[name] for it in answers}) == 1
             ]
             for entry in self._entries_for(names) if names else ():
                 await self._propose(entry, OBJECT)
@@ -140,12 +139,12 @@ class Orders:
 
     def receive(self, note: Note) -> None:
         """Called inside `apply`."""
-        if "copy" in note and note["copy"][0] in self._copies:
-            self._copies[note["copy"][0]][note["node"]] = note
-        if "compares" in note:
+        if note.copy is not None and note.copy[0] in self._copies:
+            self._copies[note.copy[0]][note.node] = note
+        if note.compares is not None:
             copy = {name: (self._catalog.plain[name].stamp, self._digest(name)) for name in self._catalog.unswitched}
             lossless = [name for name in copy if not originals_of(self._catalog.targets[name])]
-            more = {"copy": (note["compares"], copy), "lossless": lossless}
+            more = {"copy": (note.compares, copy), "lossless": lossless}
             answer = self._known.note(self._site.id, asks=False, more=more)
             self._site.unawaited(lambda: self._site.core.propose(answer, _ANSWER_S, NOTE))
 
@@ -161,7 +160,7 @@ class Orders:
 
 
 def _copy_in(answer: Note) -> dict[str, tuple[int, int]]:
-    return answer["copy"][1] if "copy" in answer else {}
+    return {} if answer.copy is None else answer.copy[1]
 
 
 def _absence_error(nodes: Iterable[int]) -> NotCommittedError:

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, TypeAlias, cast
 
 from ..._codec._conversion import Conversion, first_version_of, migrate, newer_version_message
 from ..._codec._determinism import vouched_in
@@ -16,6 +16,7 @@ from ..._codec._shapes import Shape, dump, load, shape_of
 from ..._codec._stored_fields import Showing
 from ..._codec._traits import add_traits, reused_keys, traits_in
 from ..._codec._values import builtin, decoder, encoder
+from ..._former.classes import infer_arguments, todays_types
 from .._tables._originals import drops_fields
 
 if TYPE_CHECKING:
@@ -35,8 +36,6 @@ __all__ = [
 
 Described: TypeAlias = bytes | None
 """The encoded `ObjectTypes` of some build. None if its release of aioraft stores no types."""
-
-_WITHOUT_TYPES: Final[dict[str, Any]] = {"generation": 0, "version": 1, "shapes": [{}, {}, {}]}
 
 
 class ObjectTypes:
@@ -88,16 +87,16 @@ class StoredTypes:
     """The `ObjectTypes` of any build, as that has described them."""
 
     def __init__(self, described: Described) -> None:
-        stored: Any = _WITHOUT_TYPES if described is None else decoder(Any)(described)
+        stored = todays_types(described)
         seen: list[Shape] = []
         sections = [{name: load(dumped, seen) for name, dumped in section.items()} for section in stored["shapes"]]
-        no_traits = [dict[str, Any]()] * len(sections)
-        for section, traits in zip(sections, stored.get("traits", no_traits), strict=True):
+        for section, traits in zip(sections, stored["traits"], strict=True):
             for name, shape in section.items():
                 add_traits(shape, traits.get(name, {}))
-        self.state, self.keys, self.named_arguments, *others = sections
-        self.arguments = self.named_arguments | (others[0] if others else {})
-        self.has_all_arguments = bool(others)
+        self.state, self.keys, self.named_arguments, others = sections
+        self.arguments = self.named_arguments | others
+        self.is_former: bool = stored["is_former"]
+        """Whether its release has described neither traits nor the arguments of builtin types."""
         self.generation: int = stored["generation"]
         self.version: int = stored["version"]
         self.vouched: dict[str, list[str]] = stored.get("vouched", {})
@@ -142,13 +141,13 @@ class Upgrade:
         stored = self._stored = stored_types(described)
         self.is_same = stored.form == stored_types(own.described).form or (described is None and own.generation == 0)
         self._state, self._keys, self._arguments = stored.state, stored.keys, stored.named_arguments
-        self.is_of_former_release = not stored.has_all_arguments
+        self.is_of_former_release = stored.is_former
         self.version = stored.version
         """The version of the object's own class in that build."""
         self.migrates_object = self.version < own.version
         self.tables = list(own.keys if described is None else self._keys)
         self._conversions: dict[tuple[str, bool], Conversion] = {}
-        self._declared: dict[str, Shape | None] = dict(stored.arguments)
+        self._declared = dict(stored.arguments)
         self._differences: dict[str, bool] = {}
 
     @functools.cached_property
@@ -228,20 +227,12 @@ class Upgrade:
 
     def declared_arguments(self, name: str) -> Shape | None:
         """Return the shape that the command `name`, such as "put/1", takes in that build; None if it is not known."""
-        if name not in self._declared:
-            self._declared[name] = None if self._stored.has_all_arguments or self.is_same else self._infer(name)
-        return self._declared[name]
-
-    def _infer(self, name: str) -> Shape:
-        """A former release has not stored builtin arguments. Assume that they have changed as the state has."""
-        pairs = [(own, self._state.get(field, own)) for field, own in self._own.state.items()]
-        pairs += [(own, self._keys.get(table, own)) for table, own in self._own.keys.items()]
-        pairs += [it for own, old in pairs for it in zip(own.parts.values(), old.parts.values(), strict=False)]
-        before = {str(own): old for own, old in pairs if dump(own, {}) != dump(old, {})}
-        inferred = load(dump(self._own.arguments[name], {}), [])
-        for shape in [it for it in inferred.walk() if it.kind != "union"]:
-            shape.parts = {key: before.get(str(part), part) for key, part in shape.parts.items()}
-        return inferred
+        if name not in self._declared and self._stored.is_former and not self.is_same:
+            own = self._own
+            self._declared[name] = infer_arguments(
+                own.arguments[name], (own.state, self._state), (own.keys, self._keys)
+            )
+        return self._declared.get(name)
 
     def takes_other_values(self, name: str) -> bool:
         """Whether that build declares the arguments of the command `name` otherwise than this one."""
@@ -250,7 +241,7 @@ class Upgrade:
             self._differences[name] = (theirs is not None and own is not None) and (
                 dump(theirs, {}) != dump(own, {})
                 or (
-                    self._stored.has_all_arguments
+                    not self._stored.is_former
                     and [it.traits for it in theirs.walk()] != [it.traits for it in own.walk()]
                 )
             )

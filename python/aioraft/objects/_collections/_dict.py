@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpa
 from ..._codec._validation import looks_up
 from ..._config import Duration
 from ..._errors import ConfigError, safe_repr
+from ..._former.classes import first_had
 from ..._runtime import runtime
 from ..._wire._catalog import NEEDS_CATALOG, NO_LIMITS, Limits
 from ..._wire._expiry import Date, ttl_from_wire
@@ -24,7 +25,7 @@ from ._caller_steps import compares, computes, removes
 from ._collection import Collection
 from ._deadlines import Deadlines
 from ._numbers import Numbers
-from ._value_signature import V, first_had
+from ._value_signature import V
 
 __all__ = ["Caretaker", "Dict"]
 

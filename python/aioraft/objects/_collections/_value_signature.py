@@ -21,6 +21,7 @@ from ..._codec._translation import WHOLE, Misfit
 from ..._codec._validation import Role, roles_of
 from ..._codec._values import PLAIN, argument_writer, builtin, decoder, encoder, raw
 from ..._errors import Outcome, UnreadableValueError
+from ..._former.classes import with_short_calls
 from ..._wire._transactions import decoder_of
 from .._classes._growth import check_decodable
 from .._classes._raised import check_raises
@@ -29,7 +30,7 @@ from .._tables._kept import unreadable_error
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 
-__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "fills", "first_had", "has_values"]
+__all__ = ["ENVELOPE", "Envelope", "K", "V", "ValueSignature", "each_value", "fills", "has_values"]
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -73,16 +74,6 @@ def has_values(hint: Any) -> bool:
     return hint is V or V in getattr(hint, "__parameters__", ())
 
 
-def first_had(count: int) -> Callable[[F], F]:
-    """Mark a query of which former releases know only this many arguments. Calls leave out the others if they can."""
-
-    def mark(function: F) -> F:
-        vars(function)["_former_count"] = count
-        return function
-
-    return mark
-
-
 def fills(name: str, make: Callable[[], object], *, is_result: bool = False) -> Callable[[F], F]:
     """Mark a command whose caller replaces the default of an argument by `make()`, which replicas could not call.
 
@@ -109,7 +100,9 @@ class ValueSignature(Signature):
         self.ttl_at = [*self.hints].index("ttl") if "ttl" in self.hints else None
         self.seconds_at = [at for at, name in enumerate(self.hints) if hints[name] is float]
         if (count := getattr(function, "_former_count", None)) is not None:
-            self._allow_only(count)
+            later = tuple(self.defaults[name] for name in [*self.hints][count:])
+            self._validate_and_write, decode = with_short_calls(count, later, self._validate_and_write, self.decode)
+            self.decode = self.check = self._check_written = decode
         shape = shape_of(self.value)
         roles: list[Role | None] = [roles_of(function).get(name) for name in self.hints]
         self.expected_at = next((at for at in self.takes_values if roles[at] in ("expected", "key")), None)
@@ -148,22 +141,6 @@ class ValueSignature(Signature):
     def split_result(self) -> Callable[[bytes], Any]:
         """As `read`, and leaves the values encoded."""
         return decoder(self._encoded_hints["return"])
-
-    def _allow_only(self, count: int) -> None:
-        write, decode = self._validate_and_write, self.decode
-        short, long = bytes([0x90 + count]), bytes([0x90 + self.count])  # the headers of the arrays
-        defaults = tuple([self.defaults[name] for name in [*self.hints][count:]])
-        rest = encoder()(defaults)[1:]
-
-        def shorten(args: Any) -> bytes:
-            data = write(args)
-            return short + data[1 : -len(rest)] if args[count:] == defaults and data.endswith(rest) else data
-
-        def complete(data: bytes) -> Sequence[Any]:
-            return decode(long + data[1:] + rest if data[:1] == short else data)
-
-        self._validate_and_write = shorten
-        self.decode = self.check = self._check_written = complete
 
     def _written_again(self, data: bytes) -> bytes:
         check_decodable(data, self.what)
