@@ -31,7 +31,7 @@ extension module `_core`. A folder imports only those below it, and its `__init_
 | `_former`, `_codec` | what only former releases need; the encoding of values |
 | `_runtime`, `_system` | clocks, randomness, threads and the event loop; what differs between systems |
 | `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
-| `_field_docs` | shows the docstrings of fields in `help` |
+| `_field_docs`, `_usage` | the docstrings of fields in `help`; warnings at the line of the application |
 
 Importing this package loads only the extension module and `_importing`, which loads `_public` when the first public
 name is used. `_public` has all public names.

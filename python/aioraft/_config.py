@@ -10,11 +10,11 @@ import math
 import os
 import re
 import sys
-import warnings
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
+from ._usage import warn_of_usage
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -24,7 +24,6 @@ __all__ = [
     "Duration",
     "Timeout",
     "as_seconds",
-    "caller_stacklevel",
     "canonical_host",
     "check_cluster",
     "check_data_dir",
@@ -572,14 +571,12 @@ def warn_if_home(what: str, path: str) -> None:
     """Warn if `path` begins with `~`, which a shell would have replaced by the home directory."""
     expanded = os.path.expanduser(path)
     if expanded != path:
-        warnings.warn(
+        warn_of_usage(
             f"{what} = {safe_repr(path)} begins with a folder called {path.split('/', 1)[0]!r}: write {expanded} if "
             "the home directory was meant",
-            stacklevel=caller_stacklevel(),
+            UserWarning,
         )
 
-
-_PACKAGE_DIR: Final = os.path.dirname(os.path.abspath(__file__)) + os.sep
 
 # Multiples of 500, such as 1000, 2500 and 30000, are common in milliseconds and rare in seconds, except for whole
 # hours.
@@ -611,15 +608,4 @@ def warn_if_milliseconds(what: str, given: Duration, *, most: float | None = Non
         _meant_seconds.add(seconds)
     elif looks_like_ms and seconds not in _meant_seconds:
         means = f"{what} = {seconds:.9g} means {seconds:.9g} seconds"
-        warnings.warn(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", stacklevel=caller_stacklevel())
-
-
-def caller_stacklevel() -> int:
-    """Return the `stacklevel` with which `warnings.warn` names the first caller outside of aioraft."""
-    level, frame = 0, sys._getframe(1)
-    while frame.f_back is not None and (
-        frame.f_code.co_filename.startswith(_PACKAGE_DIR)
-        or frame.f_code.co_filename == "<string>"  # a dataclass' __init__
-    ):
-        level, frame = level + 1, frame.f_back
-    return level + 1
+        warn_of_usage(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", UserWarning)

@@ -12,7 +12,7 @@ from .._errors import ReadTimeoutError, ReentrantCallError
 from .._log._log import Log
 from .._log._route import Call
 from .._runtime._pacing import Deadline, pause_after_failures
-from .._runtime._usage import warn_of_usage
+from .._usage import warn_of_usage
 from .._wire._transactions import READS_MAX, WHOLE, Read
 from ..objects._classes._replicated import Replicated
 from ..objects._declarations import ready_made_base

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from .._config import DEFAULT_TIMEOUT, Timeout
-from .._runtime._usage import warn_of_usage
+from .._usage import warn_of_usage
 
 __all__ = ["check_options"]
 

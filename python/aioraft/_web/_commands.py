@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import hmac
 import json
-import warnings
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
 from .._cluster._calls import Calls
 from .._cluster._changes import AddLearner, Change, Demote, Promote, Remove, UpdateMember
 from .._cluster._node import Node
-from .._config import caller_stacklevel
 from .._errors import (
     ConfigError,
     MembershipError,
@@ -23,6 +21,7 @@ from .._errors import (
     TransferError,
     safe_repr,
 )
+from .._usage import warn_of_usage
 from ._contents import read_rows, retry_job
 from ._messages import BODY_MAX, IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 
@@ -147,8 +146,8 @@ def strip_token(what: str, token: str) -> str:
     newline.
     """
     if token.strip() != token:
-        warnings.warn(
+        warn_of_usage(
             f"{what} begins or ends with white space, which no client can send: that space is ignored",
-            stacklevel=caller_stacklevel(),
+            UserWarning,
         )
     return token.strip()

@@ -34,7 +34,7 @@ from .._runtime import runtime
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import act_for
 from .._runtime._tracing import tracing
-from .._runtime._usage import WAITING_THREAD
+from .._usage import WAITING_THREAD
 from ..coordination import Grant
 from ..objects._classes._appearance import as_plain_method
 from ..objects._tables._scan import Scan

@@ -12,7 +12,7 @@ from ..._codec._hints import fill_in, hints_of, parameters, style_of
 from ..._codec._round_trip import CONTAINERS, Change, change_of
 from ..._codec._shapes import shape_of
 from ..._codec._validation import roles_of
-from ..._runtime._usage import warn_of_usage
+from ..._usage import warn_of_usage
 from ._signature import Signature
 
 __all__ = ["FirstPuts"]

@@ -1,4 +1,4 @@
-"""Issues a `UsageWarning` at the line of the application that has made the call."""
+"""Issues a warning at the line of the application that has made the call."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import Final
 
-from .._errors import UsageWarning
+from ._errors import UsageWarning
 
 __all__ = ["WAITING_THREAD", "warn_of_usage"]
 
@@ -18,12 +18,12 @@ WAITING_THREAD: Final[ContextVar[int]] = ContextVar("aioraft: waiting thread", d
 _CARRIERS: Final = frozenset({"aioraft", "asyncio", "contextlib", "threading"})
 
 
-def warn_of_usage(message: str) -> None:
+def warn_of_usage(message: str, category: type[Warning] = UsageWarning) -> None:
     """Raises the warning if a filter makes it an error, so call this before anything is sent or changed."""
     here = sys._getframe(1)
     frame = _outside(here) or _outside(sys._current_frames().get(WAITING_THREAD.get())) or here
     module, registry = frame.f_globals.get("__name__", ""), frame.f_globals.setdefault("__warningregistry__", {})
-    warnings.warn_explicit(message, UsageWarning, frame.f_code.co_filename, frame.f_lineno, module, registry)
+    warnings.warn_explicit(message, category, frame.f_code.co_filename, frame.f_lineno, module, registry)
 
 
 def _outside(frame: FrameType | None) -> FrameType | None:
