@@ -36,6 +36,7 @@ __all__ = [
     "is_loopback",
     "is_short_text",
     "is_utf8",
+    "is_whole",
     "parse_address",
     "parse_ip",
     "resolve_timeout",
@@ -264,11 +265,15 @@ def _check_seconds_field(
     object.__setattr__(config, field, as_seconds(value))
 
 
+def is_whole(value: object, least: int, most: int = 2**63 - 1) -> TypeGuard[int]:
+    return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
+
+
 def _check_int_field(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
     value: Any = getattr(config, field)
     if value is None and optional:
         return
-    if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
+    if not is_whole(value, least, most):
         raise ConfigError(
             f"Config.{field} = {safe_repr(value)}: it must be a whole number{' of bytes' if 'bytes' in field else ''} "
             f"from {least} to {most}{', or None' if optional else ''}"
@@ -428,7 +433,7 @@ def check_reachable(what: str, address: object, *, least_port: int = 1) -> tuple
 
 
 def check_id(what: str, value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= _MAX_ID:
+    if not is_whole(value, 1, _MAX_ID):
         hint = (
             f"; {value!r} is a string: give the number {value}"
             if isinstance(value, str) and _ID_PATTERN.match(value)

@@ -41,7 +41,7 @@ from __future__ import annotations
 import enum
 import re
 import types
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from ._importing import publish_errors
@@ -115,6 +115,10 @@ def describe_type(value: object) -> str:
     """Return the type of `value`, such as "an int", for errors that must not show commands or state."""
     name = type(value).__name__
     return f"{'an' if name[:1].lower() in 'aeiou' else 'a'} {name}"
+
+
+def name_nodes(ids: Iterable[int]) -> str:
+    return " and ".join(f"node {it}" for it in ids)
 
 
 def format_bytes(count: int) -> str:

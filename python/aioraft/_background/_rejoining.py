@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
-from .._runtime._pacing import UNREACHABLE_INDEX
+from .._runtime._pacing import UNREACHABLE_INDEX, failure_of
 
 if TYPE_CHECKING:
     from .._core import Core
@@ -76,7 +76,7 @@ class Rejoining:
             await asyncio.wait([self._task])
 
     def _on_end(self, ended: asyncio.Future[None]) -> None:
-        if not ended.cancelled() and ended.exception() is not None:
+        if failure_of(ended) is not None:
             self._begin_if_removed()
 
     def _begin_if_removed(self) -> None:

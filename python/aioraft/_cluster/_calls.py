@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
 from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
 
-from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, resolve_timeout
+from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
 from .._core import Core
 from .._errors import (
     ConfigError,
@@ -504,7 +504,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         iteration ends.
         """
         self._log.running_core()
-        if after is not None and (not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64):
+        if after is not None and not is_whole(after, 0, 2**64 - 1):
             raise ConfigError(
                 f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
             )

@@ -13,7 +13,7 @@ from .._config import Config, Duration, check_cluster, check_socket_path, check_
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
 from .._log._claims import check_seconds
 from .._log._route import Route
-from .._runtime._pacing import paced_calls
+from .._runtime._pacing import ignore_failure, paced_calls
 from .._session._session import Session
 from .._wire._metrics import Metrics
 from ..objects._classes._replicated import Replicated
@@ -142,7 +142,7 @@ class Client(Calls[Any]):
         """
         core = self._session.make_core(self._addresses, self._cluster, keeps_host=keeps_host)
         started = core.start()
-        started.add_done_callback(lambda done: done.cancelled() or done.exception())
+        ignore_failure(started)
         self._session.attach()
         return started
 

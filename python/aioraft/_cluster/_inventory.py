@@ -6,7 +6,6 @@ It reads each copy as it is. So it needs no majority, sends no message, and wake
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import re
 import zlib
 from typing import Final
@@ -15,6 +14,8 @@ from .._replica._objects import Objects
 from .._replica._replica import Replica
 from .._replica._serving._browsing import describe_object
 from .._runtime import runtime
+from .._runtime._other_loops import post_soon
+from .._runtime._pacing import ignore_failure
 from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
 from ..coordination._last_ticks import last_and_next
 from ._groups import NodeGroups
@@ -57,8 +58,7 @@ class Inventory:
         """Have `latest` replaced, unless it is new. Any thread may call this."""
         is_new = self.latest is not None and _is_recent(self.latest, _NEW_S)
         if self._loop is not None and not is_new:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._begin)
+            post_soon(self._loop, self._begin)
 
     def answer(self, ticket: int) -> Contents | int:
         """See `ListContents`."""
@@ -71,7 +71,7 @@ class Inventory:
         if self._task is None or self._task.done():
             self._begun += 1
             self._task = asyncio.create_task(self._list())
-            self._task.add_done_callback(lambda it: it.cancelled() or it.exception())
+            ignore_failure(self._task)
         return self._task
 
     async def _list(self) -> Contents:

@@ -20,7 +20,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, cast
 
-from .._config import Config, canonical_host, check_reachable, is_loopback, is_short_text, parse_address
+from .._config import Config, canonical_host, check_reachable, is_loopback, is_short_text, is_whole, parse_address
 from .._core import AdminClient, Core, listeners, recorded
 from .._errors import ConfigError, RaftError, safe_repr
 from .._log._leadership import wait_until_leader_known
@@ -487,7 +487,7 @@ def check_seeds(
             )
     if only_joins:
         return Seeds(name, listed, 0, advertise or _address_of_this_host(listed[0], listen), cluster, config)
-    if not isinstance(expect, int) or isinstance(expect, bool) or not 1 <= expect <= len(listed):
+    if not is_whole(expect, 1, len(listed)):
         raise ConfigError(
             f"bootstrap_expect = {safe_repr(expect)}: it must say how many of the seeds form the cluster, from 1 to "
             f"{len(listed)}, the same on every node; 3 is usual"

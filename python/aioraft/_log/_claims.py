@@ -34,7 +34,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from .._config import as_seconds
+from .._config import as_seconds, is_whole
 from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
 from .._errors import (
     AppliedWithoutResultError,
@@ -823,7 +823,7 @@ def check_note(note: Any) -> str:
 
 
 def check_permits(permits: Any) -> int:
-    if not isinstance(permits, int) or isinstance(permits, bool) or not 1 <= permits < 2**32:
+    if not is_whole(permits, 1, 2**32 - 1):
         raise ConfigError(f"permits = {safe_repr(permits)}: it must be a whole number, 1 or more")
     return permits
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from .._config import Timeout
 from .._core import Core
 from .._errors import FatalError, RaftError
-from .._runtime._pacing import UNREACHABLE_INDEX, Deadline
+from .._runtime._pacing import UNREACHABLE_INDEX, Deadline, failure_of, has_succeeded
 from ._log import Log
 from ._route import Call, Route
 
@@ -118,7 +118,7 @@ class MovingLog(Log):
         former.outdate()
 
     def _on_copy_ended(self, ended: asyncio.Future[None]) -> None:
-        if not ended.cancelled() and isinstance(ended.exception(), FatalError):
+        if isinstance(failure_of(ended), FatalError):
             self.on_change()
 
     def _wait_for_catch_up(self, copy: Route) -> None:
@@ -127,14 +127,14 @@ class MovingLog(Log):
         def adopt(barrier: asyncio.Future[int]) -> None:
             if self._arriving is copy:
                 self._arriving = None
-            has_caught_up = not barrier.cancelled() and barrier.exception() is None
+            has_caught_up = has_succeeded(barrier)
             if has_caught_up and self._staying_copy() is copy:
                 self.on_change()  # lets go of a former copy
                 self._adopt(copy)
 
         def ask_once_led(change: asyncio.Future[None] | None = None) -> None:
             """An earlier barrier would wake the group before its turn to send the copy (rule G3)."""
-            if change is not None and (change.cancelled() or change.exception() is not None):
+            if change is not None and not has_succeeded(change):
                 if self._arriving is copy:  # it has ended
                     self._arriving = None
                 return

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from .._codec._values import encoder
+from .._runtime._other_loops import post_soon
 from .._runtime._pacing import paced_call
 from .._wire._outcomes import DeclinedError, await_query, digest_of
 from .._wire._questions import Wait
@@ -109,5 +110,4 @@ class _Sent:
 def _cancel_soon(find_core: Callable[[], Core | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
     """Any thread may call this, as the garbage collector does."""
     if (core := find_core()) is not None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(core.cancel_wait, number)
+        post_soon(loop, core.cancel_wait, number)

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
 
 from .._runtime import runtime
-from .._runtime._pacing import Deadline
+from .._runtime._pacing import Deadline, ignore_failure
 from ._fences import LogId
 from ._route import Compound, Plain, Request, Route, not_sent_error
 
@@ -79,7 +79,7 @@ class Start:
 
         if log not in self._reads or self._reads[log].done():
             self._reads[log] = task = asyncio.create_task(read(), context=contextvars.Context())
-            task.add_done_callback(lambda it: it.cancelled() or it.exception())  # the iteration may be gone
+            ignore_failure(task)  # the iteration may be gone
         return self._reads[log]
 
     def _note(self, log: Log, position: Any) -> None:

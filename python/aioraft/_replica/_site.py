@@ -13,6 +13,7 @@ from .._config import Config
 from .._core import Core
 from .._errors import RaftError
 from .._memory import Budget
+from .._runtime._pacing import ignore_failure
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status, from_core
 from ._contents._trials import Trials
@@ -57,7 +58,7 @@ class CopySite:
 
         def run() -> None:
             with contextlib.suppress(RaftError):
-                begin().add_done_callback(lambda it: it.cancelled() or it.exception())
+                ignore_failure(begin())
 
         asyncio.get_running_loop().call_soon(run)
 

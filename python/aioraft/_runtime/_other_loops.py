@@ -8,10 +8,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Generic, TypeVar
 
 from .._errors import NodeClosedError
-from ._pacing import wait_uninterrupted
+from ._pacing import failure_of, wait_uninterrupted
 from ._process import runtime
 
-__all__ = ["on_loop", "post", "run_on_thread"]
+__all__ = ["on_loop", "post", "post_soon", "run_on_thread"]
 
 T = TypeVar("T")
 
@@ -24,8 +24,13 @@ def post(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args
     if loop is asyncio._get_running_loop():
         function(*args)
     else:
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(function, *args)
+        post_soon(loop, function, *args)
+
+
+def post_soon(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args: object) -> None:
+    """Call `function` in a later turn of `loop`, unless that is closed. Any thread may call this."""
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(function, *args)
 
 
 async def on_loop(loop: asyncio.AbstractEventLoop | None, coroutine: Coroutine[Any, Any, T]) -> T:
@@ -75,8 +80,7 @@ class _Call(Generic[T]):
         self._task.add_done_callback(self._end)
 
     def _end(self, task: asyncio.Task[T]) -> None:
-        if not task.cancelled():
-            task.exception()  # the caller may be gone
+        failure_of(task)  # the caller may be gone
         post(self.ended.get_loop(), self.ended.set_result, None)
         self._on_end()
 

@@ -31,6 +31,9 @@ __all__ = [
     "JobQueue",
     "act_for",
     "acted_for",
+    "failure_of",
+    "has_succeeded",
+    "ignore_failure",
     "paced_call",
     "paced_calls",
     "paced_iterator",
@@ -374,6 +377,20 @@ class Deadline:
         return None if self.timeout is None else max(0.0, self.timeout - (self.loop.time() - self._began))
 
 
+def failure_of(done: asyncio.Future[Any]) -> BaseException | None:
+    """Return the exception of a future; None if it was cancelled. asyncio then no longer logs it as never retrieved."""
+    return None if done.cancelled() else done.exception()
+
+
+def has_succeeded(done: asyncio.Future[Any]) -> bool:
+    return not done.cancelled() and done.exception() is None
+
+
+def ignore_failure(future: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging the exception of a future that may never be awaited."""
+    future.add_done_callback(failure_of)
+
+
 async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
     """Wait until `future` is done, even if this task is cancelled meanwhile; then re-raise any cancellation."""
     cancelled: asyncio.CancelledError | None = None
@@ -382,7 +399,6 @@ async def wait_uninterrupted(future: asyncio.Future[None]) -> None:
             await asyncio.wait([future])
         except asyncio.CancelledError as error:
             cancelled = error
-    if not future.cancelled():
-        future.exception()  # retrieved, so that asyncio does not report it
+    failure_of(future)  # retrieved, so that asyncio does not report it
     if cancelled is not None:
         raise cancelled

@@ -11,7 +11,7 @@ from typing import Any, Final
 from .._codec._values import encoder
 from .._core import Core
 from .._errors import ConfigError, RaftError, ReadTimeoutError
-from .._runtime._pacing import Deadline, paced_call
+from .._runtime._pacing import Deadline, failure_of, paced_call
 from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
 from .._wire._questions import AdmitEntries, TryEntries, encode_question
@@ -119,7 +119,7 @@ class AdmissionBatcher:
 
 
 def _resolve_callers(callers: list[asyncio.Future[bool]], answer: asyncio.Future[Any]) -> None:
-    error = None if answer.cancelled() else answer.exception()
+    error = failure_of(answer)
     admits_all = not answer.cancelled() and error is None and answer.result()[1] == encoder()(True)
     for caller in callers:
         if caller.cancelled():

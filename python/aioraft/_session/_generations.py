@@ -16,7 +16,7 @@ from .._codec._defaults import has_defaults
 from .._codec._values import raw
 from .._errors import ConfigError, RemoteError
 from .._runtime import runtime
-from .._runtime._pacing import Deadline
+from .._runtime._pacing import Deadline, ignore_failure
 from .._wire._catalog import NAME_BYTES_MAX, STAMP_MIN, UNCHECKED
 from .._wire._questions import OTHER_GENERATION, Introduce
 from ..objects._classes._replicated import Replicated, Schema
@@ -91,7 +91,7 @@ class Generations:
         if (now := runtime.monotonic()) >= self._review_at:
             self._review_at = now + _REVIEW_S
             self._reviewing = asyncio.create_task(self._review())
-            self._reviewing.add_done_callback(lambda it: it.cancelled() or it.exception())  # calls report the outage
+            ignore_failure(self._reviewing)  # calls report the outage
 
     async def _review(self) -> None:
         for key, own in [*self._doubted.items()]:

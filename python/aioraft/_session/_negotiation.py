@@ -14,7 +14,7 @@ from .._core import Core
 from .._errors import ConfigError, NotCommittedError, ReadTimeoutError
 from .._former.errors import from_node
 from .._log._route import CHECK_AGAIN_S, before_sending, not_sent_error
-from .._runtime._pacing import Deadline
+from .._runtime._pacing import Deadline, ignore_failure
 from .._wire._catalog import STAMP_MIN
 from .._wire._entries import OBJECT
 from .._wire._questions import (
@@ -27,6 +27,7 @@ from .._wire._questions import (
     TryEntries,
     encode_question,
 )
+from .._wire._status import NO_LEADER
 from .._wire._transactions import decoder_of
 from ..objects._classes._builds import describe_unknown_version, why_not_held
 from ..objects._classes._methods import Method
@@ -100,7 +101,7 @@ class Negotiation:
         if self._time() >= self._next_reports.get(method, 0.0):
             self._next_reports[method] = self._time() + CHECK_AGAIN_S
             asked = self._core.query(encode_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S)
-            asked.add_done_callback(lambda it: it.cancelled() or it.exception())
+            ignore_failure(asked)
 
     async def _wait_for_admission(
         self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
@@ -153,7 +154,7 @@ class Negotiation:
 
     def _explain_wait(self, version: int, lacking: list[int]) -> str:
         if self._core.leadership[2] is None:
-            return "there was no leader: is a majority of the members running, and can they reach each other?"
+            return NO_LEADER
         return (
             describe_unknown_version(version, lacking)
             if lacking

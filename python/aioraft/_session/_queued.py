@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any
 
+from .._runtime._pacing import ignore_failure
+
 __all__ = ["Queued"]
 
 
@@ -19,15 +21,14 @@ class Queued:
     def hold_for(self, key: Hashable, ask: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Begin a question, unless one with this key is open. Its error is dropped: the commands get their own."""
 
-        def end(question: asyncio.Task[None]) -> None:
-            if not question.cancelled():
-                question.exception()
+        def end(_: object) -> None:
             del self._questions[key]
             self._release()
 
         if key not in self._questions:
             self._questions[key] = asyncio.create_task(ask())
             self._questions[key].add_done_callback(end)
+            ignore_failure(self._questions[key])
             self.is_holding = True
 
     async def wait(self) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from .._background._loops import Loops
 from .._background._supervisor import Handler
-from .._config import Duration
+from .._config import Duration, is_whole
 from .._errors import ConfigError, safe_repr
 from .._log._claims import DEFAULT_TTL, LISTED_MAX, LockHolder, check_name, check_seconds, check_ttl
 from .._log._log import Log
@@ -263,7 +263,7 @@ class CoordinationCalls:
         Raises `ConfigError`, `ReadTimeoutError` if a client is connected to no node for `Config.read_timeout`,
         `NodeClosedError`, `FatalError`.
         """
-        if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
+        if not is_whole(limit, 1, 1_000_000):
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
         return await self._log.holders(None, limit)
 

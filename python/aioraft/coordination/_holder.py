@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from typing import Any
 
-from .._runtime._pacing import Body
+from .._runtime._pacing import Body, ignore_failure
 from .._runtime._reaching import SyncCalls, post_to
 from ._lock import Grant, Lock
 
@@ -25,7 +25,7 @@ class Holder:
         self._lost: asyncio.Future[str] = self._loop.create_future()
         self._has_left = asyncio.Event()  # belongs to the node's loop
         self._task = asyncio.create_task(node._await(self._hold, connects=True))
-        self._task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        ignore_failure(self._task)
 
     async def enter(self) -> Grant:
         ends: list[asyncio.Future[Any]] = [self._granted, self._task]

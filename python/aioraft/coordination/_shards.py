@@ -21,6 +21,7 @@ from .._errors import ConfigError, LockLostError, LockTimeoutError, RaftError, s
 from .._log._claims import Claim, LockHolder, Tokens, check_name, check_ttl, holder_from_core
 from .._log._log import Log
 from .._runtime import runtime
+from .._runtime._pacing import failure_of
 from ._joining import joining
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
@@ -184,7 +185,7 @@ class Share:
             following.cancel()
             self._give_up(list(self._tasks))
             await asyncio.wait([following])
-            error = None if following.cancelled() else following.exception()
+            error = failure_of(following)
         if error is not None:
             raise error
 

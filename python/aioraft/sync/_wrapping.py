@@ -32,7 +32,8 @@ from .._errors import NodeClosedError, RaftError, ReentrantCallError
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._inside import DIRECT_CALLS
-from .._runtime._pacing import act_for
+from .._runtime._other_loops import post_soon
+from .._runtime._pacing import act_for, ignore_failure
 from .._runtime._tracing import tracing
 from .._usage import WAITING_THREAD
 from ..coordination import Grant
@@ -132,7 +133,7 @@ class Runner:
         if not self.is_open:
             if self._opening is None:
                 self._opening = asyncio.create_task(self._connect())
-                self._opening.add_done_callback(_retrieve_exception)
+                ignore_failure(self._opening)
             await asyncio.shield(self._opening)  # if one thread is interrupted, the others still wait
 
     async def _connect(self) -> None:
@@ -340,7 +341,7 @@ class _Body:
         entered: asyncio.Future[None] = loop.create_future()
         self._exit_info = loop.create_future()
         self._task = loop.create_task(self._hold(manager, entered, self._exit_info))
-        self._task.add_done_callback(_retrieve_exception)
+        ignore_failure(self._task)
         await entered
 
     async def _hold(
@@ -377,12 +378,6 @@ class _Body:
         if self._task is not None and self._exit_info is not None and not self._exit_info.done():
             self._exit_info.set_result((kind, None, None))
             self._task.cancel()
-
-
-def _retrieve_exception(task: asyncio.Task[Any]) -> None:
-    """Retrieve the exception of a task, so that asyncio does not report it when no call waits for it any more."""
-    if not task.cancelled():
-        task.exception()
 
 
 # Methods
@@ -592,8 +587,7 @@ class LoopThread:
     def post(self, function: Callable[..., object], *args: Any) -> None:
         """Have the loop call `function` soon, if it runs. Does not wait."""
         if self._loop is not None:
-            with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(function, *args)
+            post_soon(self._loop, function, *args)
 
     def close(self) -> None:
         """Close the client or node, then the loop, and wait until its thread ends. May be called again.
@@ -816,8 +810,7 @@ class _AwaitedCall(_PendingCall):
 
     def end(self, result: Any, error: BaseException | None) -> None:
         super().end(result, error)
-        with contextlib.suppress(RuntimeError):  # the task's loop is closed
-            self._loop.call_soon_threadsafe(self.ended.set)
+        post_soon(self._loop, self.ended.set)
 
 
 async def _in_context(enter: Callable[[], object], function: Callable[..., Any], *args: Any) -> Any:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from aioraft._errors import name_nodes
+
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_group
 from .._output import write_result
@@ -31,7 +33,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _describe(group: str, revival: dict[str, Any], *, is_done: bool) -> list[str]:
-    lost = " and ".join(f"node {it}" for it in revival["lost"])
+    lost = name_nodes(revival["lost"])
     last, doubtful = revival["last_index"], revival["last_index"] - revival["commit"]
     lines = [
         f"Group {group!r} {'continues' if is_done else 'would continue'} from the copy on node {revival['node']}.",

@@ -22,6 +22,7 @@ from aioraft._cluster._groups import ClientGroups, Group
 from aioraft._cluster._groups._group import STATE
 from aioraft._codec._json import from_json, to_hashable
 from aioraft._codec._values import encoder
+from aioraft._config import is_whole
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 from aioraft.objects import Objects
 from aioraft.objects._declarations import held_class
@@ -33,7 +34,7 @@ from .._files import LineError, progress
 from .._output import plural, printable
 from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
-from ._kinds import KINDS, Call, is_whole
+from ._kinds import KINDS, Call
 
 __all__ = ["COMMANDS"]
 

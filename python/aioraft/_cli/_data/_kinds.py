@@ -9,13 +9,14 @@ from itertools import groupby
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from aioraft import objects
+from aioraft._config import is_whole
 from aioraft.objects import Replicated
 from aioraft.objects._queues._state import JobRecord
 from aioraft.objects._topics._messages import check_context, check_subject
 
 from ._content import Record
 
-__all__ = ["KINDS", "Call", "Kind", "Stored", "is_whole", "make_served"]
+__all__ = ["KINDS", "Call", "Kind", "Stored", "make_served"]
 
 Call: TypeAlias = tuple[str, dict[str, Any]]
 """The name of a command, and its arguments."""
@@ -59,10 +60,6 @@ class Kind:
     """Whether a second import of a line would add its item once more."""
     served_with: tuple[Any, ...] | None
     """Its type arguments in `aioraft serve`; None if that does not offer it."""
-
-
-def is_whole(value: object, least: int) -> bool:
-    return type(value) is int and least <= value < 2**63
 
 
 def _counter_problem(row: Record) -> str | None:

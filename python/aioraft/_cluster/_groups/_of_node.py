@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from ... import _core
-from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, resolve_timeout
+from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, is_whole, resolve_timeout
 from ..._errors import AppliedWithoutResultError, ConfigError, FatalError, NodeClosedError, ReadTimeoutError, safe_repr
 from ..._log._claims import Leftovers
 from ..._log._route import Route
@@ -358,7 +358,7 @@ class NodeGroups:
             check_text("search", search)
         if order not in ORDERS:
             raise ConfigError(f"order = {safe_repr(order)}: it must be 'name', 'size' or 'rate'")
-        if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= 1_000_000:
+        if not is_whole(limit, 1, 1_000_000):
             raise ConfigError(f"limit = {safe_repr(limit)}: it must be a whole number from 1 to 1000000")
         rows, total = await self.core.table(kind or "", search, order, limit)
         return [group_info_from_core(row, self.first.node.id) for row in rows], total

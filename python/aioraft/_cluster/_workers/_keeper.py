@@ -15,6 +15,7 @@ from typing import Any, Final
 from ..._errors import ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
 from ..._runtime._other_loops import post, run_on_thread
+from ..._runtime._pacing import failure_of
 from ..._session._session import Session
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
@@ -313,5 +314,5 @@ class Keeper:
         self._hosting = self._session.log_here = None
         self._seat.close()
         self._run.close()
-        error = None if task.cancelled() else task.exception()  # as when no thread can be started
+        error = failure_of(task)  # as when no thread can be started
         self._settle(error if isinstance(error, Exception) else None)

@@ -6,10 +6,10 @@ They come from the node's last `Notice`, so a worker that starts while its node 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import Final
 
 from ..._errors import ReadTimeoutError
+from ..._runtime._other_loops import post_soon
 from ..._runtime._pacing import Deadline
 from ..._session._session import Session
 from ..._wire._questions import HasCode, encode_question
@@ -37,8 +37,7 @@ class Roaming:
     def refresh(self) -> None:
         """Any thread may call this."""
         if asyncio._get_running_loop() is not self._loop:
-            with contextlib.suppress(RuntimeError):  # the loop has closed
-                self._loop.call_soon_threadsafe(self.refresh)
+            post_soon(self._loop, self.refresh)
         elif self._session.is_open and (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
             self._build.refresh()
             terms = notice.lineage, notice.peers, encode_question(HasCode(self._build.code))

@@ -23,7 +23,7 @@ from ..._log._route import CHECK_AGAIN_S, before_sending
 from ..._memory import Size
 from ..._runtime import runtime
 from ..._runtime._chores import Chores
-from ..._runtime._pacing import UNREACHABLE_INDEX
+from ..._runtime._pacing import UNREACHABLE_INDEX, failure_of, has_succeeded
 from ..._wire._entries import NOTE
 from ..._wire._levels import level_of
 from ..._wire._status import why_no_leader
@@ -101,7 +101,7 @@ class Agreement:
         self.registrar.report()
         while self.on_end:
             self.on_end.pop()()
-        error = None if applied.cancelled() else applied.exception()
+        error = failure_of(applied)
         for future in list(self._waiting):
             if error is not None and not future.done():
                 future.set_exception(copy.copy(error))
@@ -296,7 +296,7 @@ class Agreement:
 
     def _propose_note_after_election(self, change: asyncio.Future[None] | None = None) -> None:
         """Write the note once there is a leader. A note that waits for a leader would delay the closing of the node."""
-        if change is not None and (change.cancelled() or change.exception() is not None):
+        if change is not None and not has_succeeded(change):
             return  # the node has ended
         self._chores.add(self._propose_note_if_led)
 
@@ -325,6 +325,6 @@ class Agreement:
                 self._pending_note.add_done_callback(self._after_note)
 
     def _after_note(self, note: asyncio.Future[Any]) -> None:
-        is_in_snapshot = not note.cancelled() and isinstance(note.exception(), AppliedWithoutResultError)
+        is_in_snapshot = isinstance(failure_of(note), AppliedWithoutResultError)
         if is_in_snapshot and not self.registrar.has_caught_up:
             self._propose_note_after_election()

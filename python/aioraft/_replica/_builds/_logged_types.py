@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from ..._codec._migrations import TypeChanged
 from ..._codec._values import builtin
+from ..._errors import name_nodes
 from ...objects._classes._builds import describe_loss, losses_of_call
 from ...objects._classes._stored_types import (
     Described,
@@ -121,7 +122,7 @@ class LoggedTypes:
             return None
         refusals = upgrade.arguments(method.command, method.declared_version, is_sure=True).refusals
         reason = upgrade.refusal or next(iter(refusals), None)
-        nodes = " and ".join(f"node {node}" for node in self._builds[method.target._name][builds[0]])
+        nodes = name_nodes(self._builds[method.target._name][builds[0]])
         return None if reason is None else f"the types differ from those of {nodes or 'the log'}: {reason}"
 
     def holders(self, name: str, members: Container[int]) -> Builds:

@@ -13,8 +13,9 @@ from typing import Any, Final, TypeAlias
 
 from ..._codec._lineage import SHAPES_MAX, Lineage
 from ..._codec._values import encoder
-from ..._errors import FatalError, NodeClosedError, ProposalTooLargeError
+from ..._errors import FatalError, NodeClosedError, ProposalTooLargeError, name_nodes
 from ..._runtime import runtime
+from ..._runtime._pacing import failure_of
 from ..._wire._catalog import (
     CATALOG_LEVEL,
     DECLARE,
@@ -218,7 +219,7 @@ class Registrar:
             return None
         if not (signature.view.lineage.is_mended and (former := self._site.nodes_below(MENDS_LEVEL))):
             return None
-        nodes = " and ".join(f"node {it}" for it in former)
+        nodes = name_nodes(former)
         return f"what this build declares about its types needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
 
     # Mended commands (rule R2)
@@ -425,6 +426,6 @@ class Registrar:
                     return [self._propose(head, [it]) for it in content[0]][-1]
                 self._too_large = error
                 return None
-            proposed.add_done_callback(lambda it: (self._proposed.pop(data), it.cancelled() or it.exception()))
+            proposed.add_done_callback(lambda it: (self._proposed.pop(data), failure_of(it)))
             return proposed
         return None

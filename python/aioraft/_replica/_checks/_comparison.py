@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from ..._core import Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._chores import Chores
+from ..._runtime._pacing import has_succeeded, ignore_failure
 from ..._wire._entries import NOTE
 from ..._wire._notes import DigestReport
 from ._doubt import Doubt
@@ -214,7 +215,7 @@ class StateComparison:
         return None
 
     def _request_after(self, election: asyncio.Future[None]) -> None:
-        if not election.cancelled() and election.exception() is None:
+        if has_succeeded(election):
             self.request()
 
     def _peers(self) -> dict[int, bool]:
@@ -292,8 +293,7 @@ class StateComparison:
     def _propose(self, core: Core, index: int, digests: Digests) -> asyncio.Future[Any]:
         report = json.dumps(DigestReport(index, digests), separators=(",", ":")).encode()
         proposed = core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
-        # A failed report does no harm. Retrieve its exception, so that asyncio does not log it.
-        proposed.add_done_callback(lambda sent: sent.cancelled() or sent.exception())
+        ignore_failure(proposed)  # a failed report does no harm
         return proposed
 
     def receive(self, entry: Entry, node: int, report: bytes, digests: Callable[[], Digests]) -> None:
@@ -370,7 +370,7 @@ class StateComparison:
         )
         with contextlib.suppress(NodeClosedError, FatalError):
             self._repair = self._core.repair(node, _REPAIR_TIMEOUT_S)
-            self._repair.add_done_callback(lambda it: it.cancelled() or it.exception())
+            ignore_failure(self._repair)
 
     def describe_part(self, part: str, ours: Sequence[int], theirs: Sequence[int]) -> str:
         """Return the name of the part, with the key of the row if exactly one row of a table differs."""
@@ -412,7 +412,7 @@ def _canonical_text(value: Any, budget: list[int]) -> str | None:
 
 
 # A report is sent in a *note*: the MessagePack entry in which a node lists the commands of its replicated objects (see
-# `objects._caller`). A node without objects sends an empty list. It builds the note from the bytes below, because
+# `_wire._notes`). A node without objects sends an empty list. It builds the note from the bytes below, because
 # every release recognises it by exactly these.
 
 _NOTE_PREFIX: Final = b"\x85\xa4node\xcf"

@@ -94,7 +94,7 @@ class InitialFields:
     def receive(self, logged: Mapping[str, Fields], described: Mapping[str, Described]) -> None:
         """Take the initial values from a node's note, for the fields that no earlier note had.
 
-        A note is the entry in which a node lists the commands that its build knows (see `_caller`).
+        A note is the entry in which a node lists the commands that its build knows (see `_wire._notes`).
 
         No command has used these fields yet: a command waits for the notes of the voters, and a note that lists a
         command also has the fields that the command uses.

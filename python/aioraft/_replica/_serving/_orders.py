@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from ..._codec._values import encoder
-from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError
+from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError, name_nodes
 from ..._runtime import runtime
 from ..._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Plan, Registration
 from ..._wire._entries import NOTE, OBJECT
@@ -171,4 +171,4 @@ def _absence_error(nodes: Iterable[int]) -> NotCommittedError:
 
 
 def _names(nodes: Iterable[int]) -> str:
-    return " and ".join(f"node {node}" for node in sorted(nodes))
+    return name_nodes(sorted(nodes))

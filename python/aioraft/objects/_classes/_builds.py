@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..._codec._losses import Loss, losses
 from ..._codec._values import builtin
+from ..._errors import name_nodes
 from ..._wire._catalog import STAMP_MIN, split_version
 from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
 
@@ -61,7 +62,7 @@ def why_not_held(method: Method, arguments: bytes, builds: Sequence[tuple[Descri
 
 
 def describe_loss(nodes: Iterable[int], loss: Loss) -> str:
-    names = " and ".join(f"node {node}" for node in nodes)
+    names = name_nodes(nodes)
     return (
         f"the build of {names} {loss.problem}: finish the deployment or roll it back, and remove members that are "
         "gone for good"
@@ -72,7 +73,7 @@ def describe_unknown_version(version: int, nodes: list[int]) -> str:
     """Return the part of an error message that says which members run another build."""
     generation, version = split_version(version)
     migrations = ", with the migrations of its types," if generation else ""
-    names = " and ".join(f"node {node_id}" for node_id in nodes)
+    names = name_nodes(nodes)
     if generation >= STAMP_MIN:
         return (
             f"this build, with the migrations of its types, is not known to {names}, according to their last report: "
