@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, Unpack, overload
 
 from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
 from .._core import Core
@@ -45,14 +45,19 @@ from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
 from .._wire._status import Status, from_core, why_no_leader
 from ..coordination._calls import CoordinationCalls
+from ..objects._classes._options import Writes
 from ..objects._classes._replicated import Replicated, check_object_name
 
-__all__ = ["Calls", "ReplicaCalls"]
+__all__ = ["Calls", "ProposeOptions", "ReplicaCalls"]
 
 
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
 R = TypeVar("R")
+
+
+class ProposeOptions(Writes, total=False):
+    key: str | None
 
 
 @paced_calls
@@ -244,35 +249,11 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     # Writing and reading
 
     @overload
-    async def propose(
-        self,
-        data: Data,
-        *,
-        key: str | None = ...,
-        timeout: Timeout = ...,
-        holding: Holding | None = ...,
-        result: None = ...,
-    ) -> R: ...
+    async def propose(self, data: Data, *, result: None = ..., **options: Unpack[ProposeOptions]) -> R: ...
     @overload
-    async def propose(
-        self,
-        data: Data,
-        *,
-        key: str | None = ...,
-        timeout: Timeout = ...,
-        holding: Holding | None = ...,
-        result: type[V],
-    ) -> V: ...
+    async def propose(self, data: Data, *, result: type[V], **options: Unpack[ProposeOptions]) -> V: ...
     @overload
-    async def propose(
-        self,
-        data: Data,
-        *,
-        key: str | None = ...,
-        timeout: Timeout = ...,
-        holding: Holding | None = ...,
-        result: object,
-    ) -> Any: ...
+    async def propose(self, data: Data, *, result: object, **options: Unpack[ProposeOptions]) -> Any: ...
     @paces_itself
     async def propose(
         self,

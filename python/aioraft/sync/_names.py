@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, T
 
 from .. import objects
 from .._cluster import _calls, _client, _groups, _node, _workers
+from .._cluster._calls import ProposeOptions
 from .._cluster._changes import ChangesMembers
 from .._cluster._node import _ById, _ByName, _JoinSettings
 from .._cluster._start import founder_count
@@ -280,35 +281,11 @@ class Calls(ReachedProxy, Generic[R]):
     if TYPE_CHECKING:  # type checkers cannot derive an overloaded method from another
 
         @overload
-        def propose(
-            self,
-            data: Data,
-            *,
-            key: str | None = ...,
-            timeout: Timeout = ...,
-            holding: Holding | None = ...,
-            result: None = ...,
-        ) -> R: ...
+        def propose(self, data: Data, *, result: None = ..., **options: Unpack[ProposeOptions]) -> R: ...
         @overload
-        def propose(
-            self,
-            data: Data,
-            *,
-            key: str | None = ...,
-            timeout: Timeout = ...,
-            holding: Holding | None = ...,
-            result: type[T],
-        ) -> T: ...
+        def propose(self, data: Data, *, result: type[T], **options: Unpack[ProposeOptions]) -> T: ...
         @overload
-        def propose(
-            self,
-            data: Data,
-            *,
-            key: str | None = ...,
-            timeout: Timeout = ...,
-            holding: Holding | None = ...,
-            result: object,
-        ) -> Any: ...
+        def propose(self, data: Data, *, result: object, **options: Unpack[ProposeOptions]) -> Any: ...
         def propose(self, data: Data, **options: Any) -> Any: ...
 
         @overload
@@ -731,7 +708,6 @@ class Node(_ReplicaCalls[R]):
         return cast(Groups[Any], self._run(lambda node: node.groups(kind, factory, replicas=replicas)))
 
     list_groups = blocking(_node.Node[Any].list_groups)
-
     add_learner = blocking(ChangesMembers.add_learner)
     promote = blocking(ChangesMembers.promote)
     demote = blocking(ChangesMembers.demote)
