@@ -7,13 +7,11 @@ import contextlib
 import contextvars
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
+from .._core import Core
 from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
 from .._runtime._pacing import UNREACHABLE_INDEX, failure_of
-
-if TYPE_CHECKING:
-    from .._core import Core
 
 __all__ = ["Rejoining"]
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 from weakref import WeakKeyDictionary
 
-if TYPE_CHECKING:
-    from ._loops import Loops
+from ._loops import Loops
 
 __all__ = ["calendars", "followers", "skipped_ns"]
 

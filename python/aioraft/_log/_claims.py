@@ -32,10 +32,11 @@ import math
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from .._config import as_seconds, is_whole
-from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
+from .._core import ClaimNumbers, Core, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
+from .._core import Claims as Table
 from .._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -54,10 +55,6 @@ from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
 from ._holder_waits import HolderWaits
-
-if TYPE_CHECKING:
-    from .._core import Claims as Table
-    from .._core import Core
 
 __all__ = [
     "CLAIM_ENDED",

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
+from .._background._loops import Loops
+from .._core import Core
 from .._errors import ConfigError, LockLostError, describe_type
-
-if TYPE_CHECKING:
-    from .._background._loops import Loops
-    from .._core import Core
-    from ._claims import Claim
+from ._claims import Claim
 
 __all__ = ["Holding", "LogId", "claim_of", "fence_of"]
 

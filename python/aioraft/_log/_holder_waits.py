@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
-if TYPE_CHECKING:
-    from .._core import Claims, Core
+from .._core import Claims, Core
 
 __all__ = ["HolderWaits"]
 

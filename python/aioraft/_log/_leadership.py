@@ -7,14 +7,12 @@ import contextlib
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
+from .._core import Core
 from .._errors import NodeClosedError, RaftError
 from .._runtime._pacing import Body, paced_calls
 from ._log import Log
-
-if TYPE_CHECKING:
-    from .._core import Core
 
 __all__ = ["Leadership", "LeadershipChanges", "Leading", "Term", "wait_until_leader_known"]
 

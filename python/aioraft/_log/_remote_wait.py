@@ -9,16 +9,14 @@ import asyncio
 import contextlib
 import weakref
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from .._codec._values import encoder
+from .._core import Core
 from .._runtime._other_loops import post_soon
 from .._runtime._pacing import paced_call
 from .._wire._outcomes import DeclinedError, await_query, digest_of
 from .._wire._questions import Wait
-
-if TYPE_CHECKING:
-    from .._core import Core
 
 __all__ = ["RemoteWait"]
 

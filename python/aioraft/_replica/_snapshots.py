@@ -15,14 +15,12 @@ import contextvars
 import io
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from .._core import Capture, Chunks, Core
 from .._errors import describe_type, safe_repr
 from .._runtime import runtime
-
-if TYPE_CHECKING:
-    from .._core import Capture, Chunks, Core
-    from .._state_machine import Chunk, SnapshotData, StateMachine
+from .._state_machine import Chunk, SnapshotData, StateMachine
 
 __all__ = ["OBJECTS_MAGIC", "restore", "take"]
 

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from .._codec._hints import msgspec
+from .._core import Core
 from .._errors import RemoteError
 from .._log._route import before_sending
+from .._runtime._pacing import Deadline
 from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
 from .._wire._questions import LifetimeOfKeys, encode_question
-
-if TYPE_CHECKING:
-    from .._core import Core
-    from .._runtime._pacing import Deadline
 
 __all__ = ["KeyLifetime"]
 

@@ -6,17 +6,15 @@ import asyncio
 import contextlib
 import logging
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from .._config import Duration, as_seconds
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._log._claims import DEFAULT_TTL
 from .._runtime._reaching import SyncCalls, on_loop_of, unwrapped
+from ._calls import CoordinationCalls
 from ._holder import Holder
 from ._lock import Grant, Lock
-
-if TYPE_CHECKING:
-    from ._calls import CoordinationCalls
 
 __all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker"]
 

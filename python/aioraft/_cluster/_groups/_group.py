@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 
 from ..._errors import (
     ConfigError,
@@ -14,12 +14,10 @@ from ..._log._log import Log
 from ..._replica._objects import Objects
 from ..._replica._replica import Replica
 from ..._state_machine import StateMachine, _overrides, claim, is_claimed
+from ..._wire._members import MemberInfo
 from ..._wire._metrics import LockMetrics
 from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls, ReplicaCalls
-
-if TYPE_CHECKING:
-    from ..._wire._members import MemberInfo
 
 __all__ = ["STATE", "Group", "check_state", "display_name", "machine_of", "make_state"]
 

@@ -7,13 +7,14 @@ import contextlib
 import functools
 import logging
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from ... import _core
 from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, is_utf8, is_whole, resolve_timeout
 from ..._errors import AppliedWithoutResultError, ConfigError, FatalError, NodeClosedError, ReadTimeoutError, safe_repr
 from ..._log._claims import Leftovers
 from ..._log._route import Route
+from ..._replica._checks._replay import ReplayCheck
 from ..._replica._replica import Placement, Replica
 from ..._runtime._pacing import JobQueue, paced_calls
 from ..._state_machine import StateMachine
@@ -26,9 +27,6 @@ from ._group import Group, display_name, machine_of, make_state
 from ._handle import Handle
 from ._remote import Connections, RemoteGroup, close_all
 from ._table import check_group_id, outcome_timeout, remove_group
-
-if TYPE_CHECKING:
-    from ..._replica._checks._replay import ReplayCheck
 
 __all__ = ["Groups", "NodeGroups", "check_kind"]
 

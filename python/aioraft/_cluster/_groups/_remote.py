@@ -7,9 +7,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Generic, Never, TypeVar
+from typing import Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
 
+from ..._core import Core
 from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._former.errors import says_copy_stopped
 from ..._replica._objects import Objects
@@ -20,9 +21,6 @@ from ..._wire._questions import WhyStopped
 from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls
 from ._group import STATE, Group, check_state, display_name, make_state
-
-if TYPE_CHECKING:
-    from ..._core import Core
 
 __all__ = ["Connections", "RemoteGroup", "close_all"]
 

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import copy
 from collections.abc import Callable, Container
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..._errors import (
     AppliedWithoutResultError,
@@ -29,6 +29,7 @@ from ..._wire._levels import level_of
 from ..._wire._status import why_no_leader
 from ...objects._classes._builds import describe_unknown_version
 from ...objects._classes._methods import Method
+from ...objects._classes._replicated import Replicated
 from .._contents._lookup import Lookup
 from .._gate import Gate
 from .._shared_watches import WatchAnnouncer
@@ -37,9 +38,6 @@ from ._known_commands import KnownCommands
 from ._logged_types import Builds
 from ._registrar import Registrar
 from ._waiting_commands import WaitingCommands
-
-if TYPE_CHECKING:
-    from ...objects._classes._replicated import Replicated
 
 __all__ = ["Agreement"]
 

@@ -9,12 +9,14 @@ deployment stops the nodes that got it, and the others continue.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from ..._codec._migrations import TypeChanged
 from ..._codec._values import builtin
 from ..._errors import name_nodes
 from ...objects._classes._builds import describe_loss, losses_of_call
+from ...objects._classes._methods import Method
+from ...objects._classes._replicated import Replicated
 from ...objects._classes._stored_types import (
     Described,
     can_follow,
@@ -25,10 +27,6 @@ from ...objects._classes._stored_types import (
     upgrade_of,
 )
 from .._former.unswitched import keeps_originals
-
-if TYPE_CHECKING:
-    from ...objects._classes._methods import Method
-    from ...objects._classes._replicated import Replicated
 
 __all__ = ["Builds", "LoggedTypes", "later_builds"]
 

@@ -17,9 +17,9 @@ import struct
 import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from ..._core import Entry
+from ..._core import Core, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._chores import Chores
 from ..._runtime._pacing import has_succeeded, ignore_failure
@@ -27,9 +27,6 @@ from ..._wire._entries import NOTE
 from ..._wire._notes import DigestReport
 from ._doubt import Doubt
 from ._quiet import Quiet
-
-if TYPE_CHECKING:
-    from ..._core import Core, Entry
 
 __all__ = ["Digests", "StateComparison", "decode_report", "encode_report", "value_digest"]
 

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import copy
 import heapq
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ..._core import Entry, ReadyItems
 from ...objects._classes._replicated import Replicated, Unattached
 from ...objects._collections._ready_made import List
 from ...objects._declarations import ready_made_base
 from ...objects._queues._queue import Queue
 from ._overlay import Overlay
-
-if TYPE_CHECKING:
-    from ..._core import Entry, ReadyItems
-    from ._past import Moment
+from ._past import Moment
 
 __all__ = ["Draft", "NoSuchStateError"]
 

@@ -12,7 +12,7 @@ import contextlib
 import functools
 from collections import defaultdict
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..._codec._values import encoder
 from ..._errors import ConfigError, ProposalTooLargeError, RaftError
@@ -40,13 +40,11 @@ from ..._wire._transactions import (
 from ...objects._classes._builds import has_unknown_fields
 from ...objects._classes._growth import check_decodable
 from ...objects._classes._methods import Method
+from .._builds._agreement import Agreement
 from .._contents._lookup import Lookup, unknown_method_error
 from .._drafts._draft import NoSuchStateError
 from .._gate import NO_ROOM_YET
-
-if TYPE_CHECKING:
-    from .._builds._agreement import Agreement
-    from .._transactions._ledger import Ledger, Step
+from .._transactions._ledger import Ledger, Step
 
 __all__ = ["Admission", "known_versions"]
 

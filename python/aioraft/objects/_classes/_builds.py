@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..._codec._losses import Loss, losses
 from ..._codec._values import builtin
 from ..._errors import name_nodes
 from ..._wire._catalog import STAMP_MIN, split_version
+from ._methods import Method
 from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
-
-if TYPE_CHECKING:
-    from ._methods import Method
 
 __all__ = ["describe_loss", "describe_unknown_version", "has_unknown_fields", "losses_of_call", "why_not_held"]
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import dataclasses
 import inspect
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..._codec._weights import Surplus, no_surplus, surplus_of
 from ..._core import weigh_msgpack
 from ..._memory import ROW_BYTES, Need, check_spare
-
-if TYPE_CHECKING:
-    from .._tables._table import Table
+from .._tables._table import Table
 
 __all__ = [
     "ENTRY_COPIES",

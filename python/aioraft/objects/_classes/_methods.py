@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ..._codec._offsets import ZONED, encode_in_utc
 from ..._codec._shapes import shape_of
@@ -13,13 +13,9 @@ from ..._wire._headers import command_header
 from ..._wire._levels import is_mended
 from ..._wire._notes import Versions
 from ._growth import SHORT_BYTES, growth_of
+from ._replicated import Replicated
+from ._signature import Signature
 from ._stored_types import types_of
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from ._replicated import Replicated
-    from ._signature import Signature
 
 __all__ = ["Method", "Methods"]
 

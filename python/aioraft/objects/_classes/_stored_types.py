@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import Any, TypeAlias, cast
 
 from ..._codec._conversion import Conversion, first_version_of, migrate, newer_version_message
 from ..._codec._determinism import vouched_in
@@ -18,9 +18,7 @@ from ..._codec._traits import add_traits, reused_keys, traits_in
 from ..._codec._values import builtin, decoder, encoder
 from ..._former.classes import infer_arguments, todays_types
 from .._tables._originals import drops_fields
-
-if TYPE_CHECKING:
-    from ._replicated import Schema
+from ._replicated import Schema
 
 __all__ = [
     "Described",

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain, takewhile
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from ..._core import Entry
 from ..._wire._transactions import KEY_CHARS_MAX
-
-if TYPE_CHECKING:
-    from ..._core import Entry
 
 __all__ = ["History", "Recent", "shortened"]
 
