@@ -16,34 +16,6 @@ from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, Typ
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
 from ._usage import warn_of_usage
 
-__all__ = [
-    "DEFAULT_TIMEOUT",
-    "TLS",
-    "Config",
-    "DefaultTimeout",
-    "Duration",
-    "Timeout",
-    "as_seconds",
-    "canonical_host",
-    "check_cluster",
-    "check_data_dir",
-    "check_id",
-    "check_members",
-    "check_reachable",
-    "check_socket_path",
-    "check_text",
-    "check_timeout",
-    "is_loopback",
-    "is_short_text",
-    "is_utf8",
-    "is_whole",
-    "parse_address",
-    "parse_ip",
-    "resolve_timeout",
-    "warn_if_home",
-    "warn_if_milliseconds",
-]
-
 T = TypeVar("T")
 
 _KIB = 1024

@@ -9,8 +9,6 @@ import itertools
 import textwrap
 from collections.abc import Iterable
 
-__all__ = ["explain_fields", "field_docs"]
-
 
 def field_docs(kind: type) -> dict[str, str]:
     """Return the docstring of each field, as one line. Empty if the source is not installed, as in a frozen program."""

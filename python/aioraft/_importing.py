@@ -9,7 +9,6 @@ TYPE_CHECKING = False  # type checkers treat it as True, and `typing` need not b
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-__all__ = ["lazy_exports", "publish_errors"]
 
 # Let Ctrl-C end the command `aioraft` without a traceback even while its modules are imported. With `python -m
 # aioraft`, `sys.argv[0]` is still "-m" during these imports, so only `sys.orig_argv` identifies the command.

@@ -15,22 +15,6 @@ from ._errors import ConfigError, FatalError, safe_repr
 if TYPE_CHECKING:
     from ._core import Entry
 
-__all__ = [
-    "LOCAL_ERRORS",
-    "Chunk",
-    "SnapshotData",
-    "StateMachine",
-    "already_claimed_error",
-    "check_factory",
-    "check_state_machine",
-    "claim",
-    "has_batch",
-    "has_make_durable",
-    "has_snapshot",
-    "is_claimed",
-    "is_durable",
-    "read_durable_applied",
-]
 
 R = TypeVar("R")
 

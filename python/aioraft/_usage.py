@@ -10,8 +10,6 @@ from typing import Final
 
 from ._errors import UsageWarning
 
-__all__ = ["WAITING_THREAD", "warn_of_usage"]
-
 WAITING_THREAD: Final[ContextVar[int]] = ContextVar("aioraft: waiting thread", default=0)
 """On the loop of `aioraft.sync`: the thread whose call this is. It waits, so its stack still shows the line."""
 

@@ -8,8 +8,6 @@ import contextlib
 import sys
 from collections.abc import Generator
 
-__all__ = ["clean_up", "has_databases", "own_connections"]
-
 
 def has_databases() -> bool:
     if "django.db" not in sys.modules or not (settings := sys.modules["django.conf"].settings).configured:

@@ -22,8 +22,6 @@ from .._wire._moved import CopyMovedError
 from ._rejoining import Rejoining
 from ._supervisor import Handler, HandlerCall, HandlerCounts
 
-__all__ = ["LoopTask", "Loops", "is_passing", "retry_delay_s"]
-
 _DELAY_FIRST_S: Final = 0.1
 _DELAY_MAX_S: Final = 5.0
 

@@ -13,8 +13,6 @@ from .._core import Core
 from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
 from .._runtime._pacing import UNREACHABLE_INDEX, failure_of
 
-__all__ = ["Rejoining"]
-
 T = TypeVar("T")
 
 _log: Final = logging.getLogger("aioraft.node")

@@ -7,8 +7,6 @@ from weakref import WeakKeyDictionary
 
 from ._loops import Loops
 
-__all__ = ["calendars", "followers", "skipped_ns"]
-
 
 class Calendar(Protocol):
     """The time of a cluster under test."""

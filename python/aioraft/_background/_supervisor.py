@@ -25,16 +25,6 @@ from .._runtime._pacing import Body, act_for
 from .._runtime._tracing import Delivery, tracing
 from ._databases import has_databases, own_connections
 
-__all__ = [
-    "Handler",
-    "HandlerCall",
-    "HandlerCounts",
-    "HandlerError",
-    "refuse_unrun",
-    "takes_arguments",
-    "warn_if_sigterm_kills",
-]
-
 _GRACE_S: Final = 1.0
 """From the first cancellation of lost work to the second. It may run beside its successor meanwhile."""
 

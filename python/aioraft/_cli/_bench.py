@@ -30,9 +30,6 @@ from ._command import CommandError, ExitStatus, Subcommand
 from ._output import columns, plural, sections, write_result
 from ._parser import count, seconds
 
-__all__ = ["COMMANDS", "run_node"]
-
-
 _BAR_WIDTH = 40
 
 

@@ -19,17 +19,6 @@ from ._command import CommandError, ExitStatus
 from ._connect import add_cluster_arguments, add_timeout_argument, tls_from_arguments
 from ._parser import check_argument
 
-__all__ = [
-    "add_client_arguments",
-    "call_log",
-    "client_addresses",
-    "client_config",
-    "connect_client",
-    "exit_status_of",
-    "has_group",
-    "open_log",
-]
-
 T = TypeVar("T")
 
 

@@ -11,9 +11,6 @@ from ._command import ExitStatus, Subcommand
 from ._index import commands
 from ._output import write_lines
 
-__all__ = ["COMMANDS"]
-
-
 _Commands: TypeAlias = Mapping[str, tuple[str, list[argparse.Action]]]
 """The summary and the options of each command, by their names."""
 

@@ -16,20 +16,6 @@ from aioraft._wire._admin import AdminError
 from ._command import CommandError, ExitStatus
 from ._parser import Parser, check_argument, node_address, seconds
 
-__all__ = [
-    "add_cluster_arguments",
-    "add_group_argument",
-    "add_node_arguments",
-    "add_timeout_argument",
-    "admin_client_factory",
-    "call_cluster",
-    "exit_status_of_admin",
-    "parse_cluster",
-    "parse_group",
-    "tls_from_arguments",
-]
-
-
 T = TypeVar("T")
 
 _REDIRECTS_MAX = 3

@@ -15,8 +15,6 @@ from typing import Final
 
 from ._command import CommandError, ExitStatus
 
-__all__ = ["LineError", "decode_text", "progress", "signals_as_exceptions", "temporary_path"]
-
 _BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
 _PROGRESS_INTERVAL_S: Final = 1.0
 

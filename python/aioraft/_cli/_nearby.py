@@ -10,8 +10,6 @@ from collections.abc import Iterable, Iterator
 from aioraft._cluster._notice import DEFAULT_DIR, LOCK_FILE, Notice
 from aioraft._cluster._settings import VARIABLE_PREFIX, unquote
 
-__all__ = ["nearby_node"]
-
 
 def nearby_node() -> Notice | None:
     """Return None unless exactly one runs: a command must not guess."""

@@ -48,9 +48,6 @@ from ..coordination._calls import CoordinationCalls
 from ..objects._classes._options import Writes
 from ..objects._classes._replicated import Replicated, check_object_name
 
-__all__ = ["Calls", "ProposeOptions", "ReplicaCalls"]
-
-
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
 R = TypeVar("R")

@@ -14,20 +14,6 @@ from .._runtime._pacing import Deadline, paced_calls
 from .._wire._members import MemberInfo, members_from_status
 from .._wire._status import Status
 
-__all__ = [
-    "AddLearner",
-    "Change",
-    "ChangesMembers",
-    "Demote",
-    "EncodedChange",
-    "MembershipChange",
-    "Promote",
-    "Remove",
-    "UpdateMember",
-    "check_metadata",
-    "encode",
-]
-
 _METADATA_BYTES_MAX = 4096
 
 EncodedChange: TypeAlias = tuple[str, int, str, dict[str, str] | None]

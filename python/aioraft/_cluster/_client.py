@@ -20,9 +20,6 @@ from ..objects._classes._replicated import Replicated
 from ._calls import Calls
 from ._groups import ClientGroups, RemoteGroup, close_all
 
-__all__ = ["Client", "connect"]
-
-
 S = TypeVar("S")
 
 _UNIX_PREFIX: Final = "unix:"

@@ -11,8 +11,6 @@ from .._former.errors import says_id_retired
 from .._system import files
 from .._wire._admin import AdminError
 
-__all__ = ["finish_setting_aside", "is_retired", "set_aside"]
-
 _log = logging.getLogger("aioraft.node")
 
 _FILES = ("log", "snapshots", "guard", "WORKING", "reserve", "FORMAT")

@@ -20,8 +20,6 @@ from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
 from ..coordination._last_ticks import last_and_next
 from ._groups import NodeGroups
 
-__all__ = ["Inventory"]
-
 _NEW_S: Final = 1.0
 _ROWS_PER_S: Final = 500
 """A listing is reused for one second per this many rows, so that open dashboards take little of the event loop."""

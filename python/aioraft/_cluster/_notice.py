@@ -10,8 +10,6 @@ from typing import Any, Final
 
 from .._system import files
 
-__all__ = ["DEFAULT_DIR", "FOLDER", "LOCK_FILE", "Notice"]
-
 DEFAULT_DIR: Final = "aioraft-data/app"
 LOCK_FILE: Final = "WORKERS"
 """The process that has the lock of this file in the data directory runs the node."""

@@ -15,8 +15,6 @@ from .._core import AdminClient
 from .._errors import ConfigError
 from .._wire._admin import AdminError
 
-__all__ = ["OneCluster", "lone_directory_error"]
-
 _log: Final = logging.getLogger("aioraft.node")
 
 _TIMEOUT_S: Final = 2.0

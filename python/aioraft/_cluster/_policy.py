@@ -13,8 +13,6 @@ from .._config import Duration, as_seconds, check_text
 from .._core import Core
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError, safe_repr
 
-__all__ = ["PolicySettings", "Standing", "check_policy"]
-
 _log = logging.getLogger("aioraft.node")
 
 _DRAIN_KEY = "aioraft.drain"

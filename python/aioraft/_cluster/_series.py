@@ -11,8 +11,6 @@ from typing import Final, NamedTuple, TypeVar
 
 from .._wire._contents import Contents, ListedObject, ListedTimer
 
-__all__ = ["SERIES", "samples_of"]
-
 Named = TypeVar("Named", ListedObject, ListedTimer)
 
 _NAMES_MAX: Final = 100

@@ -30,19 +30,6 @@ from .._wire._status import Status
 from ._forgotten import finish_setting_aside, is_retired, set_aside
 from ._one_cluster import OneCluster, lone_directory_error
 
-__all__ = [
-    "Place",
-    "Seeds",
-    "bind",
-    "check_listen",
-    "check_seeds",
-    "founder_count",
-    "log_listening",
-    "log_memory_storage",
-    "log_no_compaction",
-    "warn_of_missing_members",
-]
-
 _log = logging.getLogger("aioraft.node")
 
 

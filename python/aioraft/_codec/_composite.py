@@ -16,8 +16,6 @@ from ._offsets import ZONED, Zoned
 from ._records import Codec, Make, maker
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
-__all__ = ["MAP_BYTES", "Read", "Reading", "at_step", "native_decoder", "placed"]
-
 Read: TypeAlias = Callable[[Any], Any]
 """Decodes bytes, or a `msgspec.Raw`. Raises ValueError."""
 

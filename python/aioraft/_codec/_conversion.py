@@ -41,8 +41,6 @@ from ._stored_fields import Showing, as_subclass, with_beyond, without_shown
 from ._traits import declared_fields, traits_in
 from ._values import builtin, checked_decoder, encoder, writer
 
-__all__ = ["Conversion", "first_version_of", "migrate", "migrate_type", "newer_version_message"]
-
 
 def first_version_of(shape: Shape) -> Shape:
     """Return the shape to assume for values that were stored without one: the present one, before any migration."""

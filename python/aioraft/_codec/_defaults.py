@@ -12,8 +12,6 @@ from ._lineage import Lineage
 from ._shapes import Origin, Shape
 from ._values import builtin
 
-__all__ = ["added_otherwise", "has_defaults", "lost_declarations", "without_moments"]
-
 _MOMENTS: Final = frozenset(("datetime", "date", "time", "UUID"))
 """The kinds whose defaults do not tell one build from another: `datetime.now()` differs in every process."""
 

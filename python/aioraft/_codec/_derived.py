@@ -24,8 +24,6 @@ from ._records import attempt
 from ._shapes import Shape
 from ._values import decoder, writer
 
-__all__ = ["Deriver", "deriver_of"]
-
 _log: Final = logging.getLogger("aioraft.objects")
 
 _ORIGINS_MAX: Final = 1024

@@ -19,23 +19,6 @@ from ._shapes import Origin, Past, Shape, dump, load
 from ._traits import add_traits, traits_in
 from ._values import builtin, encoder
 
-__all__ = [
-    "describe",
-    "describe_stored",
-    "fields_in",
-    "fingerprint",
-    "inherit",
-    "is_mended",
-    "is_removed",
-    "matching_keys",
-    "matching_records",
-    "mended",
-    "record_of",
-    "shape_in",
-    "swaps",
-    "unmatched_keys",
-]
-
 _MENDED: Final = -1
 """A position among the traits that no part has, so that former releases ignore it."""
 

@@ -17,8 +17,6 @@ from .._errors import ConfigError, safe_repr
 from ._hints import hook_of
 from ._shapes import Shape
 
-__all__ = ["deterministic", "have_deterministic_hooks", "is_vouched_for", "vouched_in"]
-
 F = TypeVar("F", bound=Callable[..., object])
 
 _HOOKS: Final = ("__post_init__", "__attrs_post_init__")

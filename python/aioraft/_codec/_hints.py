@@ -14,23 +14,6 @@ from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeAlia
 
 from .._errors import ConfigError
 
-__all__ = [
-    "Field",
-    "Style",
-    "constant",
-    "field_names",
-    "fields_of",
-    "fill_in",
-    "hints_of",
-    "hook_of",
-    "is_model",
-    "msgspec",
-    "parameters",
-    "setter_of",
-    "signature_of",
-    "style_of",
-]
-
 
 @functools.cache
 def msgspec() -> types.ModuleType:

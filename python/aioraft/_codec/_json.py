@@ -15,8 +15,6 @@ from typing import Any, Final, cast
 from ._lowering import as_key
 from ._offsets import Zoned
 
-__all__ = ["from_json", "to_hashable", "to_json"]
-
 _TAG_PREFIX: Final = "$"
 
 _TAGS: Final = ("$bytes", "$dict", "$float", "$time")

@@ -15,8 +15,6 @@ from ._pairing import moved_members
 from ._shapes import Shape, load
 from ._values import builtin
 
-__all__ = ["builtin_hint", "has_members", "is_holdable", "key_form", "why_keys_misread"]
-
 
 def _kinds_of_members(shape: Shape) -> list[str]:
     """Return the builtin kinds of the values of an enum or literal. None for other types, and after a migration."""

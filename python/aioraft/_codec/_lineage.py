@@ -30,20 +30,6 @@ from ._shapes import Shape
 from ._translation import Manner, Translation
 from ._values import builtin, encoder
 
-__all__ = [
-    "NIL",
-    "SHAPES_MAX",
-    "Lineage",
-    "Link",
-    "Tag",
-    "is_tagged",
-    "lineage_of",
-    "prefix_of",
-    "split",
-    "tagged",
-    "unpack_lineage",
-]
-
 Tag: TypeAlias = tuple[int, ...]
 
 SHAPES_MAX: Final = 4096

@@ -15,8 +15,6 @@ from ._hints import msgspec
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 from ._values import builtin, decoder, encoder
 
-__all__ = ["SCALARS", "Loss", "losses"]
-
 _ANY: Final = Shape("Any")
 
 SCALARS: Final[dict[str, Any]] = {

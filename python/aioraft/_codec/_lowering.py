@@ -16,18 +16,6 @@ from ._offsets import Zoned, keep_offset
 from ._scalars import scalar_of
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape
 
-__all__ = [
-    "Lower",
-    "LoweredKey",
-    "Lowering",
-    "as_key",
-    "classes_of",
-    "encoder",
-    "lower_untyped",
-    "revealing_encoder",
-    "unchanged",
-]
-
 Lower: TypeAlias = Callable[[Any], Any]
 
 _COLLECTIONS: Final[tuple[type, ...]] = (list, tuple, set, frozenset)

@@ -11,8 +11,6 @@ from typing import Any, Final, cast
 
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
-__all__ = ["Mask"]
-
 _HIDDEN: Final = "**********"
 
 

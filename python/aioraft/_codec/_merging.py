@@ -18,8 +18,6 @@ from ._shapes import SPARE, TAG, UNSET_KEY, Past, Shape
 from ._translation import Manner, Misfit, Rivals, Translation
 from ._values import builtin, encoder
 
-__all__ = ["BlockedEdit", "Editing", "Merging", "combined", "removed_by"]
-
 FieldSet: TypeAlias = Set[tuple[Shape, str]]
 
 

@@ -29,8 +29,6 @@ from ._stored_fields import Showing, as_subclass, former_names, with_beyond, wit
 from ._translation import Manner, Misfit, Rivals, Translation, values_of
 from ._values import builtin
 
-__all__ = ["Migrating"]
-
 
 class Migrating(Translation):
     """A function gets a value as the last build before it has declared it, with its inner types as they are today.

@@ -12,23 +12,6 @@ from typing import Annotated, Any, NewType, NoReturn, TypeAlias, TypeVar
 from .._errors import ConfigError, safe_repr
 from ._hints import field_names, style_of
 
-__all__ = [
-    "Migrations",
-    "TypeChanged",
-    "added",
-    "additions_of",
-    "base_with_migration",
-    "label_of",
-    "migration",
-    "migrations_of",
-    "removals_of",
-    "removed",
-    "rename",
-    "renames_of",
-    "retire_migrations",
-    "retired",
-]
-
 F = TypeVar("F", bound=Callable[[Any], Any])
 
 Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]

@@ -16,8 +16,6 @@ from ._hints import msgspec
 from ._records import model_setters
 from ._shapes import TAG, UNSET_KEY, Shape, shape_of
 
-__all__ = ["mirrored_check", "mirrored_decoder"]
-
 
 def mirrored_decoder(shape: Shape) -> Read:
     """As `Reading().of`, and several times as fast."""

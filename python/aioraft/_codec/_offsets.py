@@ -13,8 +13,6 @@ from zlib import crc32
 from .._runtime._frozen import thawed, unfrozen
 from ._hints import msgspec
 
-__all__ = ["HEADER", "ZONED", "Zoned", "encode_in_utc", "in_utc", "keep_offset", "row_number"]
-
 HEADER: Final = b"\xda\x00"
 """Comes before the length of the text. msgspec writes a shorter header, so no `str` is taken for a time."""
 

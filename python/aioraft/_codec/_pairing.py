@@ -12,27 +12,6 @@ from typing import Any, Final, TypeAlias
 from ._lowering import as_key, unchanged
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
-__all__ = [
-    "Place",
-    "Step",
-    "by_member",
-    "change_message",
-    "counterpart",
-    "is_map",
-    "may_fit",
-    "member_of",
-    "moved_members",
-    "namesake",
-    "over_parts",
-    "over_records",
-    "paired_parts",
-    "places_in",
-    "remedy_for",
-    "remedy_for_added",
-    "swap_message",
-    "without",
-]
-
 Step: TypeAlias = Callable[[Any], Any]
 """Takes a stored value as builtin types, and returns it in another shape."""
 

@@ -16,8 +16,6 @@ from ._hints import hook_of, msgspec, setter_of
 from ._scalars import without_enum
 from ._shapes import Shape
 
-__all__ = ["Codec", "Make", "attempt", "bare_maker", "maker", "model_setters"]
-
 Make: TypeAlias = Callable[[dict[str, Any], Collection[str], dict[str, Any] | None], Any]
 """Takes all fields by their names, the names of those that were not set, and the extra keys of a model."""
 

@@ -25,18 +25,6 @@ from ._stored_fields import with_present_keys
 from ._translation import WHOLE, Manner
 from ._values import PLAIN, builtin, decoder, encoder, raw, untyped_writer, writer
 
-__all__ = [
-    "STAMP_BYTES",
-    "Stamped",
-    "bare",
-    "is_marked",
-    "marked",
-    "parcel_of",
-    "parcel_of_declared",
-    "result_decoder",
-    "stamped_shape",
-]
-
 Stamped: TypeAlias = bytes
 """A stamp, followed by its compressed shape."""
 

@@ -12,8 +12,6 @@ from ._lowering import classes_of
 from ._shapes import Shape, shape_of
 from ._values import decoder, writer
 
-__all__ = ["CONTAINERS", "Change", "change_of"]
-
 CONTAINERS: Final[tuple[type, ...]] = (dict, list, tuple, set, frozenset)
 
 _PARTS_MAX: Final = 2000

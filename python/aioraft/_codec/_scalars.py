@@ -12,8 +12,6 @@ from .._runtime._frozen import thawed, unfrozen
 from ._hints import msgspec
 from ._offsets import keep_offset
 
-__all__ = ["Scalar", "literal_of", "scalar_of", "without_enum"]
-
 
 class Scalar(NamedTuple):
     """How the values of such a class are stored."""

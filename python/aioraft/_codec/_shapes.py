@@ -26,22 +26,6 @@ from ._hints import Field, Style, fields_of, fill_in, hook_of, msgspec, style_of
 from ._migrations import Migrations, label_of, migrations_of, removals_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
 
-__all__ = [
-    "SPARE",
-    "TAG",
-    "UNSET_KEY",
-    "VALUE_KEY",
-    "Origin",
-    "Past",
-    "Shape",
-    "Traits",
-    "dump",
-    "form",
-    "is_labelled",
-    "load",
-    "shape_of",
-]
-
 TAG: Final = "_type"
 """In a union of several records, each value has the name of its class under this key."""
 

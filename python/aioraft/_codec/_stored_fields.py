@@ -11,8 +11,6 @@ from ._pairing import is_map, over_records, without
 from ._shapes import SPARE, TAG, Shape
 from ._values import builtin
 
-__all__ = ["Showing", "as_subclass", "former_names", "with_beyond", "with_present_keys", "without_shown"]
-
 _UNKNOWN: Final = Shape("Any")
 
 

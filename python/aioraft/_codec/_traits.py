@@ -14,8 +14,6 @@ from ._migrations import additions_of, removals_of, renames_of
 from ._shapes import Shape, Traits, shape_of
 from ._values import checked_decoder, writer
 
-__all__ = ["add_traits", "declared_fields", "former_keys", "reused_keys", "traits_in"]
-
 _LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
 
 

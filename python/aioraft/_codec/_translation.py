@@ -32,8 +32,6 @@ from ._pairing import (
 from ._shapes import SPARE, TAG, UNSET_KEY, VALUE_KEY, Shape
 from ._values import builtin, decoder, encoder
 
-__all__ = ["WHOLE", "LosesField", "Manner", "Misfit", "NeedsReader", "Rivals", "Translation", "values_of"]
-
 WHOLE: Final = "the value"
 """The place of a value that is no field."""
 

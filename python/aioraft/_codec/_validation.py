@@ -18,8 +18,6 @@ from ._lowering import Lower, Lowering, classes_of, encoder, unchanged
 from ._records import bare_maker
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
-__all__ = ["Role", "Validation", "looks_up", "roles_of"]
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 Role: TypeAlias = Literal["expected", "key", "stored"]

@@ -13,8 +13,6 @@ from ._hints import Field
 from ._lowering import revealing_encoder
 from ._shapes import Shape, shape_of
 
-__all__ = ["Surplus", "no_surplus", "surplus_of"]
-
 Surplus: TypeAlias = Callable[[bytes], int]
 """Returns the bytes to add to `weigh_msgpack` of an encoded value."""
 

@@ -16,8 +16,6 @@ from .._codec._offsets import HEADER, ZONED, in_utc, row_number
 from .._codec._shapes import Shape
 from .._core import Rows
 
-__all__ = ["UtcDigest", "UtcListDigest", "parts_for_check", "parts_in_check", "revision_of"]
-
 _Parts: TypeAlias = Mapping[str, Sequence[int]]
 
 _REVISED: Final = 2**40

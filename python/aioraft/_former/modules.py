@@ -7,7 +7,6 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
     from types import ModuleType
 
-__all__ = ["MovedModules"]
 
 _MOVED = {
     "_admin": "_wire._admin",

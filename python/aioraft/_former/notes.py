@@ -6,8 +6,6 @@ import zlib
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-__all__ = ["ANY_DEFAULTS", "digest_of_commands", "lists_class", "todays_note"]
-
 ANY_DEFAULTS: Final = -1
 """Stands for the digest of a build's defaults, which format 6 does not record."""
 

@@ -12,8 +12,6 @@ from typing import Any, Final
 from .._codec._values import decoder, encoder
 from .notes import ANY_DEFAULTS, digest_of_commands
 
-__all__ = ["CATALOG_BARRIER", "MIGRATION_BARRIER", "export_barrier", "originals_chunk", "read_chunks", "todays_head"]
-
 CATALOG_BARRIER: Final = ("catalog",)
 """It must follow the objects, since a former `aioraft export` ends at the first unknown chunk."""
 MIGRATION_BARRIER: Final = ("migrated",)

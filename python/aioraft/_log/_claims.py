@@ -56,27 +56,6 @@ from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
 from ._holder_waits import HolderWaits
 
-__all__ = [
-    "CLAIM_ENDED",
-    "DEFAULT_TTL",
-    "JOINING",
-    "LISTED_MAX",
-    "Claim",
-    "Claims",
-    "Leftovers",
-    "LockCounts",
-    "LockHolder",
-    "Tokens",
-    "check_name",
-    "check_note",
-    "check_permits",
-    "check_seconds",
-    "check_ttl",
-    "default_note",
-    "holder_from_core",
-    "is_work_past_its_lease",
-]
-
 _log = logging.getLogger("aioraft.locks")
 
 # The expected delay of this event loop (`_delay_s`) decays by this factor at each check: to half in ten seconds.

@@ -14,8 +14,6 @@ from ._log import Log
 from ._route import Route
 from ._starts import Start
 
-__all__ = ["Commits"]
-
 _READ_BYTES = 256 * 1024
 
 

@@ -9,8 +9,6 @@ from .._core import Core
 from .._errors import ConfigError, LockLostError, describe_type
 from ._claims import Claim
 
-__all__ = ["Holding", "LogId", "claim_of", "fence_of"]
-
 
 class LogId(NamedTuple):
     """Names a log within this process. It stays the same when a group's copy comes or goes."""

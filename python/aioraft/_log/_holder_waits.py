@@ -8,8 +8,6 @@ from typing import Final, TypeAlias
 
 from .._core import Claims, Core
 
-__all__ = ["HolderWaits"]
-
 _LINGER_S: Final = 1.0
 """How long a watch outlasts its last call. So a loop that waits with a short timeout sends nothing, and gets its answer
 even if a round trip takes longer."""

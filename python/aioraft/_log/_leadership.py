@@ -14,8 +14,6 @@ from .._errors import NodeClosedError, RaftError
 from .._runtime._pacing import Body, paced_calls
 from ._log import Log
 
-__all__ = ["Leadership", "LeadershipChanges", "Leading", "Term", "wait_until_leader_known"]
-
 T = TypeVar("T")
 
 

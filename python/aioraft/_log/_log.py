@@ -29,8 +29,6 @@ from ._room import propose_slices, wait_for_room
 from ._route import Call, Compound, Plain, Request, Route
 from ._starts import STARTING, HeldWrites, Start
 
-__all__ = ["Log"]
-
 T = TypeVar("T")
 
 _NO_FENCE: Final = 0, 0, 0

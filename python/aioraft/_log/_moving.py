@@ -14,9 +14,6 @@ from .._runtime._pacing import UNREACHABLE_INDEX, Deadline, failure_of, has_succ
 from ._log import Log
 from ._route import Call, Route
 
-__all__ = ["MovingLog"]
-
-
 T = TypeVar("T")
 
 

@@ -18,8 +18,6 @@ from .._runtime._pacing import paced_call
 from .._wire._outcomes import DeclinedError, await_query, digest_of
 from .._wire._questions import Wait
 
-__all__ = ["RemoteWait"]
-
 Send: TypeAlias = Callable[[bytes], Awaitable[tuple[int, bytes]]]
 
 

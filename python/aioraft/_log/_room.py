@@ -14,8 +14,6 @@ from .._core import Core
 from .._errors import FatalError, NodeClosedError, ProposalTimeoutError, ProposalTooLargeError, RaftError, describe_type
 from .._wire._entries import Data
 
-__all__ = ["as_items", "propose_slices", "wait_for_room"]
-
 # A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
 _SLICE_ITEMS = 1024
 _SLICE_BYTES = 1024 * 1024

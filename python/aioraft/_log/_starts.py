@@ -22,8 +22,6 @@ from ._route import Compound, Plain, Request, Route, not_sent_error
 if TYPE_CHECKING:
     from ..objects._classes._replicated import Replicated
 
-__all__ = ["STARTING", "HeldWrites", "Start"]
-
 
 class Log(Protocol):
     """What a start needs of a log, whose module imports this one."""

@@ -15,8 +15,6 @@ from .._codec._values import check_encodable, decoder
 from .._errors import ConfigError, Outcome, UnreadableValueError, safe_repr
 from .._wire._outcomes import encode_result
 
-__all__ = ["result_reader"]
-
 
 def result_reader(hint: Any, *, is_applied: bool) -> Callable[[object], Any]:
     """Return the function that gives a result the type `hint`. Call this before sending: it raises `ConfigError`."""

@@ -29,15 +29,6 @@ from .._config import TLS, is_loopback, parse_address
 from .._errors import ConfigError
 from ..objects import Dict, Table, command
 
-__all__ = [
-    "CLUSTER",
-    "OBJECT",
-    "Key",
-    "Keys",
-    "NodeSupervisor",
-    "Settings",
-]
-
 _log = logging.getLogger("aioraft.patroni")
 
 

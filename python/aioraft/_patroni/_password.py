@@ -23,8 +23,6 @@ from cryptography.x509.oid import NameOID
 
 from .._errors import ConfigError
 
-__all__ = ["certificates"]
-
 _SALT: Final = b"aioraft patroni"
 _MEMORY_FOLDER: Final = "/dev/shm"  # noqa: S108 - for a file without a name
 _CURVE: Final = ec.SECP256R1()

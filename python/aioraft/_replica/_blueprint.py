@@ -8,8 +8,6 @@ from typing import Any
 
 from ..objects._classes._replicated import UNATTACHED, Replicated, check_objects, check_target
 
-__all__ = ["Blueprint"]
-
 _log = logging.getLogger("aioraft.objects")
 
 

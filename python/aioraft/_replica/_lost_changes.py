@@ -20,8 +20,6 @@ from ..objects._classes._replicated import Replicated, tables_of
 from ..objects._tables._table import Table
 from ._objects import Objects
 
-__all__ = ["LostChange", "find_lost_changes"]
-
 
 class LostChange(ConfigError):
     """A command has changed a copy of a table's value, and has neither stored nor returned that copy."""

@@ -21,8 +21,6 @@ from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
 
-__all__ = ["SnapshotCodec", "originals_of"]
-
 
 class SnapshotCodec:
     """Takes snapshots and restores them, in chunks.

@@ -22,8 +22,6 @@ from .._errors import describe_type, safe_repr
 from .._runtime import runtime
 from .._state_machine import Chunk, SnapshotData, StateMachine
 
-__all__ = ["OBJECTS_MAGIC", "restore", "take"]
-
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
 """The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot
 contains only a state machine's state."""

@@ -25,8 +25,6 @@ from ._former.unswitched import keeps_originals
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ._transactions._ledger import SavedLedger
 
-__all__ = ["StagedSnapshot"]
-
 _STEP_S: Final = 0.002
 
 _ROWS_AT_ONCE: Final = 100

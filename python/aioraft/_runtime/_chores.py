@@ -10,8 +10,6 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
-__all__ = ["Chores"]
-
 Chore: TypeAlias = Callable[[], "asyncio.Future[Any] | None"]
 """Proposes something and returns its future, or returns None if there is nothing to wait for."""
 

@@ -13,8 +13,6 @@ import sys
 import time
 from typing import Final
 
-__all__ = ["steady_ns"]
-
 # The precision with which the machine's total sleep time is measured. A shorter sleep is ignored, and a measurement
 # that takes longer is repeated.
 _SLEEP_PRECISION_NS: Final = 1_000_000

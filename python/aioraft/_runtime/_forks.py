@@ -11,8 +11,6 @@ import sys
 import threading
 from typing import Any, Final
 
-__all__ = ["abandon_imports", "finish_imports"]
-
 _PAUSE_S: Final = 0.005
 _PAUSES_MAX: Final = 200
 """The import may itself wait for the thread that forks."""

@@ -11,8 +11,6 @@ import time
 from types import ModuleType
 from typing import Any
 
-__all__ = ["running_loop", "thawed", "unfrozen"]
-
 
 def unfrozen(module: ModuleType, name: str) -> Any:
     """Return the real function of `time`, or class of `datetime`. A global variable that held it would be replaced."""

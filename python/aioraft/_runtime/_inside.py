@@ -7,8 +7,6 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-__all__ = ["DIRECT_CALLS", "outside_of_transactions"]
-
 
 class _DirectCalls(Protocol):
     """`DirectCalls` of `aioraft._transactions`, as the modules below it know it."""

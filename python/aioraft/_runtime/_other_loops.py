@@ -11,8 +11,6 @@ from .._errors import NodeClosedError
 from ._pacing import failure_of, wait_uninterrupted
 from ._process import runtime
 
-__all__ = ["on_loop", "post", "post_soon", "run_on_thread"]
-
 T = TypeVar("T")
 
 _CHECK_S: Final = 0.1

@@ -24,25 +24,6 @@ from weakref import WeakKeyDictionary
 
 from ._process import runtime
 
-__all__ = [
-    "UNREACHABLE_INDEX",
-    "Body",
-    "Deadline",
-    "JobQueue",
-    "act_for",
-    "acted_for",
-    "failure_of",
-    "has_succeeded",
-    "ignore_failure",
-    "paced_call",
-    "paced_calls",
-    "paced_iterator",
-    "paces_itself",
-    "pause_after_failures",
-    "raise_paced",
-    "wait_uninterrupted",
-]
-
 UNREACHABLE_INDEX: Final = 2**64 - 1
 """An index that no log reaches. So a wait for it ends only when the node ends, with the node's error."""
 

@@ -21,8 +21,6 @@ from . import _clock
 from ._forks import abandon_imports, finish_imports
 from ._frozen import running_loop, unfrozen
 
-__all__ = ["Runtime", "call_on_thread", "close_inherited_files", "runtime"]
-
 T = TypeVar("T")
 
 _open_files: Final[dict[int, int]] = {}

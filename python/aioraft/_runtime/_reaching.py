@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
-__all__ = ["SyncCalls", "SyncObject", "on_loop_of", "post_to", "unwrapped"]
-
 N = TypeVar("N")
 T = TypeVar("T")
 

@@ -9,8 +9,6 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
-__all__ = ["Delivery", "Scope", "Tracer", "trace_context", "traced_call", "tracing"]
-
 T = TypeVar("T")
 
 Scope: TypeAlias = contextlib.AbstractContextManager[object]

@@ -16,8 +16,6 @@ from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
 from .._wire._questions import AdmitEntries, TryEntries, encode_question
 
-__all__ = ["QUESTION_BYTES_MAX", "AdmissionBatcher", "Poll"]
-
 _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
 

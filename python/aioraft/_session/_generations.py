@@ -24,8 +24,6 @@ from ..objects._classes._stored_types import types_of
 from ..objects._declarations import declaration_of, is_plain, value_hint
 from ._queued import Queued
 
-__all__ = ["Generations"]
-
 _REVIEW_S: Final = 10.0
 """How often a busy session asks whether an object has entered the catalog."""
 

@@ -14,8 +14,6 @@ from .._wire._entries import OBJECT
 from .._wire._outcomes import await_query
 from .._wire._questions import LifetimeOfKeys, encode_question
 
-__all__ = ["KeyLifetime"]
-
 _VALID_S: Final = 10.0
 """For how long an answer counts. The nodes may restart with another setting."""
 

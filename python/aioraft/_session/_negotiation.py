@@ -34,8 +34,6 @@ from ..objects._classes._methods import Method
 from ..objects._classes._stored_types import Described, stored_types
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
-__all__ = ["Negotiation"]
-
 _TURNS: Final = 8
 """How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
 

@@ -8,8 +8,6 @@ from typing import Any
 
 from .._runtime._pacing import ignore_failure
 
-__all__ = ["Queued"]
-
 
 class Queued:
     def __init__(self) -> None:

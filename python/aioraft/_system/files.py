@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 import sys
 
-__all__ = ["lock", "sync_directory", "unlock"]
-
 if sys.platform == "win32":
     from .windows import lock, unlock
 

@@ -9,8 +9,6 @@ import stat
 import struct
 import sys
 
-__all__ = ["LOOKS_S", "RELAY_SUFFIX", "listener_of", "listens", "parents"]
-
 LOOKS_S = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 """When to ask `listens` after a start: a server may listen only much later, but each look visits every file."""
 

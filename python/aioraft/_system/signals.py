@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
     from collections.abc import Callable
 
-__all__ = ["STOPPING", "add_handler", "end_as_interrupted", "on_broken_pipe", "restore_default"]
 
 if sys.platform == "win32":
     STOPPING = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)

@@ -6,8 +6,6 @@ from typing import Literal, TypeAlias
 
 from .._errors import Outcome, RaftError
 
-__all__ = ["AdminError", "Kind"]
-
 Kind: TypeAlias = Literal[
     "unreachable",
     "turned-away",

@@ -10,8 +10,6 @@ from .._errors import (
     safe_repr,
 )
 
-__all__ = ["APPLICATION", "NOTE", "OBJECT", "TIME", "Data", "check_key", "encode_key", "epoch_of"]
-
 Data: TypeAlias = bytes | bytearray | memoryview
 """What can be proposed. The call copies it."""
 

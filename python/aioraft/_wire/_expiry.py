@@ -9,8 +9,6 @@ from typing import Final, Literal, NamedTuple
 
 from .._config import as_seconds
 
-__all__ = ["Date", "ttl_from_wire", "ttl_on_wire"]
-
 _KEEP: Final = -(2.0**1000)
 _DATE_FACTOR: Final = -(2.0**900)
 """A power of two, so that no digit of a timestamp is lost."""

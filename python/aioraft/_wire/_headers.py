@@ -6,9 +6,6 @@ from typing import Final
 
 from .._errors import ConfigError, safe_repr
 
-__all__ = ["ObjectCommand", "command_header", "split_header"]
-
-
 _HEAD_BYTES_MAX: Final = 255
 
 

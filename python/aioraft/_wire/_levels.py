@@ -6,8 +6,6 @@ import inspect
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-__all__ = ["BEGIN_MENDS", "MENDS_LEVEL", "is_mended", "level_of", "mended", "since_level"]
-
 MENDS_LEVEL: Final = 7
 BEGIN_MENDS: Final = b"\x08format 7"
 """The header of the entry after which the `mended` commands do what this level says (rule R2). Former releases stop at

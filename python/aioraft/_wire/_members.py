@@ -7,8 +7,6 @@ from collections.abc import Mapping
 
 from ._status import Status
 
-__all__ = ["MemberInfo", "members_from_status"]
-
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class MemberInfo:

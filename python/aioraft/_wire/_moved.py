@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from .._errors import FatalError, NotCommittedError, Outcome, OutcomeUnknownError, ProposalError
 
-__all__ = ["CopyMovedError"]
-
 
 class CopyMovedError(FatalError):
     """The core of a copy that has moved to another node raises this. The group goes on."""

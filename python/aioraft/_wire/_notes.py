@@ -9,8 +9,6 @@ from typing import Any, NamedTuple, TypeAlias
 from .._codec._hints import msgspec
 from .._former.notes import todays_note
 
-__all__ = ["DigestReport", "Note", "Versions", "decode_note"]
-
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""
 

@@ -9,8 +9,6 @@ from typing import Final, NamedTuple
 
 from ._transactions import KEY_CHARS_MAX, PREFIX, Read
 
-__all__ = ["Range", "Ranges"]
-
 _LAST_CHARACTER: Final = chr(sys.maxunicode)
 _END: Final = _LAST_CHARACTER * (KEY_CHARS_MAX + 1)
 """Follows every shortened key."""

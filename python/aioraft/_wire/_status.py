@@ -9,28 +9,6 @@ from __future__ import annotations
 import dataclasses
 from typing import Any, Final, Literal, TypeAlias
 
-__all__ = [
-    "NO_LEADER",
-    "ORDERS",
-    "CopyRow",
-    "GroupCounts",
-    "GroupHealth",
-    "GroupInfo",
-    "GroupOrder",
-    "GroupRow",
-    "MemoryStatus",
-    "PeerState",
-    "PeerStatus",
-    "Role",
-    "Status",
-    "describe_disconnected_peers",
-    "failures_tolerated",
-    "from_core",
-    "group_info_from_core",
-    "reserve_bytes",
-    "why_no_leader",
-]
-
 Role: TypeAlias = Literal[
     "leader", "follower", "candidate", "pre-candidate", "learner", "forming", "client", "closed", "stopped"
 ]

@@ -18,8 +18,6 @@ from ._schedules import Cron, Interval, Schedule
 from ._shards import Owner, Shard, Share, find_owner
 from ._timer import Missed, Timer
 
-__all__ = ["CoordinationCalls"]
-
 
 @paced_calls
 class CoordinationCalls:

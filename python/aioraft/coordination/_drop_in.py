@@ -16,9 +16,6 @@ from ._calls import CoordinationCalls
 from ._holder import Holder
 from ._lock import Grant, Lock
 
-__all__ = ["DistributedLock", "LeaderElection", "LeaderTask", "LeadershipChecker"]
-
-
 _log: Final = logging.getLogger("aioraft.locks")
 _PAUSE_S: Final = 1.0
 """How long a `LeaderElection` waits after an error before it enters the election again."""

@@ -10,8 +10,6 @@ from .._runtime._pacing import Body, ignore_failure
 from .._runtime._reaching import SyncCalls, post_to
 from ._lock import Grant, Lock
 
-__all__ = ["Holder"]
-
 
 class Holder:
     """A task in the node's loop stays inside the `async with`, and passes its cancellation on to the real body."""

@@ -15,8 +15,6 @@ from .._log._claims import JOINING, Tokens
 from .._log._log import Log
 from ._presence import announce
 
-__all__ = ["joining"]
-
 
 @contextlib.asynccontextmanager
 async def joining(log: Log, share: str, ttl: float) -> AsyncGenerator[None, None]:

@@ -11,8 +11,6 @@ from typing import Final
 from .._runtime import runtime
 from ._schedules import SECOND_NS, Interval, Schedule
 
-__all__ = ["interval_ns", "keep_ns", "last_and_next", "mark_of"]
-
 # When no node waits for a timer any more, the cluster remembers its last tick for this long, plus one interval. If the
 # cluster forgot the tick earlier, the next one could come too early.
 _KEEP_NS: Final = 60 * SECOND_NS

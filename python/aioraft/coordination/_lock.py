@@ -17,14 +17,6 @@ from .._log._log import Log
 from .._runtime._pacing import Body, paced_calls, paced_iterator
 from .._runtime._tracing import tracing
 
-__all__ = [
-    "Election",
-    "Grant",
-    "Leader",
-    "LeaderChanges",
-    "Lock",
-]
-
 
 class Grant:
     """A held lock, as `async with` returns it: its fencing token, and whether it was lost."""

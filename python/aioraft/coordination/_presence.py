@@ -17,8 +17,6 @@ from .._log._claims import Claim, LockHolder, check_name, check_ttl, default_not
 from .._log._log import Log
 from .._runtime._pacing import paced_calls, paced_iterator
 
-__all__ = ["Attendance", "Presence", "PresenceChanges", "Present", "announce", "note_of", "value_of"]
-
 _log = logging.getLogger("aioraft.locks")
 
 _KIND: Final = "presence"

@@ -9,8 +9,6 @@ from typing import Final, Protocol
 from .._errors import ConfigError, safe_repr
 from .._runtime import runtime
 
-__all__ = ["MILLISECOND_NS", "SECOND_NS", "Cron", "Interval", "Schedule"]
-
 SECOND_NS: Final = 10**9
 MILLISECOND_NS: Final = 10**6
 

@@ -26,8 +26,6 @@ from ._joining import joining
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
 
-__all__ = ["Owner", "Shard", "Share", "find_owner", "names_of", "parse_shard"]
-
 _log = logging.getLogger("aioraft.locks")
 
 _SHARDS_MAX: Final = 4096

@@ -30,8 +30,6 @@ from .._runtime._pacing import Body, paced_calls
 from ._last_ticks import interval_ns, keep_ns, mark_of
 from ._schedules import MILLISECOND_NS, SECOND_NS, Schedule
 
-__all__ = ["Missed", "Tick", "Timer"]
-
 Missed: TypeAlias = Literal["skip", "run"]
 """What happens to ticks that no node could take when they were due, or whose node died while it worked: see
 `Node.every`."""

@@ -22,18 +22,6 @@ from ._collections._value_signature import K, V
 from ._queues._queue import Queue
 from ._topics._topic import Topic
 
-__all__ = [
-    "declaration_of",
-    "held_class",
-    "is_plain",
-    "key_hint",
-    "overridden",
-    "overridden_helpers",
-    "own_queries",
-    "ready_made_base",
-    "value_hint",
-]
-
 _CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set, Topic)}
 
 

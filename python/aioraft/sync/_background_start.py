@@ -14,8 +14,6 @@ from .._errors import NodeClosedError, RaftError
 from .._runtime import runtime
 from .._system.serving import LOOKS_S
 
-__all__ = ["start_soon"]
-
 _DELAY_S: Final = 1.0
 """Time for a forked worker to change its user."""
 _DELAY_MAX_S: Final = 15.0

@@ -23,8 +23,6 @@ from ..objects._queues._running_job import HELD_JOB, HeldJob, held_job
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 
-__all__ = ["run_loop", "transactional"]
-
 _Outcome: TypeAlias = "asyncio.Future[tuple[object, BaseException | None]]"
 
 _RUNNER: Final = contextvars.ContextVar[Runner]("aioraft: runner of a handler")

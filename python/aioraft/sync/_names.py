@@ -63,34 +63,6 @@ from ._wrapping import (
     wrapped,
 )
 
-__all__ = [
-    "Attendance",
-    "Calls",
-    "Client",
-    "Commits",
-    "Counter",
-    "Dict",
-    "Election",
-    "Group",
-    "Groups",
-    "Leading",
-    "List",
-    "Lock",
-    "Map",
-    "Node",
-    "Presence",
-    "Queue",
-    "Set",
-    "Term",
-    "Tick",
-    "Timer",
-    "Topic",
-    "Worker",
-    "connect",
-    "without_blocking",
-]
-
-
 Args = TypeVarTuple("Args")
 B = TypeVar("B", bound="Blocking")
 G = TypeVar("G")

@@ -13,16 +13,6 @@ from .._core import notice_fork
 from .._errors import ConfigError
 from .._runtime._process import close_inherited_files, runtime
 
-__all__ = [
-    "KeyedCache",
-    "check_threads",
-    "close_all_soon",
-    "halt_if_terminated",
-    "is_process_ending",
-    "process_state",
-    "register_multiprocessing_exit",
-]
-
 T = TypeVar("T")
 
 _EXIT_PRIORITY: Final = 20

@@ -10,8 +10,6 @@ from ..objects._classes._blocking import BlockingQueryCall
 from ..objects._watching._query_watch import split_query
 from ._wrapping import WAIT_S, Proxy, Steps
 
-__all__ = ["wait_until", "watch_query"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 

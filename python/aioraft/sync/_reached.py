@@ -9,8 +9,6 @@ from typing import Any, TypeVar, cast
 from .._runtime._reaching import SyncCalls
 from ._wrapping import Proxy
 
-__all__ = ["ReachedProxy"]
-
 T = TypeVar("T")
 
 

@@ -19,8 +19,6 @@ from typing import Any, Final
 from .._core import end_by_sigterm, is_sigterm_deferred
 from ._sigterm import close_all
 
-__all__ = ["before_unsafe_fork", "close_with_server", "in_each_worker", "is_master"]
-
 _raise_signal: Final = signal.raise_signal
 
 

@@ -12,8 +12,6 @@ from .._log._claims import is_work_past_its_lease
 from .._runtime import runtime
 from ._process import close_all_soon, process_state
 
-__all__ = ["close_all", "close_at_sigterm"]
-
 _CLOSE_S: Final = 30
 _CHECK_S: Final = 0.01
 

@@ -17,8 +17,6 @@ from ..objects._classes._blocking import BlockingCommandCall
 from ..objects._tables._scan import Scan
 from ._wrapping import Proxy, Runner
 
-__all__ = ["Transaction", "transact"]
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

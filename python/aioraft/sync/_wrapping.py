@@ -48,23 +48,6 @@ from ._process import (
     register_multiprocessing_exit,
 )
 
-__all__ = [
-    "WAIT_S",
-    "ContextManagerProxy",
-    "LoopThread",
-    "PerProcess",
-    "Proxy",
-    "Runner",
-    "Steps",
-    "blocking",
-    "iterating",
-    "non_blocking",
-    "proposing",
-    "returning_lock",
-    "value",
-    "wrapped",
-]
-
 A = TypeVar("A")
 F = TypeVar("F", bound="Proxy")
 P = ParamSpec("P")

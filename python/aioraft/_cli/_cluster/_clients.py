@@ -18,9 +18,6 @@ from ._locks import HOLDERS_MAX, HeldIn, fetch_group_holders
 from ._members import status_and_members
 from ._others import ask_others
 
-__all__ = ["COMMANDS"]
-
-
 _FAILURE = "does not say which clients it has"
 
 

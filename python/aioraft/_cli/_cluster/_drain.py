@@ -12,8 +12,6 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster
 from .._output import printable, write_result
 
-__all__ = ["COMMANDS"]
-
 _POLL_S: Final = 0.25
 _TAKEOVER_S: Final = 15.0
 """How long a node that has answered may be away, while another worker starts it."""

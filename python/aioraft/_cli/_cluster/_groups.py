@@ -17,8 +17,6 @@ from .._parser import count
 from ._members import Members, NodeStatus, status_and_members
 from ._others import ask_others
 
-__all__ = ["COMMANDS"]
-
 
 def _groups_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--kind", default="", help="list only groups of this kind")

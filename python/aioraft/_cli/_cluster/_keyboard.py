@@ -12,8 +12,6 @@ from collections.abc import Generator
 
 from aioraft._system import signals
 
-__all__ = ["read_key", "unbuffered_keys"]
-
 
 @contextlib.contextmanager
 def unbuffered_keys() -> Generator[None]:

@@ -17,9 +17,6 @@ from .._output import columns, printable, write_result
 from ._members import Members, NodeStatus
 from ._others import ask_others
 
-__all__ = ["COMMANDS", "HOLDERS_MAX", "HeldIn", "fetch_group_holders"]
-
-
 HOLDERS_MAX = 5000
 """How many holders to ask a node for. This is more than one answer can hold, so the node sends as many as fit."""
 

@@ -12,8 +12,6 @@ from aioraft._wire._admin import AdminError
 from .._connect import admin_client_factory
 from ._members import Members
 
-__all__ = ["ask_others"]
-
 T = TypeVar("T")
 
 

@@ -11,8 +11,6 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_group
 from .._output import write_result
 
-__all__ = ["COMMANDS"]
-
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("group", metavar="KIND/NAME", type=parse_group, help="the group")

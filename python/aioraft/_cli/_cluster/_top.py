@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
     from ._members import Member, Members, NodeStatus
 
-__all__ = ["COMMANDS"]
-
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_node_arguments(parser, timeout=5, json=False)

@@ -18,8 +18,6 @@ from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._files import progress
 from .._output import plural, printable, write_result
 
-__all__ = ["COMMANDS"]
-
 _GROUPS_AT_ONCE: Final = 16
 """Each copy writes a snapshot after its switch."""
 

@@ -8,9 +8,6 @@ from typing import Any, TypeAlias, cast
 
 from .._files import LineError, decode_text
 
-__all__ = ["Record", "records"]
-
-
 Record: TypeAlias = dict[str, Any]
 """The JSON object in a line."""
 

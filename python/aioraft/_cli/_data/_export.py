@@ -29,8 +29,6 @@ from ._export_values import ExportedValues
 from ._import_types import exported_types
 from ._kinds import KINDS, Stored
 
-__all__ = ["COMMANDS"]
-
 
 def _export_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("objects", metavar="OBJECT", nargs="*", help="names of the objects (default: all)")

@@ -16,8 +16,6 @@ from aioraft._wire._transactions import decoder_of
 
 from ._content import Record
 
-__all__ = ["ExportedValues"]
-
 
 class ExportedValues:
     """Each value is written as it is stored, with all its fields.

@@ -36,8 +36,6 @@ from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
 from ._kinds import KINDS, Call
 
-__all__ = ["COMMANDS"]
-
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
 `limits`. Format 3 adds `types`, in the first line of an object, or in each if they differ; and a queue's `job`."""

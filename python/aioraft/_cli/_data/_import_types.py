@@ -17,8 +17,6 @@ from .._files import LineError
 from ._content import Record
 from ._kinds import KINDS
 
-__all__ = ["Choices", "TypedLine", "check_types", "convert_lines", "exported_types", "share_lineages"]
-
 
 def exported_types(kind: str, described: bytes | None) -> Record | None:
     """Return the shapes of an object's keys and values. None if they are builtin types, which have no versions."""

@@ -16,8 +16,6 @@ from aioraft.objects._topics._messages import check_context, check_subject
 
 from ._content import Record
 
-__all__ = ["KINDS", "Call", "Kind", "Stored", "make_served"]
-
 Call: TypeAlias = tuple[str, dict[str, Any]]
 """The name of a command, and its arguments."""
 

@@ -19,8 +19,6 @@ from .._connect import add_group_argument
 from .._output import local_time, printable, write_result
 from .._parser import count
 
-__all__ = ["COMMANDS"]
-
 
 def _page_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", help="the object, as `aioraft objects` names it")

@@ -23,9 +23,6 @@ else:
     from ._locked_command import LockedCommand, forward_signals
 
 
-__all__ = ["COMMANDS"]
-
-
 _NOTE_MAX = 200
 """The maximum number of characters in the default note, which contains the path of a program."""
 

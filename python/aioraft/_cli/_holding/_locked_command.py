@@ -19,7 +19,6 @@ from .._output import NOT_EXECUTABLE, report_not_run
 
 assert sys.platform != "win32"  # noqa: S101 - for type checkers; Windows has `_locked_job`
 
-__all__ = ["LockedCommand", "forward_signals"]
 
 _STOPPING_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)
 _OTHER_SIGNALS: Final = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)  # these often mean "reload"

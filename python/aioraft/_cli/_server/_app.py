@@ -23,9 +23,6 @@ from ._settings import (
 )
 from ._transaction import transaction_routes
 
-__all__ = ["make_app"]
-
-
 ADMIN_PATH: Final = "/raft/"
 """The path of the dashboard."""
 

@@ -15,8 +15,6 @@ from aioraft.objects import Replicated
 
 from .._command import CommandError, ExitStatus
 
-__all__ = ["import_objects"]
-
 
 def import_objects(reference: str, taken: Container[str]) -> dict[str, Replicated]:
     """Return new objects like those at "module:NAME", which may belong to a client. Raises CommandError."""

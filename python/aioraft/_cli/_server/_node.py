@@ -36,9 +36,6 @@ from ._settings import (
     with_toml_names,
 )
 
-__all__ = ["DRAIN_S", "run"]
-
-
 DRAIN_S = 5.0
 """How long requests in progress may take when the process is to end. Then the node closes, within its
 `close_timeout`."""

@@ -14,17 +14,6 @@ from aioraft._codec._values import plain_types
 from aioraft.objects import Replicated
 from aioraft.objects._classes._signature import Signature
 
-__all__ = [
-    "CALLS_MAX",
-    "INT_MAX",
-    "INT_MIN",
-    "PAGE_MAX",
-    "RELATIONS",
-    "describe",
-    "duration_arguments",
-    "public_methods",
-]
-
 INT_MIN: Final = -(2**63)
 INT_MAX: Final = 2**63 - 1
 """The range of arguments that are whole numbers."""

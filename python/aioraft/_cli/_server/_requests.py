@@ -12,9 +12,6 @@ from aioraft._memory import check_spare
 
 from ._openapi import INT_MAX, INT_MIN
 
-__all__ = ["bool_parameter", "check_parameter_names", "int_parameter", "read_body", "seconds_parameter"]
-
-
 _FLAGS: Final = {
     **dict.fromkeys(("", "1", "true", "yes", "on"), True),
     **dict.fromkeys(("0", "false", "no", "off"), False),

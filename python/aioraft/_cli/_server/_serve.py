@@ -10,8 +10,6 @@ from .._command import CommandError, ExitStatus, Subcommand, require_modules
 from .._parser import node_id
 from ._settings import VARIABLE_PREFIX, example
 
-__all__ = ["COMMANDS"]
-
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--config", metavar="FILE", help="the settings file, in TOML; --example prints one")

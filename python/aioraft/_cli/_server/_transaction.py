@@ -14,8 +14,6 @@ from aioraft.objects import Replicated
 from ._objects import call_method, json_response, read_arguments, read_json, refusal_of
 from ._openapi import CALLS_MAX, RELATIONS, public_methods
 
-__all__ = ["transaction_routes"]
-
 _FEW = msgspec.Meta(max_length=CALLS_MAX)
 
 

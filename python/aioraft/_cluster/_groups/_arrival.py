@@ -14,8 +14,6 @@ from ..._runtime._pacing import Deadline
 from ..._session._session import Session
 from ..._wire._questions import HasCopies
 
-__all__ = ["Arrival", "CopiesMissingError", "host_has_copies", "wait_for_copies"]
-
 _POLL_S: Final = 0.05
 
 

@@ -19,8 +19,6 @@ from ..._wire._metrics import LockMetrics
 from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls, ReplicaCalls
 
-__all__ = ["STATE", "Group", "check_state", "display_name", "machine_of", "make_state"]
-
 S = TypeVar("S")
 
 STATE: Final = "state"

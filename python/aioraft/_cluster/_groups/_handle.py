@@ -13,8 +13,6 @@ from .._calls import Calls
 from ._group import Group
 from ._remote import RemoteGroup
 
-__all__ = ["Handle"]
-
 S = TypeVar("S")
 
 

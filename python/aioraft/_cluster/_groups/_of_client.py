@@ -17,8 +17,6 @@ from ._group import Group
 from ._remote import Connections
 from ._table import check_group_id, outcome_timeout, remove_group
 
-__all__ = ["ClientGroups"]
-
 S = TypeVar("S")
 
 

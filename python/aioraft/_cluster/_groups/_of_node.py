@@ -28,8 +28,6 @@ from ._handle import Handle
 from ._remote import Connections, RemoteGroup, close_all
 from ._table import check_group_id, outcome_timeout, remove_group
 
-__all__ = ["Groups", "NodeGroups", "check_kind"]
-
 S = TypeVar("S")
 
 _REPLICAS_MAX: Final = 64

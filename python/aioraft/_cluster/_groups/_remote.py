@@ -22,8 +22,6 @@ from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls
 from ._group import STATE, Group, check_state, display_name, make_state
 
-__all__ = ["Connections", "RemoteGroup", "close_all"]
-
 S = TypeVar("S")
 
 _OBSTACLE_POLL_S: Final = 0.1

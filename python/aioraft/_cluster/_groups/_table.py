@@ -14,8 +14,6 @@ from ..._errors import (
     RaftError,
 )
 
-__all__ = ["check_group_id", "outcome_timeout", "remove_group"]
-
 
 async def remove_group(table: _core.Groups, kind: str, name: str, seconds: float | None, *, force: bool) -> None:
     """Remove a group, and wait until it is gone."""

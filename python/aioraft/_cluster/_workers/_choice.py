@@ -8,8 +8,6 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterable
 
-__all__ = ["Card", "chosen"]
-
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Card:

@@ -19,8 +19,6 @@ from .._node import Node
 from ._digest import digest_of
 from ._environment import Defaults, Environment, read_environment
 
-__all__ = ["Build", "Declaration"]
-
 _all: Final[list[weakref.ref[Declaration]]] = []
 
 

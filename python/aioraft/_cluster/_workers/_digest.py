@@ -21,8 +21,6 @@ import typing
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-__all__ = ["digest_of"]
-
 _VALUES_MAX: Final = 20_000
 _PLAIN: Final[tuple[type, ...]] = (type(None), bool, int, float, str, bytes, decimal.Decimal, datetime.timedelta)
 _METHODS: Final[tuple[type, ...]] = (types.FunctionType, staticmethod, classmethod, property)

@@ -19,8 +19,6 @@ from .._settings import VARIABLE_PREFIX
 from ._environment import Environment
 from ._held_file import try_lock
 
-__all__ = ["is_log_locked", "prepare_directory", "why_unfit"]
-
 _log: Final = logging.getLogger("aioraft.node")
 
 

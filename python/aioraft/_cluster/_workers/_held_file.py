@@ -9,8 +9,6 @@ from collections.abc import Iterator
 from ..._runtime import runtime
 from .._notice import FOLDER
 
-__all__ = ["HeldFile", "file_id", "read_all", "remove", "try_lock"]
-
 
 class HeldFile:
     def __init__(self, data_dir: str, suffix: str) -> None:

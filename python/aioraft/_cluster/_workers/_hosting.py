@@ -24,8 +24,6 @@ from ._operations import Operations
 from ._seat import Seat
 from ._session_marks import end_sessions_of_killed
 
-__all__ = ["Hosting"]
-
 _POLL_S: Final = 0.2
 
 _log: Final = logging.getLogger("aioraft.node")

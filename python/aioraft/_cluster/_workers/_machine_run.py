@@ -20,8 +20,6 @@ from .._policy import Standing
 from ._held_file import HeldFile, read_all, remove
 from ._seat import living_cards
 
-__all__ = ["MachineRun"]
-
 _DRAINS: Final = ("closes", "leaves")
 _JOINED: Final = "joined"
 """The member has joined in this run, and has yet to offer its vote back."""

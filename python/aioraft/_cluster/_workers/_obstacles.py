@@ -16,8 +16,6 @@ from ..._errors import ConfigError, FatalError
 from .._notice import FOLDER
 from ._digest import digest_of
 
-__all__ = ["Obstacles", "is_disk_full"]
-
 _PROBE_BYTES: Final = 256 << 10
 """Less than any start needs."""
 

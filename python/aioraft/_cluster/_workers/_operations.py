@@ -22,8 +22,6 @@ from ..._wire._questions import Operate
 from .._node import Node
 from .._notice import Notice
 
-__all__ = ["Operations", "operate"]
-
 _PAUSE_S: Final = 0.02
 _ANSWER_S: Final = 1.0
 """How long after its deadline a worker waits for the node's own error, which says more."""

@@ -16,8 +16,6 @@ from ..._wire._questions import HasCode, encode_question
 from .._notice import Notice
 from ._declaration import Build
 
-__all__ = ["AwayError", "Roaming", "wait_for_own_node"]
-
 _REFRESH_S: Final = 1.0
 _POLL_S: Final = 0.05
 

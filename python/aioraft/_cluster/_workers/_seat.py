@@ -18,8 +18,6 @@ from .._notice import LOCK_FILE
 from ._choice import Card
 from ._held_file import HeldFile, read_all, remove, try_lock
 
-__all__ = ["Seat", "living_cards"]
-
 _SUFFIX: Final = ".card"
 
 

@@ -18,8 +18,6 @@ from .._node import Node
 from .._notice import Notice
 from ._held_file import HeldFile, file_id, read_all, remove
 
-__all__ = ["SessionMarks", "end_sessions_of_killed"]
-
 _SUFFIX: Final = ".sessions"
 _MARK: Final = re.compile(rb"<(\w+) (\d{1,19}) (\d{1,20})>")
 """The identity of the data directory, the group, and the session. Another log would give the ids to other clients."""

@@ -11,8 +11,6 @@ import sys
 from ..._config import _SOCKET_PATH_BYTES_MAX, WORKERS_PIPE_PREFIX
 from ..._errors import ConfigError
 
-__all__ = ["NOWHERE", "prepare_socket", "socket_path"]
-
 NOWHERE = f"unix:{WORKERS_PIPE_PREFIX if sys.platform == 'win32' else os.devnull}"
 """An address at which no node listens."""
 

@@ -32,8 +32,6 @@ from ._operations import operate
 from ._roaming import Roaming, wait_for_own_node
 from ._session_marks import SessionMarks
 
-__all__ = ["Worker"]
-
 S = TypeVar("S")
 
 _START_S: Final = 5.0

@@ -39,8 +39,6 @@ from ._logged_types import Builds
 from ._registrar import Registrar
 from ._waiting_commands import WaitingCommands
 
-__all__ = ["Agreement"]
-
 
 class Agreement:
     """Writes the notes of a running copy, and judges commands by those of all members."""

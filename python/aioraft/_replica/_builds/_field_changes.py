@@ -16,8 +16,6 @@ from .._contents._lookup import Lookup
 from .._site import CopySite
 from ._known_commands import KnownCommands
 
-__all__ = ["FieldChanges"]
-
 _log: Final = logging.getLogger("aioraft.objects")
 
 _STEP_ROWS: Final = 50

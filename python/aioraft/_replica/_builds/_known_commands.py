@@ -17,8 +17,6 @@ from .._contents._fields import InitialFields
 from .._shared_watches import changes_of
 from ._logged_types import LoggedTypes
 
-__all__ = ["KnownCommands"]
-
 
 class KnownCommands:
     """The commands that each node knows, and the initial fields of objects, from the notes in the log.

@@ -28,8 +28,6 @@ from ...objects._classes._stored_types import (
 )
 from .._former.unswitched import keeps_originals
 
-__all__ = ["Builds", "LoggedTypes", "later_builds"]
-
 Builds: TypeAlias = dict[Described, list[int]]
 """The nodes that run each build of an object, eldest build first. The last build of a generation stays without nodes,
 because an entry that was under way may still need its shapes."""

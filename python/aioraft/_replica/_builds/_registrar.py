@@ -42,8 +42,6 @@ from .._views import ViewSignature
 from ._field_changes import FieldChanges
 from ._known_commands import KnownCommands
 
-__all__ = ["Registrar"]
-
 _log: Final = logging.getLogger("aioraft.objects")
 
 _RECHECK_S: Final = 10.0

@@ -9,8 +9,6 @@ from ..._log._route import CHECK_AGAIN_S
 from ..._runtime import runtime
 from ...objects._classes._methods import Method
 
-__all__ = ["WaitingCommands"]
-
 _SILENCE_S: Final = 4 * CHECK_AGAIN_S
 """A waiting call is checked again and again. So it has ended after this time without a check, even if its client has
 died."""

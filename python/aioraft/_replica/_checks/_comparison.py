@@ -28,9 +28,6 @@ from ..._wire._notes import DigestReport
 from ._doubt import Doubt
 from ._quiet import Quiet
 
-__all__ = ["Digests", "StateComparison", "decode_report", "encode_report", "value_digest"]
-
-
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]
 """For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
 nodes have it, with the same type. A `Table` of a replicated object has a third number: if only one row differs, the

@@ -16,8 +16,6 @@ from ..._transactions._scopes import ready_made_methods
 from ...objects._classes._methods import Method
 from ...objects._collections._ready_made import Set
 
-__all__ = ["log_if_defect"]
-
 _OF_ANY_COMMAND: Final = (RaftError, ValueError, OverflowError, *LOCAL_ERRORS)
 """Refusals of an argument or a value, and the errors that stop the node."""
 

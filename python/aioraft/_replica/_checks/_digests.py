@@ -17,8 +17,6 @@ from ...objects._classes._stored_types import types_of
 from .._contents._fields import Fields
 from ._comparison import Digests, value_digest
 
-__all__ = ["ObjectDigests"]
-
 # Longer fields are left out: a digest encodes the whole field, and no entry can be applied meanwhile.
 _COMPARED_BYTES_MAX: Final = 1 << 16
 _CHECKED_BYTES_MAX: Final = 1 << 18

@@ -7,8 +7,6 @@ import weakref
 from collections.abc import Callable, Iterable
 from typing import Final
 
-__all__ = ["Doubt"]
-
 _PAUSE_S: Final = 1.0
 """From the first request to the second. It doubles with each further one."""
 

@@ -7,8 +7,6 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
-__all__ = ["Quiet"]
-
 _PAUSE_S: Final = 2.0
 """How long a comparison is overdue when the leader asks. A follower asks only after the next pause."""
 

@@ -16,8 +16,6 @@ from ..._former.notes import ANY_DEFAULTS
 from ..._wire._catalog import Declaration
 from ..._wire._notes import Note
 
-__all__ = ["AcceptedBuilds", "digest_of_defaults"]
-
 _VARIANTS_MAX: Final = 3
 """A shape that has run with so many sets of defaults may have others in every process. All are accepted then."""
 

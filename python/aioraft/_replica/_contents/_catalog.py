@@ -23,8 +23,6 @@ from ._held import Held, link_of
 from ._own_classes import hand_over, suspend_overrides
 from ._uses import Uses
 
-__all__ = ["Catalog", "has_rows"]
-
 
 def has_rows(target: Replicated) -> bool:
     return any(tables_of(target).values())

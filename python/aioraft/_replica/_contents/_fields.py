@@ -11,8 +11,6 @@ from ..._errors import describe_type
 from ...objects._classes._replicated import Replicated
 from ...objects._classes._stored_types import Described, Upgrade, types_of, upgrade_of
 
-__all__ = ["Fields", "InitialFields", "check_fields", "encode_migrated", "read_fields", "write_fields"]
-
 Fields: TypeAlias = dict[str, bytes]
 
 _SAVED_KEY: Final = ""

@@ -20,8 +20,6 @@ from ...objects._topics._topic import Topic
 from .._former.callers import FormerView
 from .._views import UntypedView, View
 
-__all__ = ["Held", "link_of"]
-
 
 def link_of(declaration: Declaration, parent: int, *, is_mended: bool = True) -> Link:
     return Link(declaration.stamp, mended(declaration.values, is_so=is_mended), declaration.generation, parent)

@@ -24,8 +24,6 @@ from ._catalog import Catalog
 from ._held import Held, link_of
 from ._own_classes import check_caller, decoding
 
-__all__ = ["Lookup", "ObjectGoneError", "unknown_method_error"]
-
 _INTRODUCED_MAX: Final = 256
 
 

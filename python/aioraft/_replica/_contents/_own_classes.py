@@ -26,8 +26,6 @@ from ...objects._tables._kept import value_in, with_value
 from ...objects._tables._table import Table
 from ._held import Held
 
-__all__ = ["check_caller", "decoding", "hand_over", "suspend_overrides", "why_no_heir", "why_unreadable"]
-
 
 def suspend_overrides(target: Replicated, *, is_held: bool) -> None:
     """In the catalog, an entry must do the same as on the members that lack this class."""

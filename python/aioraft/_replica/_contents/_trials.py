@@ -17,8 +17,6 @@ from ..._runtime._pacing import JobQueue
 from ...objects._declarations import value_hint
 from ._held import Held
 
-__all__ = ["Trial", "Trials"]
-
 
 class Trial:
     def __init__(self, held: Held, lineage: Lineage, earlier: Trial | None) -> None:

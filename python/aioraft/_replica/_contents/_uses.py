@@ -13,8 +13,6 @@ from ..._wire._notes import Note
 from ...objects._classes._replicated import Replicated
 from ._held import Held
 
-__all__ = ["Uses"]
-
 _SHOWN_BY_ROWS: Final = {"_job_numbers": "submit", "_end_dates": "a date as ttl", "_by_subject": "publish"}
 
 

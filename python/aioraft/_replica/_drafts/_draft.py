@@ -14,8 +14,6 @@ from ...objects._queues._queue import Queue
 from ._overlay import Overlay
 from ._past import Moment
 
-__all__ = ["Draft", "NoSuchStateError"]
-
 
 class NoSuchStateError(BaseException):
     """A read needs a former state that this node cannot show. It is no Exception, which would be the read's result."""

@@ -8,8 +8,6 @@ from typing import Any, Final, TypeAlias
 
 from ..._core import Rows
 
-__all__ = ["Overlay", "Row"]
-
 Row: TypeAlias = tuple[int, bytes]
 """Its place in the table's order, and its value."""
 

@@ -15,8 +15,6 @@ from ...objects._classes._replicated import Replicated
 from .._journal import Change, Journal, base_schema
 from ._overlay import Overlay
 
-__all__ = ["Moment", "Past"]
-
 _MOMENTS_MAX: Final = 32
 _DRAFTS_MAX: Final = 256
 """For all moments together: transactions that begin together have the same one."""

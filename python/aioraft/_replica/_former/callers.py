@@ -12,8 +12,6 @@ from ..._codec._translation import Manner
 from ..._codec._values import builtin, encoder
 from .._views import UntypedView
 
-__all__ = ["FormerView"]
-
 
 class FormerView(UntypedView):
     """It shows all stored fields, and takes a value that fits any shape with as many migrations as its own.

@@ -11,8 +11,6 @@ from ..._core import Core
 from ...objects._classes._replicated import Replicated, Schema
 from ...objects._declarations import is_plain, key_hint, overridden, own_queries
 
-__all__ = ["UnswitchedLogs", "keeps_originals", "shared_decoded"]
-
 
 @functools.cache
 def _was_always_plain(schema: Schema) -> bool:

@@ -46,8 +46,6 @@ from .._drafts._draft import NoSuchStateError
 from .._gate import NO_ROOM_YET
 from .._transactions._ledger import Ledger, Step
 
-__all__ = ["Admission", "known_versions"]
-
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""
 

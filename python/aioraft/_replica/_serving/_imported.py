@@ -25,8 +25,6 @@ from ...objects._declarations import declaration_of, key_hint, value_hint
 from .._contents._held import link_of
 from .._contents._lookup import Lookup
 
-__all__ = ["convert_exported"]
-
 _FILE_STAMP: Final = 0
 _OWN_STAMP: Final = 1
 """For shapes that no catalog has."""

@@ -21,8 +21,6 @@ from .._contents._fields import write_fields
 from .._site import CopySite
 from .._snapshot_codec import originals_of
 
-__all__ = ["Orders"]
-
 _log: Final = logging.getLogger("aioraft.objects")
 
 _ANSWER_S: Final = 10.0

@@ -11,8 +11,6 @@ from typing import Any, Final
 from ..._codec._hints import signature_of
 from ..._config import DEFAULT_TIMEOUT
 
-__all__ = ["HOLDING", "STALE", "TIMEOUT", "as_coroutine_method", "as_plain_method"]
-
 _option: Final = functools.partial(inspect.Parameter, kind=inspect.Parameter.KEYWORD_ONLY)
 
 HOLDING: Final = _option("holding", default=None, annotation="Holding | None")

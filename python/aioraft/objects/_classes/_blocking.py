@@ -17,9 +17,6 @@ from ..._errors import ConfigError
 from ..._log._fences import Holding
 from ._appearance import as_plain_method
 
-__all__ = ["Blocking", "BlockingCommandCall", "BlockingQueryCall"]
-
-
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
 

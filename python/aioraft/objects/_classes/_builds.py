@@ -12,8 +12,6 @@ from ..._wire._catalog import STAMP_MIN, split_version
 from ._methods import Method
 from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
 
-__all__ = ["describe_loss", "describe_unknown_version", "has_unknown_fields", "losses_of_call", "why_not_held"]
-
 
 def losses_of_call(
     method: Method, arguments: bytes, holder: Described, *, sender: Described = None, is_elder: bool = False

@@ -15,8 +15,6 @@ from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 from ._raised import Raises
 from ._replicated import Declared, Replicated, command_caller, query_caller
 
-__all__ = ["Command", "CommandCall", "Query", "QueryCall", "command", "query"]
-
 P = ParamSpec("P")
 Q = ParamSpec("Q")
 R = TypeVar("R")

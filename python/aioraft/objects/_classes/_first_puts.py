@@ -15,8 +15,6 @@ from ..._codec._validation import roles_of
 from ..._usage import warn_of_usage
 from ._signature import Signature
 
-__all__ = ["FirstPuts"]
-
 _Check: TypeAlias = Callable[[Any], None]
 
 _ITEMS_MAX: Final = 24

@@ -12,19 +12,6 @@ from ..._core import weigh_msgpack
 from ..._memory import ROW_BYTES, Need, check_spare
 from .._tables._table import Table
 
-__all__ = [
-    "ENTRY_COPIES",
-    "SHORT_BYTES",
-    "SMALL_BYTES",
-    "Growth",
-    "check_decodable",
-    "decoded_bytes",
-    "grows",
-    "growth_of",
-    "handles",
-    "is_no_longer",
-]
-
 F = TypeVar("F", bound=Callable[..., object])
 
 SMALL_BYTES: Final = 4096

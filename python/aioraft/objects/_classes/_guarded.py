@@ -39,8 +39,6 @@ from ..._wire._transactions import (
 from ._raised import revive
 from ._signature import Signature
 
-__all__ = ["Guards", "call_guarded", "call_in_steps", "result_of"]
-
 
 class Guards(NamedTuple):
     """The idempotency key and the fence of a command."""

@@ -15,8 +15,6 @@ from typing import Never
 from ..._errors import FatalError
 from ._replicated import Replicated, schema_of
 
-__all__ = ["hide_machine", "hide_state"]
-
 
 class _FieldOnNodes:
     """Replaces a field of the state on a client, and raises an error when it is used."""

@@ -17,8 +17,6 @@ from ._replicated import Replicated
 from ._signature import Signature
 from ._stored_types import types_of
 
-__all__ = ["Method", "Methods"]
-
 
 class Method:
     """A command of one object, in one version."""

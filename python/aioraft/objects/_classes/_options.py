@@ -17,9 +17,6 @@ from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 from ._commands import Command, CommandCall, Query, QueryCall
 from ._replicated import Replicated
 
-__all__ = ["Reads", "Seconds", "Writes", "command", "query"]
-
-
 P = ParamSpec("P")
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)

@@ -14,8 +14,6 @@ from ..._errors import ConfigError, RemoteError, safe_repr
 from ..._state_machine import LOCAL_ERRORS
 from ..._wire._outcomes import declare_error
 
-__all__ = ["Raises", "check_raises", "revive"]
-
 Raises: TypeAlias = type[Exception] | tuple[type[Exception], ...]
 
 

@@ -20,18 +20,6 @@ from ..._former.classes import infer_arguments, todays_types
 from .._tables._originals import drops_fields
 from ._replicated import Schema
 
-__all__ = [
-    "Described",
-    "ObjectTypes",
-    "Upgrade",
-    "can_follow",
-    "generation_of",
-    "missed_deployment_error",
-    "stored_types",
-    "types_of",
-    "upgrade_of",
-]
-
 Described: TypeAlias = bytes | None
 """The encoded `ObjectTypes` of some build. None if its release of aioraft stores no types."""
 

@@ -14,8 +14,6 @@ from ..._runtime._tracing import trace_context, tracing
 from ..._wire._catalog import STAMP_MIN
 from ._guarded import Guards
 
-__all__ = ["as_submit", "send_traced"]
-
 
 async def send_traced(
     what: str, send: Callable[..., Awaitable[Any]], log: Log, call: Call, timeout: Timeout, guards: Guards | None

@@ -14,8 +14,6 @@ from .._classes._signature import Caller, Exactly, Steps
 from .._tables._kept import TOKEN
 from ._value_signature import ValueSignature
 
-__all__ = ["compares", "computes", "removes"]
-
 F = TypeVar("F", bound=Callable[..., Any])
 
 _NO_VALUE: Final = TOKEN + b"\xc0"

@@ -8,8 +8,6 @@ from typing import Any
 
 from ..._codec._values import encoder, plain_types
 
-__all__ = ["Numbers"]
-
 
 class Numbers:
     def __init__(self, hint: Any, read: Callable[[bytes], Any]) -> None:

@@ -13,8 +13,6 @@ from ..._errors import Outcome, UnreadableValueError
 from .._classes._signature import Signature
 from .._tables._kept import unreadable_error
 
-__all__ = ["MembersSignature", "raise_for_unknown_keys"]
-
 
 class MembersSignature(Signature):
     """A method that returns elements of a `Set`, which are of an enum or literal."""

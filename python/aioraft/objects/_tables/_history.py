@@ -9,8 +9,6 @@ from typing import Any, Final
 from ..._core import Entry
 from ..._wire._transactions import KEY_CHARS_MAX
 
-__all__ = ["History", "Recent", "shortened"]
-
 # Verdicts depend on these numbers, so all replicas and all later releases must use the same.
 _KEYS_MAX: Final = 1 << 15
 _KEYS_MIN: Final = 256

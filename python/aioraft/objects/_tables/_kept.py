@@ -12,8 +12,6 @@ from ..._codec._values import builtin, decoder, encoder, raw, trusting_writer
 from ..._errors import UnknownFieldError, UnreadableValueError, safe_repr
 from ..._wire._outcomes import digest_of
 
-__all__ = ["TOKEN", "KeptValues", "token_of", "unreadable_error", "value_in", "with_value"]
-
 TOKEN: Final = b"\xdc\x00\x01"
 """Begins a *token*, which stands for exactly one stored value. No value begins so: msgspec writes a shorter header."""
 

@@ -20,8 +20,6 @@ from ..._codec._translation import Misfit
 from ..._codec._values import encoder
 from ..._core import Rows
 
-__all__ = ["Originals", "drops_fields"]
-
 
 @functools.lru_cache(1024)
 def drops_fields(stored: Shape, own: Shape) -> bool:

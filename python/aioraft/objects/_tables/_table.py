@@ -17,8 +17,6 @@ from ..._former.digests import UtcDigest, UtcListDigest
 from ._kept import KeptValues, value_in
 from ._originals import Originals
 
-__all__ = ["How", "Record", "Table", "frozen_state_error"]
-
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")
 
