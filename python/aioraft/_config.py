@@ -10,39 +10,11 @@ import math
 import os
 import re
 import sys
-import warnings
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, TypeGuard, TypeVar, overload
 
 from ._errors import ConfigError, contains_pem, describe_type, safe_repr
-
-__all__ = [
-    "DEFAULT_TIMEOUT",
-    "TLS",
-    "Config",
-    "DefaultTimeout",
-    "Duration",
-    "Timeout",
-    "as_seconds",
-    "caller_stacklevel",
-    "canonical_host",
-    "check_cluster",
-    "check_data_dir",
-    "check_id",
-    "check_members",
-    "check_reachable",
-    "check_socket_path",
-    "check_text",
-    "check_timeout",
-    "is_loopback",
-    "is_short_text",
-    "is_utf8",
-    "parse_address",
-    "parse_ip",
-    "resolve_timeout",
-    "warn_if_home",
-    "warn_if_milliseconds",
-]
+from ._usage import warn_of_usage
 
 T = TypeVar("T")
 
@@ -265,11 +237,15 @@ def _check_seconds_field(
     object.__setattr__(config, field, as_seconds(value))
 
 
+def is_whole(value: object, least: int, most: int = 2**63 - 1) -> TypeGuard[int]:
+    return isinstance(value, int) and not isinstance(value, bool) and least <= value <= most
+
+
 def _check_int_field(config: Config, field: str, *, least: int, most: int, optional: bool = False) -> None:
     value: Any = getattr(config, field)
     if value is None and optional:
         return
-    if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
+    if not is_whole(value, least, most):
         raise ConfigError(
             f"Config.{field} = {safe_repr(value)}: it must be a whole number{' of bytes' if 'bytes' in field else ''} "
             f"from {least} to {most}{', or None' if optional else ''}"
@@ -429,7 +405,7 @@ def check_reachable(what: str, address: object, *, least_port: int = 1) -> tuple
 
 
 def check_id(what: str, value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= _MAX_ID:
+    if not is_whole(value, 1, _MAX_ID):
         hint = (
             f"; {value!r} is a string: give the number {value}"
             if isinstance(value, str) and _ID_PATTERN.match(value)
@@ -572,14 +548,12 @@ def warn_if_home(what: str, path: str) -> None:
     """Warn if `path` begins with `~`, which a shell would have replaced by the home directory."""
     expanded = os.path.expanduser(path)
     if expanded != path:
-        warnings.warn(
+        warn_of_usage(
             f"{what} = {safe_repr(path)} begins with a folder called {path.split('/', 1)[0]!r}: write {expanded} if "
             "the home directory was meant",
-            stacklevel=caller_stacklevel(),
+            UserWarning,
         )
 
-
-_PACKAGE_DIR: Final = os.path.dirname(os.path.abspath(__file__)) + os.sep
 
 # Multiples of 500, such as 1000, 2500 and 30000, are common in milliseconds and rare in seconds, except for whole
 # hours.
@@ -611,15 +585,4 @@ def warn_if_milliseconds(what: str, given: Duration, *, most: float | None = Non
         _meant_seconds.add(seconds)
     elif looks_like_ms and seconds not in _meant_seconds:
         means = f"{what} = {seconds:.9g} means {seconds:.9g} seconds"
-        warnings.warn(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", stacklevel=caller_stacklevel())
-
-
-def caller_stacklevel() -> int:
-    """Return the `stacklevel` with which `warnings.warn` names the first caller outside of aioraft."""
-    level, frame = 0, sys._getframe(1)
-    while frame.f_back is not None and (
-        frame.f_code.co_filename.startswith(_PACKAGE_DIR)
-        or frame.f_code.co_filename == "<string>"  # a dataclass' __init__
-    ):
-        level, frame = level + 1, frame.f_back
-    return level + 1
+        warn_of_usage(f"{means}: write {seconds / 1000:.9g} if milliseconds were meant", UserWarning)

@@ -7,15 +7,11 @@ import contextlib
 import contextvars
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, TypeVar
 
+from .._core import Core
 from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
-from .._runtime._pacing import UNREACHABLE_INDEX
-
-if TYPE_CHECKING:
-    from .._core import Core
-
-__all__ = ["Rejoining"]
+from .._runtime._pacing import UNREACHABLE_INDEX, failure_of
 
 T = TypeVar("T")
 
@@ -76,7 +72,7 @@ class Rejoining:
             await asyncio.wait([self._task])
 
     def _on_end(self, ended: asyncio.Future[None]) -> None:
-        if not ended.cancelled() and ended.exception() is not None:
+        if failure_of(ended) is not None:
             self._begin_if_removed()
 
     def _begin_if_removed(self) -> None:

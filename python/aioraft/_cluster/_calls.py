@@ -7,9 +7,9 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, overload
+from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, Unpack, overload
 
-from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, resolve_timeout
+from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
 from .._core import Core
 from .._errors import (
     ConfigError,
@@ -45,14 +45,16 @@ from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
 from .._wire._status import Status, from_core, why_no_leader
 from ..coordination._calls import CoordinationCalls
+from ..objects._classes._options import Writes
 from ..objects._classes._replicated import Replicated, check_object_name
-
-__all__ = ["Calls", "ReplicaCalls"]
-
 
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
 R = TypeVar("R")
+
+
+class ProposeOptions(Writes, total=False):
+    key: str | None
 
 
 @paced_calls
@@ -244,35 +246,11 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     # Writing and reading
 
     @overload
-    async def propose(
-        self,
-        data: Data,
-        *,
-        key: str | None = ...,
-        timeout: Timeout = ...,
-        holding: Holding | None = ...,
-        result: None = ...,
-    ) -> R: ...
+    async def propose(self, data: Data, *, result: None = ..., **options: Unpack[ProposeOptions]) -> R: ...
     @overload
-    async def propose(
-        self,
-        data: Data,
-        *,
-        key: str | None = ...,
-        timeout: Timeout = ...,
-        holding: Holding | None = ...,
-        result: type[V],
-    ) -> V: ...
+    async def propose(self, data: Data, *, result: type[V], **options: Unpack[ProposeOptions]) -> V: ...
     @overload
-    async def propose(
-        self,
-        data: Data,
-        *,
-        key: str | None = ...,
-        timeout: Timeout = ...,
-        holding: Holding | None = ...,
-        result: object,
-    ) -> Any: ...
+    async def propose(self, data: Data, *, result: object, **options: Unpack[ProposeOptions]) -> Any: ...
     @paces_itself
     async def propose(
         self,
@@ -504,7 +482,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         iteration ends.
         """
         self._log.running_core()
-        if after is not None and (not isinstance(after, int) or isinstance(after, bool) or not 0 <= after < 2**64):
+        if after is not None and not is_whole(after, 0, 2**64 - 1):
             raise ConfigError(
                 f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
             )

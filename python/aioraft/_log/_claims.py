@@ -32,10 +32,11 @@ import math
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from .._config import as_seconds
-from .._core import ClaimNumbers, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
+from .._config import as_seconds, is_whole
+from .._core import ClaimNumbers, Core, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
+from .._core import Claims as Table
 from .._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -54,31 +55,6 @@ from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
 from ._holder_waits import HolderWaits
-
-if TYPE_CHECKING:
-    from .._core import Claims as Table
-    from .._core import Core
-
-__all__ = [
-    "CLAIM_ENDED",
-    "DEFAULT_TTL",
-    "JOINING",
-    "LISTED_MAX",
-    "Claim",
-    "Claims",
-    "Leftovers",
-    "LockCounts",
-    "LockHolder",
-    "Tokens",
-    "check_name",
-    "check_note",
-    "check_permits",
-    "check_seconds",
-    "check_ttl",
-    "default_note",
-    "holder_from_core",
-    "is_work_past_its_lease",
-]
 
 _log = logging.getLogger("aioraft.locks")
 
@@ -823,7 +799,7 @@ def check_note(note: Any) -> str:
 
 
 def check_permits(permits: Any) -> int:
-    if not isinstance(permits, int) or isinstance(permits, bool) or not 1 <= permits < 2**32:
+    if not is_whole(permits, 1, 2**32 - 1):
         raise ConfigError(f"permits = {safe_repr(permits)}: it must be a whole number, 1 or more")
     return permits
 

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
-if TYPE_CHECKING:
-    from .._core import Claims, Core
-
-__all__ = ["HolderWaits"]
+from .._core import Claims, Core
 
 _LINGER_S: Final = 1.0
 """How long a watch outlasts its last call. So a loop that waits with a short timeout sends nothing, and gets its answer

@@ -16,15 +16,13 @@ from .._codec._defaults import has_defaults
 from .._codec._values import raw
 from .._errors import ConfigError, RemoteError
 from .._runtime import runtime
-from .._runtime._pacing import Deadline
+from .._runtime._pacing import Deadline, ignore_failure
 from .._wire._catalog import NAME_BYTES_MAX, STAMP_MIN, UNCHECKED
 from .._wire._questions import OTHER_GENERATION, Introduce
 from ..objects._classes._replicated import Replicated, Schema
 from ..objects._classes._stored_types import types_of
 from ..objects._declarations import declaration_of, is_plain, value_hint
 from ._queued import Queued
-
-__all__ = ["Generations"]
 
 _REVIEW_S: Final = 10.0
 """How often a busy session asks whether an object has entered the catalog."""
@@ -40,7 +38,7 @@ class Generations:
         self._known: dict[_Key, int] = {}
         self._unconfirmed: dict[_Key, Introduce] = {}
         """The objects whose stamp no host has seen."""
-        self.unjudged: dict[str, _Key] = {}
+        self.unjudged: set[_Key] = set()
         """Those of them whose reads have to `show_defaults` first."""
         self.queued = Queued()
         self._doubted: dict[_Key, Introduce] = {}
@@ -56,7 +54,7 @@ class Generations:
             if (own := _introduction(*key)) is not None:
                 self._unconfirmed[key] = own
                 if has_defaults(own.declaration.values):
-                    self.unjudged[target._name] = key
+                    self.unjudged.add(key)
             self._known[key] = (
                 types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
             )
@@ -70,9 +68,9 @@ class Generations:
             self.queued.hold_for(key, functools.partial(self._introduce, key, own, _REVIEW_S))
         return self.queued.is_holding
 
-    async def show_defaults(self, name: str, seconds: float | None) -> None:
+    async def show_defaults(self, target: Replicated, seconds: float | None) -> None:
         """Raises `TypeError` if the host refuses the type."""
-        if (key := self.unjudged.get(name)) is not None:
+        if (key := (target._name, target._schema())) in self.unjudged:
             await self._introduce(key, self._unconfirmed[key], seconds)
 
     async def follow(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
@@ -91,7 +89,7 @@ class Generations:
         if (now := runtime.monotonic()) >= self._review_at:
             self._review_at = now + _REVIEW_S
             self._reviewing = asyncio.create_task(self._review())
-            self._reviewing.add_done_callback(lambda it: it.cancelled() or it.exception())  # calls report the outage
+            ignore_failure(self._reviewing)  # calls report the outage
 
     async def _review(self) -> None:
         for key, own in [*self._doubted.items()]:
@@ -113,7 +111,7 @@ class Generations:
             self._doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
             self._set(key, generation)
         self._unconfirmed.pop(key, None)
-        self.unjudged.pop(key[0], None)
+        self.unjudged.discard(key)
 
     def _set(self, key: _Key, generation: int) -> None:
         if self._known.get(key) != generation:

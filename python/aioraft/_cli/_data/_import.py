@@ -22,6 +22,7 @@ from aioraft._cluster._groups import ClientGroups, Group
 from aioraft._cluster._groups._group import STATE
 from aioraft._codec._json import from_json, to_hashable
 from aioraft._codec._values import encoder
+from aioraft._config import is_whole
 from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 from aioraft.objects import Objects
 from aioraft.objects._declarations import held_class
@@ -33,9 +34,7 @@ from .._files import LineError, progress
 from .._output import plural, printable
 from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
-from ._kinds import KINDS, Call, is_whole
-
-__all__ = ["COMMANDS"]
+from ._kinds import KINDS, Call
 
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and

@@ -9,11 +9,14 @@ deployment stops the nodes that got it, and the others continue.
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 from ..._codec._migrations import TypeChanged
 from ..._codec._values import builtin
+from ..._errors import name_nodes
 from ...objects._classes._builds import describe_loss, losses_of_call
+from ...objects._classes._methods import Method
+from ...objects._classes._replicated import Replicated
 from ...objects._classes._stored_types import (
     Described,
     can_follow,
@@ -24,12 +27,6 @@ from ...objects._classes._stored_types import (
     upgrade_of,
 )
 from .._former.unswitched import keeps_originals
-
-if TYPE_CHECKING:
-    from ...objects._classes._methods import Method
-    from ...objects._classes._replicated import Replicated
-
-__all__ = ["Builds", "LoggedTypes", "later_builds"]
 
 Builds: TypeAlias = dict[Described, list[int]]
 """The nodes that run each build of an object, eldest build first. The last build of a generation stays without nodes,
@@ -43,7 +40,7 @@ def later_builds(builds: Builds, node: int, own: Described) -> list[Described]:
     all the same, it must stop: its copy would lack a field, also after its upgrade (rule E5).
     """
     later = [*builds][[*builds].index(own) + 1 :] if node in builds.get(own, ()) else []
-    return [it for it in later if stored_types(it).has_all_arguments]  # former releases do not wait
+    return [it for it in later if not stored_types(it).is_former]  # former releases do not wait
 
 
 class LoggedTypes:
@@ -121,7 +118,7 @@ class LoggedTypes:
             return None
         refusals = upgrade.arguments(method.command, method.declared_version, is_sure=True).refusals
         reason = upgrade.refusal or next(iter(refusals), None)
-        nodes = " and ".join(f"node {node}" for node in self._builds[method.target._name][builds[0]])
+        nodes = name_nodes(self._builds[method.target._name][builds[0]])
         return None if reason is None else f"the types differ from those of {nodes or 'the log'}: {reason}"
 
     def holders(self, name: str, members: Container[int]) -> Builds:
@@ -137,7 +134,7 @@ class LoggedTypes:
     def of_former_release(self, name: str) -> list[int]:
         """Return the nodes that run an object with a former release of aioraft."""
         builds = self._builds.get(name, {}).items()
-        return [node for it, nodes in builds if not stored_types(it).has_all_arguments for node in nodes]
+        return [node for it, nodes in builds if stored_types(it).is_former for node in nodes]
 
     def takes_other_values(self, method: Method, members: Container[int]) -> bool:
         """Whether each call of `method` needs a look at its `loss`."""

@@ -14,7 +14,7 @@ from ..._codec._migrations import TypeChanged
 from ..._errors import ConfigError
 from ..._wire._catalog import NAME_BYTES_MAX, NO_LIMITS, Declaration, Limits, Mend, Registration
 from ..._wire._notes import Note
-from ...objects._classes._replicated import Replicated, schema_of
+from ...objects._classes._replicated import Replicated, schema_of, tables_of
 from ...objects._declarations import declaration_of, held_class, is_plain
 from .._former.unswitched import shared_decoded
 from ._accepted import AcceptedBuilds
@@ -23,11 +23,9 @@ from ._held import Held, link_of
 from ._own_classes import hand_over, suspend_overrides
 from ._uses import Uses
 
-__all__ = ["Catalog", "has_rows"]
-
 
 def has_rows(target: Replicated) -> bool:
-    return any(getattr(target, table) for table in target._schema().tables)
+    return any(tables_of(target).values())
 
 
 class Catalog:
@@ -106,19 +104,19 @@ class Catalog:
 
     def receive(self, note: Note) -> bool:
         """Return whether its node runs another build than before."""
-        if "state" in note:
+        if note.state is not None:
             return False
-        before = self.stamps.get(note["node"])
-        self.is_new &= "stamps" in note
-        stamps = self.stamps[note["node"]] = note.get("stamps", {})
+        before = self.stamps.get(note.node)
+        self.is_new &= note.knows_catalog
+        stamps = self.stamps[note.node] = note.stamps
         self.accepted.receive(note)
-        self.limits.pop(note["node"], None)
-        if limits := note.get("limits", {}):
-            self.limits[note["node"]] = limits
+        self.limits.pop(note.node, None)
+        if limits := note.limits:
+            self.limits[note.node] = limits
         for name, held in self.held.items():
-            if name in note["knows"]:
+            if name in note.knows:
                 held.set_limits(held.limits.widened(limits.get(name, NO_LIMITS)))
-                held.add_member(self.stamp_on(note["node"], name))
+                held.add_member(self.stamp_on(note.node, name))
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
                 self.on_change(name, False)

@@ -11,8 +11,6 @@ from ..._errors import describe_type
 from ...objects._classes._replicated import Replicated
 from ...objects._classes._stored_types import Described, Upgrade, types_of, upgrade_of
 
-__all__ = ["Fields", "InitialFields", "check_fields", "encode_migrated", "read_fields", "write_fields"]
-
 Fields: TypeAlias = dict[str, bytes]
 
 _SAVED_KEY: Final = ""
@@ -94,7 +92,7 @@ class InitialFields:
     def receive(self, logged: Mapping[str, Fields], described: Mapping[str, Described]) -> None:
         """Take the initial values from a node's note, for the fields that no earlier note had.
 
-        A note is the entry in which a node lists the commands that its build knows (see `_caller`).
+        A note is the entry in which a node lists the commands that its build knows (see `_wire._notes`).
 
         No command has used these fields yet: a command waits for the notes of the voters, and a note that lists a
         command also has the fields that the command uses.

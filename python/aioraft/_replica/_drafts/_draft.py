@@ -4,19 +4,15 @@ from __future__ import annotations
 
 import copy
 import heapq
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from ..._core import Entry, ReadyItems
 from ...objects._classes._replicated import Replicated, Unattached
 from ...objects._collections._ready_made import List
 from ...objects._declarations import ready_made_base
 from ...objects._queues._queue import Queue
 from ._overlay import Overlay
-
-if TYPE_CHECKING:
-    from ..._core import Entry, ReadyItems
-    from ._past import Moment
-
-__all__ = ["Draft", "NoSuchStateError"]
+from ._past import Moment
 
 
 class NoSuchStateError(BaseException):
@@ -27,7 +23,7 @@ class Draft:
     """A second object of the same class, without waiters and watchers. Use it as `with draft.at(entry) as it`."""
 
     def __init__(self, target: Replicated) -> None:
-        self._target: Any = target
+        self._target = target
         schema = target._schema()
         self._base = ready_made_base(target.__class__)
         self._home = Unattached()

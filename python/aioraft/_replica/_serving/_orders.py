@@ -10,17 +10,16 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from ..._codec._values import encoder
-from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError
+from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError, name_nodes
 from ..._runtime import runtime
 from ..._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Plan, Registration
 from ..._wire._entries import NOTE, OBJECT
 from ..._wire._notes import Note
+from ...objects._classes._replicated import tables_of
 from .._builds._known_commands import KnownCommands
 from .._contents._fields import write_fields
 from .._site import CopySite
 from .._snapshot_codec import originals_of
-
-__all__ = ["Orders"]
 
 _log: Final = logging.getLogger("aioraft.objects")
 
@@ -106,8 +105,7 @@ class Orders:
             names = [
                 name
                 for name in strays()
-                if all(name in it.get("lossless", ()) for it in answers)
-                and len({_copy_in(it)[name] for it in answers}) == 1
+                if all(name in it.lossless for it in answers) and len({_copy_in(it)[name] for it in answers}) == 1
             ]
             for entry in self._entries_for(names) if names else ():
                 await self._propose(entry, OBJECT)
@@ -139,19 +137,19 @@ class Orders:
 
     def receive(self, note: Note) -> None:
         """Called inside `apply`."""
-        if "copy" in note and note["copy"][0] in self._copies:
-            self._copies[note["copy"][0]][note["node"]] = note
-        if "compares" in note:
+        if note.copy is not None and note.copy[0] in self._copies:
+            self._copies[note.copy[0]][note.node] = note
+        if note.compares is not None:
             copy = {name: (self._catalog.plain[name].stamp, self._digest(name)) for name in self._catalog.unswitched}
             lossless = [name for name in copy if not originals_of(self._catalog.targets[name])]
-            more = {"copy": (note["compares"], copy), "lossless": lossless}
+            more = {"copy": (note.compares, copy), "lossless": lossless}
             answer = self._known.note(self._site.id, asks=False, more=more)
             self._site.unawaited(lambda: self._site.core.propose(answer, _ANSWER_S, NOTE))
 
     def _digest(self, name: str) -> int:
         """Unlike the usual comparison, this counts every byte."""
         target = self._catalog.targets[name]
-        tables = [getattr(target, table)._rows.digest() for table in target._schema().tables]
+        tables = [it._rows.digest() for it in tables_of(target).values()]
         return zlib.crc32(repr((tables, write_fields(target))).encode())
 
     async def _propose(self, data: bytes, kind: int) -> None:
@@ -160,7 +158,7 @@ class Orders:
 
 
 def _copy_in(answer: Note) -> dict[str, tuple[int, int]]:
-    return answer["copy"][1] if "copy" in answer else {}
+    return {} if answer.copy is None else answer.copy[1]
 
 
 def _absence_error(nodes: Iterable[int]) -> NotCommittedError:
@@ -171,4 +169,4 @@ def _absence_error(nodes: Iterable[int]) -> NotCommittedError:
 
 
 def _names(nodes: Iterable[int]) -> str:
-    return " and ".join(f"node {node}" for node in sorted(nodes))
+    return name_nodes(sorted(nodes))
