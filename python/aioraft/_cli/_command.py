@@ -7,8 +7,6 @@ import dataclasses
 import enum
 from collections.abc import Callable
 
-__all__ = ["CommandError", "ExitStatus", "Subcommand", "require_modules"]
-
 
 class ExitStatus(enum.IntEnum):
     """The exit status of a command. Scripts rely on these numbers: none of them ever gets another meaning."""

@@ -8,8 +8,6 @@ from typing import Final
 
 from ._command import Subcommand
 
-__all__ = ["MODULES", "commands"]
-
 MODULES: Final = {
     "_disk._data_dir": ("inspect", "recover"),
     "_disk._backup": ("backup", "restore"),

@@ -9,20 +9,6 @@ import sys
 import time
 from collections.abc import Iterable, Sequence
 
-__all__ = [
-    "NOT_EXECUTABLE",
-    "columns",
-    "is_confirmed",
-    "local_time",
-    "plural",
-    "printable",
-    "report_not_run",
-    "sections",
-    "write_lines",
-    "write_notice",
-    "write_result",
-]
-
 
 def columns(rows: Iterable[Sequence[object]]) -> list[str]:
     """Align rows of the same length in columns, with numbers to the right."""

@@ -13,19 +13,6 @@ from aioraft._errors import ConfigError, contains_pem, safe_repr
 
 from ._output import printable
 
-__all__ = [
-    "Parser",
-    "check_argument",
-    "count",
-    "did_you_mean",
-    "hide_dashes",
-    "member",
-    "node_address",
-    "node_id",
-    "seconds",
-]
-
-
 _SECONDS_MAX = 1e6
 
 

@@ -70,7 +70,6 @@ from ._start import (
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
 
-__all__ = ["Host", "Node"]
 
 R = TypeVar("R")
 S = TypeVar("S")

@@ -13,19 +13,6 @@ from typing import Any, Final, cast
 from .._config import TLS, Config
 from .._errors import ConfigError, safe_repr
 
-__all__ = [
-    "ALL_SECTIONS",
-    "SECTIONS",
-    "VARIABLE_PREFIX",
-    "fill_placeholders",
-    "lists_members_or_seeds",
-    "make_config",
-    "node_arguments",
-    "parse_environment",
-    "split_list",
-    "unquote",
-]
-
 VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
 """The prefix of environment variables, before the section and the key."""
 

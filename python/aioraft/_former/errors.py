@@ -10,20 +10,6 @@ from typing import Final
 
 from .._errors import ConfigError, MemoryLimitError, NotCommittedError, RaftError
 
-__all__ = [
-    "IN_PAGES",
-    "NEVER_FITS",
-    "QUEUE_FULL",
-    "from_node",
-    "module_on_wire",
-    "says_another_queue_full",
-    "says_copy_stopped",
-    "says_id_retired",
-    "says_never_fits",
-    "says_no_transactions",
-    "to_client",
-]
-
 NEVER_FITS: Final = "; it would not fit into an empty store either"
 IN_PAGES: Final = "read less at once, as scan() does, or raise the limit"
 QUEUE_FULL: Final = "the queue is full, with"

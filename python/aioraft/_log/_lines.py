@@ -12,8 +12,6 @@ from typing import Final
 from .._wire._ranges import Range
 from .._wire._transactions import KEYS, PREFIX, RANGE, Read
 
-__all__ = ["Line", "Lines", "Turn"]
-
 _TURN_MAX_S: Final = 1.0
 """After this time the next transaction goes on too. The function that has the turn may be waiting for it."""
 

@@ -44,19 +44,6 @@ if (
     from ..objects._classes._methods import Method
     from ..objects._classes._replicated import Replicated
 
-__all__ = [
-    "CHECK_AGAIN_S",
-    "Answering",
-    "Call",
-    "Compound",
-    "Outgoing",
-    "Plain",
-    "Request",
-    "Route",
-    "before_sending",
-    "not_sent_error",
-    "pause_for_admission",
-]
 
 CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for notes checks which members are connected."""

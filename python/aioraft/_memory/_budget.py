@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from .._config import Config
     from .._core import Core
 
-__all__ = ["ROW_BYTES", "Budget", "Need", "Size"]
 
 _ROW_OBJECTS_BYTES: Final = 128
 """A table's row, and its place in the index of the keys."""

@@ -12,8 +12,6 @@ from .._runtime import runtime
 from .._wire._status import reserve_bytes
 from . import _system
 
-__all__ = ["UNCHECKED_BYTES", "Gauge", "Usage", "check_read", "check_spare", "fit_to_memory", "is_half_used"]
-
 UNCHECKED_BYTES: Final = 1 << 20
 """A call that does not grow the state may always take this much memory for a moment. So deletions go on."""
 

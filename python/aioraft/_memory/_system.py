@@ -18,8 +18,6 @@ else:
 
     _PAGE_BYTES: Final = resource.getpagesize()
 
-__all__ = ["Limit", "cgroup_limits", "free_heap_bytes", "limits"]
-
 
 class Limit(NamedTuple):
     limit_bytes: int

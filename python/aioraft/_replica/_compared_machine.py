@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import operator
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .._core import Entry
 from .._errors import ConfigError
@@ -13,16 +13,10 @@ from .._log._route import Route
 from .._state_machine import StateMachine, has_snapshot, is_durable
 from .._wire._entries import APPLICATION, NOTE, OBJECT
 from ._checks._comparison import Digests, StateComparison, decode_report, encode_report, value_digest
+from ._checks._replay import ReplayCheck
 from ._contents._catalog import has_rows
 from ._objects import Objects
 from ._snapshots import OBJECTS_MAGIC
-
-if TYPE_CHECKING:
-    from .._core import Entry
-    from ._checks._replay import ReplayCheck
-
-__all__ = ["ComparedMachine", "ObjectsMissing", "digests_of"]
-
 
 _entry_kind = operator.attrgetter("kind")
 

@@ -5,20 +5,16 @@ from __future__ import annotations
 import asyncio
 import operator
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from .._core import Entry
 from .._errors import MemoryLimitError
 from .._log._route import before_sending
 from .._memory import ROW_BYTES, Need, Size
 from ..objects._classes._growth import ENTRY_COPIES, SMALL_BYTES
+from ..objects._classes._methods import Method
+from ..objects._classes._replicated import Replicated
 from ._site import CopySite
-
-if TYPE_CHECKING:
-    from .._core import Entry
-    from ..objects._classes._methods import Method
-    from ..objects._classes._replicated import Replicated
-
-__all__ = ["NO_ROOM_YET", "Gate"]
 
 NO_ROOM_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "

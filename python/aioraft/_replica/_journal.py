@@ -29,8 +29,6 @@ from ..objects._declarations import ready_made_base
 from ..objects._tables._history import History
 from ..objects._tables._table import How, Record, Table
 
-__all__ = ["Change", "Journal", "State", "Trail", "base_schema"]
-
 _SPAN_S: Final = 10.0
 """A state can be shown for this long after its last read, and at most twice as long."""
 

@@ -10,10 +10,10 @@ import math
 import types
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from .._codec._migrations import TypeChanged
-from .._core import Entry
+from .._core import Core, Entry
 from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from .._importing import publish_errors
 from .._log._log import Log
@@ -44,6 +44,7 @@ from ._builds._logged_types import LoggedTypes
 from ._checks._comparison import Digests, StateComparison
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
+from ._checks._replay import ReplayCheck
 from ._contents._catalog import Catalog, has_rows
 from ._contents._fields import InitialFields, read_fields, write_fields
 from ._contents._lookup import Lookup, ObjectGoneError
@@ -59,16 +60,6 @@ from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger, Step
 from ._upkeep import Upkeep
-
-if TYPE_CHECKING:
-    from .._core import Core
-    from ._checks._replay import ReplayCheck
-
-__all__ = [
-    "Objects",
-    "ObjectsMismatch",
-]
-
 
 _ALARM_MAX_S: Final = 9e9
 """The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""

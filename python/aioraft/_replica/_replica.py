@@ -24,9 +24,6 @@ from ._objects import Objects
 from ._route import LocalRoute
 from ._site import CopySite, NodeCatalogs
 
-__all__ = ["NodeParts", "Placement", "Replica"]
-
-
 _TRIAL_POLL_S: Final = 0.02
 
 _ELECTIONS_UNTIL_VERDICT: Final = 5

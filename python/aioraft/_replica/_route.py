@@ -28,8 +28,6 @@ from ._serving._browsing import browse
 from ._serving._results import OWN
 from ._views import ViewSignature
 
-__all__ = ["LocalRoute"]
-
 T = TypeVar("T")
 
 

@@ -17,8 +17,6 @@ from ..objects._classes._replicated import Replicated
 from ..objects._watching._waiting import Changes
 from ._site import CopySite
 
-__all__ = ["WatchAnnouncer", "changes_of", "restore_watches", "save_watches"]
-
 
 def changes_of(target: Replicated | None) -> Changes[Any] | None:
     changes: Changes[Any] | None = getattr(target, "_changes", None)

@@ -19,8 +19,6 @@ from .._wire._status import Status, from_core
 from ._contents._trials import Trials
 from ._former.unswitched import UnswitchedLogs
 
-__all__ = ["CopySite", "NodeCatalogs"]
-
 
 class NodeCatalogs:
     """What the catalogs of a node's groups learn from each other."""

@@ -8,22 +8,18 @@ import asyncio
 import copy
 import math
 from collections.abc import Callable, Container, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from .._runtime import runtime
 from .._transactions._scopes import ready_made_methods, scope_of
 from .._wire._entries import TIME
 from .._wire._transactions import KEY, PREFIX, WHOLE
+from ..objects._classes._replicated import Replicated
+from ..objects._classes._signature import Signature
 from ..objects._collections._dict import Caretaker, Dict
 from ._drafts._draft import Draft
-
-if TYPE_CHECKING:
-    from ..objects._classes._replicated import Replicated
-    from ..objects._classes._signature import Signature
-    from ._journal import State
-    from ._site import CopySite
-
-__all__ = ["Upkeep"]
+from ._journal import State
+from ._site import CopySite
 
 _PAUSE_MIN_S: Final = 0.125
 """Dates that follow each other this closely share an entry."""

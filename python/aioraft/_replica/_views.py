@@ -29,8 +29,6 @@ from ..objects._declarations import declaration_of
 from ..objects._tables._kept import TOKEN, unreadable_error
 from ..objects._tables._listing import Listing
 
-__all__ = ["UntypedView", "View", "ViewSignature"]
-
 
 class View:
     """For callers that have the shape as a type of their own, and have checked their values by it."""

@@ -83,8 +83,6 @@ from ._generations import Generations
 from ._key_lifetime import KeyLifetime
 from ._negotiation import Negotiation
 
-__all__ = ["RemoteRoute"]
-
 _DECISION: Final[Any] = Decision | bool
 _RECEIPT: Final[Any] = Receipt | str
 

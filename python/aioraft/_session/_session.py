@@ -23,8 +23,6 @@ from ..objects._classes._hidden import hide_state
 from ..objects._classes._replicated import Replicated, check_object_name, check_objects, check_target
 from ._route import RemoteRoute
 
-__all__ = ["Session"]
-
 
 class _SessionHome:
     """The `Home` of objects whose state is on the nodes."""

@@ -7,7 +7,7 @@ import contextlib
 import dataclasses
 from collections import deque
 from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from .._errors import (
     ConfigError,
@@ -20,6 +20,7 @@ from .._errors import (
 from .._log._log import Log
 from .._log._route import Call, Route, not_sent_error
 from .._runtime._inside import DIRECT_CALLS
+from .._runtime._pacing import Deadline
 from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
 from .._wire._outcomes import SHORT_ANSWER_BYTES
@@ -56,11 +57,6 @@ from ..objects._queues._state import new_lease
 from ._marks import STRANGER, Marks
 from ._own_steps import OwnSteps
 from ._scopes import ready_made_methods, scope_of
-
-if TYPE_CHECKING:
-    from .._runtime._pacing import Deadline
-
-__all__ = ["Attempt", "Conflict", "Wanted", "subject_of"]
 
 _ASK_BYTES: Final = 300
 """What an `Ask` takes in a question besides its data, at most."""

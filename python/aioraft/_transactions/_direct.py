@@ -19,8 +19,6 @@ from ..objects._declarations import ready_made_base
 from ._attempt import Attempt, Conflict, subject_of
 from ._scopes import may_change, ready_made_methods
 
-__all__ = ["DirectCalls"]
-
 _Write: TypeAlias = tuple[Replicated, str, Any]
 """An object, its command, and the first argument."""
 

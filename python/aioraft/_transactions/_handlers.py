@@ -15,8 +15,6 @@ from ..objects._queues._running_job import HeldJob, held_job, log_of
 from ._run import Run, transact
 from ._transaction import Transaction
 
-__all__ = ["begin_for_job", "finish_in", "transactional"]
-
 Args = TypeVarTuple("Args")
 R = TypeVar("R")
 

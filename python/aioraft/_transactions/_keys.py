@@ -19,8 +19,6 @@ from ..objects._classes._stored_types import types_of
 from ..objects._collections._ready_made import Map, Set
 from ..objects._tables._history import shortened
 
-__all__ = ["converter_of", "plain_key"]
-
 
 def plain_key(target: Map[Any, Any] | Set[Any], key: Any) -> Any:
     """Return the key of the table for a read; None if another build might not understand it."""

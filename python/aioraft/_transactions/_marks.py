@@ -13,7 +13,7 @@ import hashlib
 import re
 import types
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from .._codec._offsets import in_utc
 from .._codec._values import builtin, encoder, raw
@@ -21,24 +21,9 @@ from .._errors import ConfigError, KeyReusedError, describe_type
 from .._runtime._reaching import SyncObject
 from .._wire._outcomes import of_error
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of
+from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ._scopes import ready_made_methods
-
-if TYPE_CHECKING:
-    from ..objects._classes._methods import Method
-
-__all__ = [
-    "NO_MARK",
-    "STRANGER",
-    "Marks",
-    "as_read",
-    "digest_fingerprint",
-    "mark_in",
-    "mark_of_command",
-    "marks_of_function",
-    "result_shape_in",
-    "reused_key_receipt",
-]
 
 _ANY: Final = bytes(4)
 NO_MARK: Final = _ANY + _ANY

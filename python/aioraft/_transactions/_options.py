@@ -10,8 +10,6 @@ from typing import Any
 from .._config import DEFAULT_TIMEOUT, Timeout
 from .._usage import warn_of_usage
 
-__all__ = ["check_options"]
-
 
 def check_options(function: Callable[..., Any], args: tuple[Any, ...], timeout: Timeout, **options: object) -> None:
     """A parameter that has got its argument is no slip, as in `transact(store, key, value, key=request_id)`."""

@@ -13,8 +13,6 @@ from ..objects._declarations import ready_made_base
 from ..objects._topics._topic import Topic
 from ._scopes import has_one_key
 
-__all__ = ["OwnSteps"]
-
 _REPEATS_MAX: Final = 8
 """Once reads have taken this many steps along, the node is asked to keep a draft. It then runs each step only once."""
 

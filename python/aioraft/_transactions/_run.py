@@ -10,7 +10,7 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from .._codec._hints import hints_of
 from .._codec._results import Stamped, result_decoder, stamped_shape
@@ -28,6 +28,7 @@ from .._errors import (
     safe_repr,
 )
 from .._log._fences import Holding, claim_of
+from .._log._lines import Line, Turn
 from .._log._log import Log
 from .._log._route import Compound
 from .._runtime import runtime
@@ -57,11 +58,6 @@ from ._attempt import Attempt, Conflict, Wanted
 from ._direct import DirectCalls
 from ._marks import Marks, as_read, digest_fingerprint, marks_of_function
 from ._transaction import Transaction
-
-if TYPE_CHECKING:
-    from .._log._lines import Line, Turn
-
-__all__ = ["Keyed", "Run", "transact"]
 
 _log: Final = logging.getLogger("aioraft.objects")
 

@@ -20,18 +20,6 @@ from ..objects._tables._history import shortened
 from ..objects._tables._scan import page_of
 from ._keys import plain_key
 
-__all__ = [
-    "Earlier",
-    "has_one_key",
-    "is_about_one_job",
-    "keyed_table",
-    "may_change",
-    "narrowed",
-    "read_of",
-    "ready_made_methods",
-    "scope_of",
-]
-
 
 @dataclasses.dataclass(frozen=True)
 class _Scopes:

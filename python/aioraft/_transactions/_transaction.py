@@ -12,8 +12,6 @@ from ..objects._classes._replicated import Replicated, members_of
 from ..objects._declarations import ready_made_base
 from ._attempt import Attempt
 
-__all__ = ["Transaction", "split_command"]
-
 P = ParamSpec("P")
 T = TypeVar("T", bound=Replicated)
 

@@ -17,8 +17,6 @@ from ..objects._classes._methods import Method
 from ..objects._classes._replicated import GUARDS, Replicated, members_of
 from ._marks import digest_fingerprint, mark_of_command
 
-__all__ = ["using"]
-
 T = TypeVar("T", bound=Replicated)
 
 

@@ -33,8 +33,6 @@ from ._recorder import Recorder
 from ._relay import relay, serve_workers
 from ._report import report, why_not_ready
 
-__all__ = ["Admin"]
-
 _OF_NODE: Final = ("", "status", "locks", "groups", "objects", "events")
 """The paths that are read from the worker that runs the node. The probes are about each process itself."""
 _RELAY_S: Final = 2.0

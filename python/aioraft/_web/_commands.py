@@ -25,8 +25,6 @@ from .._usage import warn_of_usage
 from ._contents import read_rows, retry_job
 from ._messages import BODY_MAX, IS_CLIENT_MESSAGE, Answer, Request, json_answer, text_answer
 
-__all__ = ["COMMANDS", "answer_command", "check_token", "has_token", "strip_token"]
-
 
 def check_token(token: str | None) -> str | None:
     """Return the token, or raise `ConfigError` if it is easily guessed."""

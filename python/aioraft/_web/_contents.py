@@ -15,8 +15,6 @@ from .._wire._questions import Browse
 from ..objects._queues._queue import Queue
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 
-__all__ = ["answer_objects", "read_rows", "retry_job"]
-
 _SHOWN_MAX: Final = 100
 
 

@@ -10,9 +10,6 @@ from typing import Final
 
 from ._messages import Answer
 
-__all__ = ["FILES", "answer_file", "answer_page"]
-
-
 _ICONS: Final = ("icon.svg", "icon-bad.svg", "icon-late.svg", "icon-well.svg")
 _SCRIPTS: Final = (
     "choices",

@@ -19,9 +19,6 @@ from .._wire._status import GroupOrder
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 from ._report import all_holders, holder_as_dict
 
-__all__ = ["answer_groups", "answer_locks", "answer_metrics"]
-
-
 _SEARCHED_MAX: Final = 10_000
 """The maximum number of locks that one search reads. Reading that many blocks the event loop for some milliseconds."""
 _SHOWN_MAX: Final = 100

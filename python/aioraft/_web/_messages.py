@@ -7,9 +7,6 @@ import json
 from collections.abc import AsyncIterator, Mapping
 from typing import Any, Final
 
-__all__ = ["BODY_MAX", "IS_CLIENT_MESSAGE", "SLOW_READER_S", "Answer", "Request", "json_answer", "text_answer"]
-
-
 BODY_MAX: Final = 64 * 1024
 
 IS_CLIENT_MESSAGE: Final = "this process is a client of the cluster: ask a process that runs a node"

@@ -18,9 +18,6 @@ from .._errors import (
     RaftError,
 )
 
-__all__ = ["is_allowed_origin", "member_origins", "member_urls", "origin"]
-
-
 _ORIGIN: Final = re.compile(r"https?://[a-z0-9._-]+(:\d+)?|https?://\[[0-9a-f:.]+\](:\d+)?")
 _IPV6: Final = re.compile(r"^\[(.*)\]")
 _DEFAULT_PORTS: Final = {"http": ":80", "https": ":443"}

@@ -24,9 +24,6 @@ from .._runtime._reaching import SyncCalls, post_to, unwrapped
 from .._wire._metrics import Histogram, Metrics
 from ._report import lock_holders, report
 
-__all__ = ["Recorder"]
-
-
 _INTERVAL_S: Final = 1.0
 _SAMPLES_MAX: Final = 900
 _LEADERSHIPS_MAX: Final = 50

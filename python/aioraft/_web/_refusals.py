@@ -35,9 +35,6 @@ from .._errors import (
     TransferTimeoutError,
 )
 
-__all__ = ["RETRY_AFTER_S", "STATUSES", "refusal_for"]
-
-
 RETRY_AFTER_S: Final = 1
 """The value of Retry-After. An election takes about as long."""
 

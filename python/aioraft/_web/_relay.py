@@ -21,8 +21,6 @@ from .._runtime import runtime
 from .._system.serving import RELAY_SUFFIX
 from ._messages import SLOW_READER_S, Answer, Request, text_answer
 
-__all__ = ["relay", "serve_workers"]
-
 _LINE_BYTES_MAX: Final = 1 << 20
 _POLL_S: Final = 0.25
 

@@ -18,9 +18,6 @@ from .._errors import (
 from .._log._claims import LockHolder, holder_from_core
 from .._wire._status import Status, describe_disconnected_peers, why_no_leader
 
-__all__ = ["all_holders", "holder_as_dict", "lock_holders", "report", "why_not_ready"]
-
-
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
 # when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5

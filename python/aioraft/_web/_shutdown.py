@@ -26,8 +26,6 @@ from .._runtime._reaching import SyncCalls, on_loop_of, post_to, unwrapped
 from .._system import signals
 from ._recorder import Recorder
 
-__all__ = ["SIGNALS", "GracefulShutdown", "hand_over", "handle_signals_first", "interruptible", "running"]
-
 SIGNALS: Final = signals.STOPPING
 _PORT_TIMEOUT_S: Final = 25.0
 """How long a node waits for a port in use. gunicorn kills workers that have not started within 30 s."""

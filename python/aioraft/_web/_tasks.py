@@ -16,8 +16,6 @@ from .._runtime import runtime
 from .._runtime._process import call_on_thread
 from .._runtime._reaching import SyncCalls, unwrapped
 
-__all__ = ["Task", "check_tasks", "running_tasks"]
-
 Task: TypeAlias = Callable[[], object]
 """Returns an awaitable. Beside a node of `aioraft.sync`, it may block instead."""
 

@@ -27,28 +27,6 @@ if TYPE_CHECKING:
     from .._core import Core
     from .._state_machine import StateMachine
 
-__all__ = [
-    "ANSWER_BYTES_MAX",
-    "ENVELOPE",
-    "SHORT_ANSWER_BYTES",
-    "DeclinedError",
-    "Encoded",
-    "Envelope",
-    "admits",
-    "ask",
-    "await_query",
-    "declare_error",
-    "decode",
-    "digest_of",
-    "encode_result",
-    "error_of",
-    "of_error",
-    "of_result",
-    "too_long",
-    "too_long_error",
-    "unwrap_result",
-    "wait",
-]
 
 _RESULT: Final = b"\0"
 _ERROR: Final = b"\1"

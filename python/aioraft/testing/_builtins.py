@@ -18,8 +18,6 @@ from collections.abc import Callable, Generator, Mapping
 from types import BuiltinFunctionType
 from typing import Any, Final
 
-__all__ = ["redirected", "with_attributes"]
-
 _METH_VARARGS_KEYWORDS: Final = 3
 
 

@@ -15,9 +15,6 @@ from typing import Any, Final, Protocol, cast
 from .._runtime._frozen import unfrozen
 from ._builtins import redirected, with_attributes
 
-__all__ = ["Clock", "Clocks", "held_datetime_methods"]
-
-
 TICK_NS: Final = 1_000_003
 CLOCK_FUNCTIONS: Final = ("time", "monotonic", "perf_counter", "clock_gettime")
 REAL_FUNCTIONS: Final = {

@@ -16,8 +16,6 @@ from .._runtime._other_loops import on_loop
 from ..coordination._timer import Timer
 from ..objects._queues._consumer import Consumer
 
-__all__ = ["POLL_S", "Followers"]
-
 POLL_S: Final = 0.001
 _HANDLER_S: Final = 1.0
 """How long `settle` waits for handlers while nothing else happens. They may be waiting for the test."""

@@ -21,20 +21,6 @@ from ._clocks import Clock, Clocks
 from ._sets import reorder_sets
 from ._texts import format_difference, format_result
 
-__all__ = [
-    "BYTES_TYPES",
-    "LIKELY_CAUSES",
-    "AgreementChecker",
-    "Disagreement",
-    "Record",
-    "SimulatedReplica",
-    "as_command",
-    "chunks_of",
-    "compare_outcome",
-    "snapshot_bytes",
-]
-
-
 ENTRIES_PER_TIME_ENTRY: Final = 16
 """One in this many entries has no command, and only a new timestamp. A real leader appends such an entry when a
 deadline of a replicated object has passed."""

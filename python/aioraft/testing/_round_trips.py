@@ -11,9 +11,6 @@ from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
 from ._replicas import BYTES_TYPES, LIKELY_CAUSES, Disagreement, Record, chunks_of, compare_outcome, snapshot_bytes
 from ._texts import format_difference, format_result
 
-__all__ = ["check_snapshots"]
-
-
 SNAPSHOTS_PER_CLUSTER: Final = 6
 """How many snapshots are checked for each simulated cluster."""
 

@@ -13,9 +13,6 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, cast
 
-__all__ = ["reorder_sets"]
-
-
 SEARCHED_OBJECTS_MAX: Final = 10_000
 """How many objects of one state are searched for sets, at most."""
 

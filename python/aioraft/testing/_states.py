@@ -10,8 +10,6 @@ from .._replica._objects import Objects
 from .._state_machine import StateMachine, check_factory, claim
 from ..objects._classes._replicated import Replicated
 
-__all__ = ["GivenGroups", "GivenObjects", "state_factory"]
-
 R = TypeVar("R")
 
 GivenObjects: TypeAlias = Mapping[str, Replicated] | Callable[[], Mapping[str, Replicated]]

@@ -8,9 +8,6 @@ import re
 from collections.abc import Iterable, Mapping, Set
 from typing import Any, Final, cast
 
-__all__ = ["digest", "format_difference", "format_result"]
-
-
 PLAIN_TYPES: Final = frozenset({bool, bytes, bytearray, complex, float, int, str, type(None)})
 BRACKETS: Final[dict[type, tuple[str, str]]] = {dict: ("{", "}"), list: ("[", "]"), tuple: ("(", ")"), set: ("{", "}")}
 FIELD_MARKERS: Final = ("__dataclass_fields__", "__struct_fields__", "__attrs_attrs__", "__pydantic_fields__")

@@ -18,23 +18,6 @@ from .._connect import add_group_argument, add_node_arguments, call_cluster, exi
 from .._output import columns, plural, sections, write_result
 from .._parser import member, node_address, node_id
 
-__all__ = [
-    "COMMANDS",
-    "CountedGroups",
-    "HealthOfGroups",
-    "Member",
-    "Members",
-    "NodeMemory",
-    "NodeStatus",
-    "Peer",
-    "StatusAnswer",
-    "fetch_members",
-    "resolve_member_ids",
-    "role_of",
-    "status_and_members",
-]
-
-
 _FULL = 0.99
 """A `MemoryStatus.fill` stays below 1, because the command that would reach that is refused."""
 

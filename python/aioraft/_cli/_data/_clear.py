@@ -19,8 +19,6 @@ from .._output import is_confirmed, printable
 from ._kinds import KINDS
 from ._objects import list_contents
 
-__all__ = ["COMMANDS"]
-
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", help="the object, as `aioraft objects` names it")

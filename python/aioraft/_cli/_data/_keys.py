@@ -24,9 +24,6 @@ from .._files import LineError, decode_text
 from .._output import printable, write_result
 from .._parser import seconds
 
-__all__ = ["COMMANDS"]
-
-
 _PAGE_SIZE = 1000
 """How many keys one query returns at most."""
 

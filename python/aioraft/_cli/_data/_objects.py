@@ -16,8 +16,6 @@ from .._client import add_client_arguments, client_config, connect_client, exit_
 from .._command import CommandError, ExitStatus, Subcommand
 from .._output import columns, local_time, printable, write_result
 
-__all__ = ["COMMANDS", "Listing", "list_contents"]
-
 Named = TypeVar("Named", ListedObject, ListedTimer)
 
 _PAUSE_S: Final = 0.01

@@ -24,8 +24,6 @@ from .._output import plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
 
-__all__ = ["COMMANDS", "Backup", "Checked", "Restored", "describe_download"]
-
 _PIPE: Final = "-"
 
 

@@ -20,18 +20,6 @@ from .._connect import add_group_argument
 from .._output import columns, is_confirmed, plural, sections, write_result
 from .._parser import did_you_mean
 
-__all__ = [
-    "COMMANDS",
-    "Recovery",
-    "Replay",
-    "Report",
-    "SessionRow",
-    "Snapshot",
-    "StoredGroup",
-    "describe_log",
-    "read_report",
-]
-
 
 def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("data_dir", metavar="DATA_DIR", help="the path that the node was started with as data_dir")

@@ -19,8 +19,6 @@ from .._output import plural, printable, write_lines, write_result
 from .._parser import count, member, node_id
 from ._data_dir import Replay, Report, describe_log, read_report
 
-__all__ = ["COMMANDS", "Repaired"]
-
 _REPAIRS_AT_ONCE: Final = 16
 
 

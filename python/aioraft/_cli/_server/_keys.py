@@ -12,8 +12,6 @@ from ._long_json import json_in_pieces
 from ._openapi import PAGE_MAX
 from ._requests import bool_parameter, check_parameter_names, int_parameter, read_body, seconds_parameter
 
-__all__ = ["key_routes"]
-
 
 def _json_response(result: object, headers: dict[str, str]) -> web.Response:
     response = json_in_pieces(result, lambda it: json.dumps(it).encode(), comma=b", ")

@@ -8,8 +8,6 @@ from typing import Any, Final
 
 from aiohttp import web
 
-__all__ = ["json_in_pieces"]
-
 _PIECE_BYTES: Final = 256 << 10
 
 

@@ -25,18 +25,6 @@ from ._settings import (
     KEYS,
 )
 
-__all__ = [
-    "call_method",
-    "json_response",
-    "make_objects",
-    "object_routes",
-    "objects_hint",
-    "read_arguments",
-    "read_json",
-    "refusal_of",
-]
-
-
 _JSON_WHITESPACE: Final = b" \t\r\n"
 """White space that JSON allows around a value."""
 

@@ -25,8 +25,6 @@ from .._settings import (
 from .._start import founder_count
 from ._socket import socket_path
 
-__all__ = ["CONNECT", "Defaults", "Environment", "own_variables", "read_environment"]
-
 CONNECT: Final = "AIORAFT_CONNECT"
 """The variable with the addresses of nodes that run apart from the application."""
 

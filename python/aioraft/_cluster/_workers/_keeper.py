@@ -30,8 +30,6 @@ from ._obstacles import Obstacles
 from ._seat import Seat
 from ._socket import prepare_socket
 
-__all__ = ["Keeper", "may_run_node_here"]
-
 _POLL_S: Final = 0.05
 """The pause between two looks at the lock. A thread that waited for it could not be cancelled."""
 _REVIEW_S: Final = 1.0

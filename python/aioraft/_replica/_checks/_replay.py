@@ -17,19 +17,14 @@ import shlex
 import weakref
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
+from ..._core import Core
 from ..._errors import WrongLoopError
 from ..._former.digests import parts_for_check, parts_in_check
 from ..._runtime import runtime
 from ..._runtime._pacing import UNREACHABLE_INDEX, JobQueue
-
-if TYPE_CHECKING:
-    from ..._core import Core
-    from ._comparison import Digests, StateComparison
-
-__all__ = ["CheckSchedule", "ReplayCheck"]
-
+from ._comparison import Digests, StateComparison
 
 _CHECK_PAUSE_S: Final = 0.5
 """From a change of the state to its check, unless checks take long."""

@@ -38,8 +38,6 @@ from ._admission import Admission, known_versions
 from ._browsing import browse
 from ._imported import convert_exported
 
-__all__ = ["Answers"]
-
 _REASON_CHARS_MAX: Final = 1000
 
 

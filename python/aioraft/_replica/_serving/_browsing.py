@@ -23,8 +23,6 @@ from ...objects._tables._table import Table
 from ...objects._topics._topic import Topic
 from .._contents._held import Held
 
-__all__ = ["browse", "describe_object"]
-
 _ROWS_MAX: Final = 100
 _PAGE_BYTES: Final = 128 * 1024
 """Shared by the values of a page, which are decoded on the event loop."""

@@ -6,30 +6,26 @@ A task stands in for each, and waits exactly as a caller on this node would. `_l
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ..._codec._values import encoder
 from ..._config import check_timeout
+from ..._core import Core
 from ..._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
 from ..._former.errors import to_client
 from ..._memory import check_read
 from ..._wire._outcomes import SHORT_ANSWER_BYTES, Encoded, of_error, of_result
 from ..._wire._questions import RunQuery, Wait, decode_object_question
 from ..._wire._transactions import decoder_of
+from ...objects._classes._replicated import Home
 from ...objects._collections._dict import Dict
 from ...objects._queues._queue import Queue
 from ...objects._topics._audience import Listening
 from ...objects._topics._topic import Topic
 from ...objects._watching._waiting import Cursor, entry_ended
-
-if TYPE_CHECKING:
-    from ..._core import Core
-    from ...objects._classes._replicated import Home
-    from ._answers import Answers
-    from ._orders import Orders
-    from ._results import Results
-
-__all__ = ["ClientWaits"]
+from ._answers import Answers
+from ._orders import Orders
+from ._results import Results
 
 
 class ClientWaits:

@@ -6,25 +6,21 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._transactions._scopes import ready_made_methods, scope_of
 from ..._wire._outcomes import digest_of
+from ..._wire._questions import RunQuery
 from ..._wire._transactions import KEY
+from ...objects._classes._replicated import Home, Replicated
 from ...objects._collections._ready_made import Map
 from ...objects._declarations import ready_made_base
 from ...objects._tables._listing import Listing
 from ...objects._watching._waiting import Waiters, entry_ended
-
-if TYPE_CHECKING:
-    from ..._wire._questions import RunQuery
-    from ...objects._classes._replicated import Home, Replicated
-    from .._contents._lookup import Lookup
-    from .._journal import Journal
-
-__all__ = ["OWN", "Results"]
+from .._contents._lookup import Lookup
+from .._journal import Journal
 
 OWN: Final = -1
 """The generation of this build, which changes when an object enters the catalog."""

@@ -8,8 +8,6 @@ from typing import Any, Final, TypeAlias
 from ..._wire._ranges import Ranges
 from ..._wire._transactions import KEY, KEYS, PREFIX, RANGE, SIZE, WHOLE, Commit, Read
 
-__all__ = ["Favoured", "Favours", "Written"]
-
 _FAVOURED_MAX: Final = 16
 
 Written: TypeAlias = dict[Any, bool] | None

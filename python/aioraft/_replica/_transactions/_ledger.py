@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from ..._codec._values import encoder
+from ..._core import Entry
 from ..._errors import ConfigError, NotCommittedError
 from ..._state_machine import LOCAL_ERRORS
 from ..._transactions._marks import NO_MARK, mark_in, mark_of_command, result_shape_in
@@ -31,24 +32,19 @@ from ..._wire._transactions import (
     RequestKey,
     Verdict,
 )
+from ...objects._classes._methods import Method
+from ...objects._classes._replicated import Replicated
 from ...objects._collections._dict import Dict
 from ...objects._declarations import ready_made_base
 from ...objects._queues._queue import Queue
 from ...objects._tables._history import Recent, shortened
 from .._checks._defects import log_if_defect
+from .._contents._catalog import Catalog
 from .._drafts._draft import Draft
 from .._journal import Journal, State
+from .._upkeep import Upkeep
 from ._favour import Favours, Written
 from ._receipts import RESULT_SHAPES, Receipts
-
-if TYPE_CHECKING:
-    from ..._core import Entry
-    from ...objects._classes._methods import Method
-    from ...objects._classes._replicated import Replicated
-    from .._contents._catalog import Catalog
-    from .._upkeep import Upkeep
-
-__all__ = ["Ledger", "SavedLedger", "Step"]
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 """A command, and its decoded arguments."""

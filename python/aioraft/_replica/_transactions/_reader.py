@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ..._codec._values import encoder
 from ..._core import Entry
@@ -28,16 +28,12 @@ from ..._wire._transactions import (
     reads_objects,
 )
 from ...objects._classes._growth import check_decodable
+from ...objects._classes._signature import Signature
 from ...objects._tables._listing import Listing
 from .._contents._lookup import Lookup
 from .._drafts._draft import Draft, NoSuchStateError
-
-if TYPE_CHECKING:
-    from ...objects._classes._signature import Signature
-    from .._drafts._past import Moment, Past
-    from ._ledger import Ledger, Step
-
-__all__ = ["Reader"]
+from .._drafts._past import Moment, Past
+from ._ledger import Ledger, Step
 
 _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""

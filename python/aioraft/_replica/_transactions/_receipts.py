@@ -22,8 +22,6 @@ from ..._memory import Size
 from ..._transactions._marks import NO_MARK, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey, decoder_of
 
-__all__ = ["RESULT_SHAPES", "Receipts"]
-
 RESULT_SHAPES: Final = "\0shapes"
 """In a snapshot, former releases take this for the name of an unknown object, and ignore its part."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import logging
@@ -28,6 +29,7 @@ from ..._config import DEFAULT_TIMEOUT, Timeout
 from ..._core import Entry
 from ..._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
 from ..._log._log import Log
+from ..._log._remote_wait import RemoteWait
 from ..._log._route import Call, Route
 from ..._runtime._inside import DIRECT_CALLS
 from ..._runtime._pacing import raise_paced
@@ -41,31 +43,6 @@ from ._guarded import Guards, call_guarded, call_in_steps
 from ._raised import Raises, check_raises
 from ._signature import Signature
 from ._traced import send_traced
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from ..._log._remote_wait import RemoteWait
-
-__all__ = [
-    "GUARDS",
-    "UNATTACHED",
-    "Declared",
-    "Home",
-    "Local",
-    "Replicated",
-    "Schema",
-    "check_object_name",
-    "check_objects",
-    "check_target",
-    "command_caller",
-    "find_on",
-    "is_declared",
-    "members_of",
-    "query_caller",
-    "schema_of",
-    "tables_of",
-]
 
 
 class Home(Protocol):

@@ -35,8 +35,6 @@ from ..._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._wire._transactions import decoder_of
 from ._growth import SMALL_BYTES, check_decodable
 
-__all__ = ["Caller", "Exactly", "Signature", "Steps"]
-
 
 @dataclasses.dataclass(frozen=True)
 class Exactly:

@@ -19,8 +19,6 @@ from .._tables._kept import token_of, value_in, with_value
 from .._tables._table import Table
 from ._value_signature import V, ValueSignature
 
-__all__ = ["Collection"]
-
 _STEP_ROWS: Final = 100
 _STEP_BYTES: Final = 128 << 10
 _SEARCHED_ROWS: Final = 2000

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from ..._config import Duration, as_seconds
-
-if TYPE_CHECKING:
-    from .._classes._replicated import Replicated
-    from .._tables._table import Table
-
-__all__ = ["Deadlines", "check_positive"]
+from .._classes._replicated import Replicated
+from .._tables._table import Table
 
 K = TypeVar("K", bound=str | int)
 

@@ -28,8 +28,6 @@ from ._deadlines import Deadlines
 from ._numbers import Numbers
 from ._value_signature import V
 
-__all__ = ["Caretaker", "Dict"]
-
 if TYPE_CHECKING:
     Ttl: TypeAlias = Duration | datetime.datetime | Literal["keep"] | None
 else:  # what a command gets: see `ttl_from_wire`

@@ -28,8 +28,6 @@ from ._collection import Collection
 from ._unknown_keys import MembersSignature
 from ._value_signature import K, V
 
-__all__ = ["Counter", "List", "Map", "Set"]
-
 
 class Counter(Replicated):
     """A whole number that all nodes share.

@@ -9,8 +9,6 @@ from .._classes._commands import CommandCall, QueryCall
 from .._classes._replicated import Home
 from ._jobs import Job, Terms
 
-__all__ = ["Leased", "QueueCalls"]
-
 
 class _HasLease(Protocol):
     @property

@@ -23,8 +23,6 @@ from ._calls import QueueCalls
 from ._intake import Intake
 from ._running_job import HELD_JOB, HeldJob, log_of
 
-__all__ = ["Consumer"]
-
 _CONCURRENCY_MAX: Final = 10_000
 _RETRY_MAX_S: Final = 600.0
 _POSTPONE_MAX_S: Final = 30.0

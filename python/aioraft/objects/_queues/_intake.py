@@ -20,8 +20,6 @@ from ._jobs import Job
 from ._running_job import Finishing, HeldJob, log_of
 from ._state import SUSPECT, new_lease
 
-__all__ = ["Intake"]
-
 _PROBATION_S: Final = 5.0
 """A new consumer takes no suspect for this long, or for one lease: its own process may be the one that keeps dying."""
 

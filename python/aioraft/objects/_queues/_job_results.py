@@ -12,8 +12,6 @@ from .._watching._query_watch import wait_until
 from .._watching._waiting import Limit
 from ._jobs import JobStatus
 
-__all__ = ["wait_for_result"]
-
 _Ending: TypeAlias = tuple[JobStatus | None, bytes | None] | None
 _Query: TypeAlias = QueryCall[[str], _Ending]
 

@@ -8,8 +8,6 @@ from typing import Generic, Literal, NamedTuple, TypeAlias
 
 from .._collections._value_signature import V
 
-__all__ = ["ExportedJob", "FailedJob", "Job", "JobCounts", "JobState", "JobStatus", "Terms"]
-
 JobState: TypeAlias = Literal["waiting", "delayed", "running", "done", "failed", "cancelled"]
 
 

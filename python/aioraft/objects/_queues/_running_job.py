@@ -23,17 +23,6 @@ from ._calls import QueueCalls
 from ._jobs import Job, Terms
 from ._state import log_set_aside
 
-__all__ = [
-    "HELD_JOB",
-    "SHORT_RESULT_BYTES",
-    "Finishing",
-    "HeldJob",
-    "RunningJob",
-    "current_job",
-    "held_job",
-    "log_of",
-]
-
 _ERROR_BYTES_MAX: Final = 500
 """It fits into an entry, whatever `Config.max_entry_bytes` is."""
 

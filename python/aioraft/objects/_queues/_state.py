@@ -33,18 +33,6 @@ from .._tables._table import Table
 from ._jobs import Job, JobState, JobStatus, Terms
 from ._turns import Turns
 
-__all__ = [
-    "NO_RECORD",
-    "RETRIED",
-    "SUSPECT",
-    "UNNAMED",
-    "JobRecord",
-    "QueueState",
-    "key_of_job",
-    "log_set_aside",
-    "new_lease",
-]
-
 UNNAMED: Final = "put:"
 """The id of a job from `put` is this, its number, and its salt."""
 

@@ -6,15 +6,11 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ..._runtime import runtime
+from .._classes._replicated import Replicated
 from .._watching._waiting import Waiters
-
-if TYPE_CHECKING:
-    from .._classes._replicated import Replicated
-
-__all__ = ["Turns"]
 
 _TURN_S: Final = 0.5
 """How long a waiter has for its command, before the next one is woken."""

@@ -16,8 +16,6 @@ from ..._wire._outcomes import ANSWER_BYTES_MAX, ENVELOPE, Envelope, too_long_er
 from ..._wire._transactions import decoder_of
 from ._table import Table
 
-__all__ = ["Listing", "Selection"]
-
 T = TypeVar("T")
 
 _PART_ROWS: Final = 2000

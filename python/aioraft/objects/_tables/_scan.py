@@ -10,8 +10,6 @@ from typing import Any, Final, TypeVar
 from ..._errors import UnreadableValueError
 from ._table import Table
 
-__all__ = ["PAGE_ROWS", "Scan", "first_page", "page_of"]
-
 T = TypeVar("T")
 
 PAGE_ROWS: Final = 500

@@ -12,8 +12,6 @@ from .._watching._prefixes import Prefixes
 from .._watching._waiting import Waiters
 from ._messages import END
 
-__all__ = ["Audience", "Listening"]
-
 _REPORTED_EVERY: Final = 1000
 """After this many messages, listeners without news learn the topic's position. They need a recent one at their next
 node, which remembers what it has dropped for only so many subjects."""

@@ -24,8 +24,6 @@ from .._watching._waiting import Limit
 from ._audience import Listening
 from ._messages import END, Heads, Message, Page
 
-__all__ = ["Feed", "Inbox"]
-
 _INBOX_BYTES: Final = 256 << 10
 """An inbox with more than this gets no further page."""
 

@@ -17,19 +17,6 @@ from ..._errors import ConfigError, safe_repr
 from ..._wire._entries import epoch_of
 from .._collections._value_signature import V
 
-__all__ = [
-    "END",
-    "ORIGIN",
-    "Heads",
-    "Message",
-    "Page",
-    "check_context",
-    "check_position",
-    "check_subject",
-    "mark_of",
-    "position_after",
-]
-
 END: Final = "\0"
 
 ORIGIN: Final = "0" * 28

@@ -15,8 +15,6 @@ from .._collections._value_signature import V
 from ._feed import Feed, Inbox
 from ._messages import Message
 
-__all__ = ["Subscription"]
-
 
 class Subscription(AsyncIterator[Message[V]]):
     """The messages of one subscriber, for one task at a time. If a wait is cancelled, no message is lost.

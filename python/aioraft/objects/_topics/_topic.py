@@ -27,8 +27,6 @@ from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, check_subject, mark_of, position_after
 from ._subscription import Subscription
 
-__all__ = ["Topic"]
-
 # The state depends on these numbers, so all replicas and all later releases must use the same.
 _DROPPED_SUBJECTS_MAX: Final = 10_000
 _TRIMMED_MAX: Final = 1000

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import Generic, TypeVar
 
-__all__ = ["Prefixes"]
-
 T = TypeVar("T")
 
 

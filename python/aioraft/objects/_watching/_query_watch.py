@@ -17,8 +17,6 @@ from .._classes._commands import Query, QueryCall
 from .._classes._replicated import Replicated
 from ._waiting import Limit, wait_at
 
-__all__ = ["split_query", "wait_until", "watch_query"]
-
 P = ParamSpec("P")
 R = TypeVar("R")
 T = TypeVar("T")

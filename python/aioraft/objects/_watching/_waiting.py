@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from itertools import groupby, islice
 from operator import itemgetter
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar, cast
+from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
 from ..._core import Core
 from ..._errors import NodeClosedError, UnreadableValueError
@@ -23,14 +23,10 @@ from ..._log._remote_wait import RemoteWait
 from ..._runtime._pacing import paced_call
 from ..._wire._entries import epoch_of
 from ..._wire._outcomes import DeclinedError
+from .._classes._replicated import Home, Replicated
 from .._tables._scan import first_page, page_of
+from .._tables._table import Table
 from ._prefixes import Prefixes
-
-if TYPE_CHECKING:
-    from .._classes._replicated import Home, Replicated
-    from .._tables._table import Table
-
-__all__ = ["DELETED", "Changes", "Cursor", "Limit", "Update", "Waiters", "Watch", "current", "entry_ended", "wait_at"]
 
 
 async def entry_ended(home: Home) -> None:

@@ -22,8 +22,6 @@ from ._machines import Process
 from ._modules import Modules
 from ._servers import server_for
 
-__all__ = ["App", "Application", "own_modules"]
-
 App: TypeAlias = str | Callable[[], object]
 
 _NAME: Final = re.compile(r"(?P<folder>.*[/\\])?(?P<target>(?P<package>\w+)[\w.]*(?<!\.py):[\w.]+)")

@@ -37,8 +37,6 @@ from ._loop import THREAD_MAX_S, Loop
 from ._machines import Process, Site
 from ._scheduler import Scheduler
 
-__all__ = ["Listening", "on_this_thread", "simulated"]
-
 _BASE_BYTES: Final = 32 << 20
 
 _CLOCKS: Final = Clocks()

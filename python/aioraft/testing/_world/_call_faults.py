@@ -21,8 +21,6 @@ from ._machines import Machine, Process
 from ._places import Place, describe_place
 from ._scheduler import Scheduler
 
-__all__ = ["CALL_FAULTS", "CallFaults", "Step"]
-
 T = TypeVar("T")
 
 

@@ -30,8 +30,6 @@ from ._loop import Loop
 from ._machines import Site
 from ._places import Place, is_called_by_application, place_of_function, place_of_stack
 
-__all__ = ["Calls"]
-
 _Method: TypeAlias = Callable[..., Awaitable[Any]]
 
 _LOG_FILE: Final = Log.send.__code__.co_filename

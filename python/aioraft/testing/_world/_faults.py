@@ -17,8 +17,6 @@ from typing import Final
 from ._machines import Machine, Main
 from ._scheduler import Scheduler
 
-__all__ = ["FAULTS", "BadDay", "cut_off"]
-
 _MEAN_PAUSES_S: Final = (2.0, 4.0, 8.0)
 _LONGEST_S: Final = (1.0, 4.0, 4.0, 15.0)
 _READY_S: Final = 20.0

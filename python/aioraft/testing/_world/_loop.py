@@ -17,8 +17,6 @@ from typing import Any, Final, NoReturn, Protocol, cast
 
 from ..._errors import RaftError, UsageWarning
 
-__all__ = ["NEVER", "THREAD_MAX_S", "Loop", "leaves"]
-
 NEVER: Final = 1 << 62
 THREAD_MAX_S: Final = 0.005
 """How long work waits for its thread."""

@@ -23,8 +23,6 @@ from ._loop import Loop, leaves
 from ._scheduler import Scheduler
 from ._servers import Server
 
-__all__ = ["Machine", "Main", "Process", "Site"]
-
 Main: TypeAlias = "Callable[[Process], Awaitable[object]] | Callable[[], Awaitable[object]]"
 
 _RESTART_S: Final = 1.0

@@ -14,8 +14,6 @@ from unittest import mock
 
 from ._places import is_installed
 
-__all__ = ["Modules"]
-
 _STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
 
 

@@ -12,8 +12,6 @@ from typing import Any, Final, TypeAlias
 
 from ._loop import Loop
 
-__all__ = ["Place", "describe_place", "is_called_by_application", "is_installed", "place_of_function", "place_of_stack"]
-
 Place: TypeAlias = tuple[tuple[str, int], ...]
 """Files and lines, from the call outwards. So a helper has another place for each of its callers."""
 

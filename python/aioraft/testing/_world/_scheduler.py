@@ -13,8 +13,6 @@ from ..._core import Machines
 from ._loop import NEVER, Loop
 from ._story import Story
 
-__all__ = ["Failure", "Scheduler"]
-
 _TURN_NS: Final = 20_000
 """What a turn takes on average. All processes share one processor."""
 

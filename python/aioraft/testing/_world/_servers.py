@@ -18,8 +18,6 @@ from typing import Any, Final, NamedTuple, cast
 from ..._background._supervisor import takes_arguments
 from ..._errors import describe_type
 
-__all__ = ["Request", "Server", "WebResponse", "server_for"]
-
 _DRAIN_S: Final = 20.0
 """How long a server that stops waits for its last requests."""
 _PEER: Final = ("127.0.0.1", 50000)

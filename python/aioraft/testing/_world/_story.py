@@ -5,8 +5,6 @@ from __future__ import annotations
 import collections
 from typing import Final
 
-__all__ = ["Story"]
-
 _CALLS_PER_EVENT: Final = 3
 
 

@@ -14,8 +14,6 @@ from ..._replica._replica import Replica
 from ...objects._queues._state import QueueState
 from ._machines import Machine, Process, Site
 
-__all__ = ["LIMIT_S", "ViolationError", "settle", "stop_all", "wait_for_jobs", "waiting_place"]
-
 LIMIT_S: Final = 120.0
 """How long each step of the recovery may take."""
 

@@ -14,8 +14,6 @@ from ._scheduler import Scheduler
 from ._verdict import LIMIT_S, ViolationError, waiting_place
 from ._web_client import WebClient
 
-__all__ = ["Visitor", "Visits", "advice_for"]
-
 Visitor: TypeAlias = Callable[[WebClient], Awaitable[object]]
 
 _OWN_COPIES: Final = (

@@ -12,8 +12,6 @@ from ._machines import Machine, Process
 from ._scheduler import Scheduler
 from ._servers import Request, WebResponse
 
-__all__ = ["WebClient"]
-
 _TIMEOUT_S: Final = 60.0
 _REPEATS: Final = (307, 308)
 _REDIRECTS_MAX: Final = 10

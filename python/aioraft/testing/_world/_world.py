@@ -29,8 +29,6 @@ from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, 
 from ._visits import Visitor, Visits, advice_for
 from ._web_client import WebClient
 
-__all__ = ["World", "WorldReport"]
-
 _STORY_LINES: Final = 60
 _COUNT_MAX: Final = 64
 _TRANSCRIPT_VARIABLE: Final = "RAFT_WORLD_TRANSCRIPT"
