@@ -12,6 +12,7 @@ import dataclasses
 import enum
 import functools
 import types
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, Union, cast, get_args, get_origin
 
@@ -115,11 +116,17 @@ def _has_bare_set(shape: Shape) -> bool:
     return shape.style is None and (shape.is_set or any(map(_has_bare_set, shape.parts.values())))
 
 
+_supported: Final = weakref.WeakSet[Shape]()
+"""The methods of an object repeat a few types, and checking each anew takes a third of its creation."""
+
+
 def _check_supported(hint: Any, what: str) -> None:
-    inspect = msgspec().inspect
+    inspect, root = msgspec().inspect, shape_of(hint)
+    if root in _supported:
+        return
     try:
         found = list(_native_parts(hint))
-        if not shape_of(hint).is_native:
+        if not root.is_native:
             decoder(hint)
     except TypeError as error:
         raise ConfigError(f"{what}: {error}") from None
@@ -129,6 +136,7 @@ def _check_supported(hint: Any, what: str) -> None:
                 f"{what} holds a {part.cls.__name__}, which the codec cannot write: use builtin types, dataclasses, "
                 "pydantic models, named tuples or msgspec.Struct; for other state, see Replicated.save"
             )
+    _supported.add(root)
 
 
 def has_floats(hint: Any) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import dataclasses
 import functools
 import logging
 from collections.abc import Callable
@@ -15,7 +14,7 @@ from ..._core import Core
 from ..._errors import NodeClosedError
 from ..._runtime import runtime
 from ..._runtime._pacing import wait_uninterrupted
-from ..._wire._members import members_from_status
+from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._questions import HasCode, Operate
 from .._notice import Notice
 from ._declaration import Build
@@ -112,7 +111,7 @@ class Hosting:
                 socket=self._settings["client_socket"],
                 listen=listen,
                 address=status.address if self.node.config.tls else _dialled(listen),  # as in its certificate
-                members=[(id, dataclasses.asdict(it)) for id, it in members_from_status(status).items()],
+                members=[(id, _fields_of(it)) for id, it in members_from_status(status).items()],
                 secret=self._operations.secret,
                 lineage=self.node._log.core().lineage,
                 peers=[it.address for it in sorted(status.peers, key=lambda it: not it.connected) if it.address],
@@ -120,6 +119,11 @@ class Hosting:
             if notice != self._published:
                 notice.write(self._settings["data_dir"])
                 self._published = notice
+
+
+def _fields_of(member: MemberInfo) -> dict[str, object]:
+    """`dataclasses.asdict` makes deep copies, which is slow for each poll."""
+    return {name: getattr(member, name) for name in member.__slots__}
 
 
 @functools.lru_cache(64)

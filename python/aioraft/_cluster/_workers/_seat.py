@@ -38,8 +38,9 @@ class Seat:
 
     def publish(self, **changes: Any) -> None:
         """Change this worker's card. If the disk fails, the next call writes it."""
-        self.card = dataclasses.replace(self.card, **changes)
-        if self.card != self._written:
+        if any(getattr(self.card, name) != it for name, it in changes.items()):
+            self.card = dataclasses.replace(self.card, **changes)
+        if self.card is not self._written:
             with contextlib.suppress(OSError):
                 self._own.replace(json.dumps(dataclasses.asdict(self.card)).encode())
                 self._written = self.card
