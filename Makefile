@@ -54,7 +54,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Start
 
@@ -98,7 +98,10 @@ test-bridge: $(BUILD_TOOLS)
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
 test-python: venv build
-	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(ARGS)
+	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(if $(AIORAFT_NIGHTLY)$(findstring ::,$(ARGS)),,-m 'not slow') $(ARGS)
+
+test-slow: venv build ## Run the Python tests that `make test` leaves to CI: the other pages, scenarios and ways, and long runs of processes
+	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m slow $(ARGS)
 
 # The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
 verify: venv build ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing

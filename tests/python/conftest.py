@@ -36,6 +36,8 @@ FOLDERS = {
 """The subject of each folder's tests, cheapest folder first."""
 MARKERS = {
     "nightly": "left out unless AIORAFT_NIGHTLY=1: another case of what a cheaper test shows, or the test of a measurement",
+    "slow": "left to `make test-slow`, which CI runs too: it takes seconds of CPU time, and its subject has a cheaper test",
+    "mostly_slow(*ids)": "its cases are `slow`, except those with these ids, or else the first",
     "virtual": "runs in virtual time, so that a busy machine changes nothing; with AIORAFT_NIGHTLY=1 in real time",
     "real_time": "an exception in a file that is `virtual`: it needs threads, sockets, files or the time that work takes",
     "once_each(*names)": "of its parameters' combinations `make test` runs one for each value of these, and `make nightly` all",
@@ -83,6 +85,8 @@ def pytest_configure(config: pytest.Config) -> None:
     # For `aioraft.UsageWarning` in the programs that tests start. Python reads this before it can import that class.
     of_others = "The configuration option", "It is recommended to use web."  # pytest-asyncio, aiohttp-session
     os.environ["PYTHONWARNINGS"] = ",".join(["error::UserWarning", *(f"default:{it}" for it in of_others)])
+    # Each import of aiohttp reads the system's certificates twice, and no test needs them.
+    os.environ["SSL_CERT_FILE"] = os.devnull
     # A shell starts background jobs with SIGINT ignored. The programs under test would inherit that, and miss the
     # Ctrl-C that tests send.
     if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
@@ -136,8 +140,19 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     names_a_test = any("::" in argument for argument in config.args)
     if not NIGHTLY and not names_a_test:
         deselected = nightly_only_tests(items)
-        items[:] = [item for item in items if item not in deselected]
+        left_out = set(deselected)
+        items[:] = [item for item in items if item not in left_out]
         config.hook.pytest_deselected(items=deselected)
+    mark_slow_cases(items)
+
+
+def mark_slow_cases(items: list[pytest.Item]) -> None:
+    quick = {}
+    for item in items:
+        if marker := item.get_closest_marker("mostly_slow"):
+            case = item.callspec.id
+            if case not in quick.setdefault((item.path, item.originalname), marker.args or (case,)):
+                item.add_marker("slow")
 
 
 def nightly_only_tests(items: list[pytest.Item]) -> list[pytest.Item]:

@@ -57,6 +57,7 @@ async def test_objects_groups_and_time_outlast_restarts(raft_cluster: RaftCluste
         assert (await jobs.get(timeout=0)).item == (1, 2)
 
 
+@pytest.mark.slow
 def test_a_simulation_takes_objects() -> None:
     assert (
         Simulation(1, 3, objects={"hits": Counter()}, command=[Counter.add.encode("hits", 5)]).run(seconds=10).entries

@@ -10,6 +10,7 @@ from sequences import ROUNDS, SEED, Sequence, Step
 from thorough import rounds
 
 
+@pytest.mark.mostly_slow("OnItsThread-0", "OtherWorker-0", "Node-0", "Transaction-0")
 @pytest.mark.parametrize("seed", range(SEED, SEED + rounds(1, nightly=10)))
 @every_way(*KINDS, nightly=(), close_timeout=0)  # without time to close, a node takes no last snapshot
 async def test_objects_follow_their_models(way, seed):

@@ -84,6 +84,7 @@ class Browser:
         assert self.shown == self.chat.said
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("fault", ["killed", pytest.param("frozen", marks=pytest.mark.nightly)])
 async def test_no_message_is_lost_or_repeated(tmp_path, fault):

@@ -180,6 +180,7 @@ def test_the_demo_reads_text_as_windows_saves_it(tmp_path: pathlib.Path, capsys:
         assert ("Windows-1252" in capsys.readouterr().err) == (encoding == "cp1252")
 
 
+@pytest.mark.slow
 def test_the_demo_accepts_a_single_line_of_binary_data(tmp_path: pathlib.Path) -> None:
     (tmp_path / "input").write_bytes(b"\xff\x00 one")
     demo = run_demo(tmp_path, "--input", "input")
@@ -188,6 +189,7 @@ def test_the_demo_accepts_a_single_line_of_binary_data(tmp_path: pathlib.Path) -
     assert list((tmp_path / ".demo").iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("shown", ["follower", "killed"])  # while it starts, and half-way
 async def test_ctrl_c_leaves_no_process_of_the_demo(tmp_path: pathlib.Path, shown: str) -> None:
@@ -236,6 +238,7 @@ async def test_ctrl_c_at_the_end_of_the_demo_waits_for_its_processes(tmp_path: p
     assert processes_in(tmp_path) == []
 
 
+@pytest.mark.slow
 def test_a_timer_ticks_on_while_its_processes_are_killed(tmp_path: pathlib.Path) -> None:
     run = [sys.executable, str(EXAMPLES / "global_timer.py"), "--seconds", "6"]
     timer = subprocess.run(run, capture_output=True, text=True, cwd=tmp_path, timeout=110, check=False)
@@ -251,11 +254,13 @@ def run_tests_of(pytester: pytest.Pytester, example: str) -> pytest.RunResult:
     return pytester.runpytest_subprocess(example, "-p", "no:cacheprovider", "-p", "no:asyncio", "--raft-seed", "1")
 
 
+@pytest.mark.slow
 def test_a_seed_finds_the_write_without_holding() -> None:
     said = subprocess.check_output([sys.executable, EXAMPLES / "bad_days.py"], text=True)
     assert re.search(r"(?s)with seed (\d+) .*sold twice.*What happened before.*With holding=, seed \1 passes", said)
 
 
+@pytest.mark.slow
 def test_three_mistakes_are_caught_by_the_fixture(pytester: pytest.Pytester) -> None:
     result = run_tests_of(pytester, "not_deterministic.py")
     result.assert_outcomes(failed=3)

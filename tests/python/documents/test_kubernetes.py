@@ -254,6 +254,7 @@ async def test_the_pods_form_a_cluster_scale_up_restart_and_lose_a_volume(pods: 
     assert warned(pods) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_pods_without_a_quorum_are_alive_and_not_ready(pods: Pods) -> None:
     await pods[0].start()
@@ -302,6 +303,7 @@ async def test_sigterm_ends_a_pod_that_waits_for_the_others(pods: Pods) -> None:
     await pods[0].end()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_pod_that_is_scaled_away_hands_its_vote_over(pods: Pods) -> None:
     await pods.scale(4)

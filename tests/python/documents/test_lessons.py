@@ -40,6 +40,7 @@ def test_every_file_is_run_or_imported(document: str) -> None:
         assert re.search(rf" {module}(\.py|:)", typed) or re.search(f'from {module} import|"{module}:', code), name
 
 
+@pytest.mark.mostly_slow("README.md", "docs/objects.md")
 @pytest.mark.skipif(not (shutil.which("curl") and shutil.which("bash")), reason="the pages use a shell and curl")
 @pytest.mark.parametrize(
     "document", [pytest.param(it, marks=[pytest.mark.nightly] if it in SLOW else []) for it in LESSONS]

@@ -208,6 +208,7 @@ def test_the_crontab_line_makes_a_backup(walk: Walk) -> None:
     assert re.fullmatch(r"shop-[1-7]", file.name)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_rolling_upgrade_and_a_rollback(three: Walk) -> None:
     ((_variables, backup, *upgrade),) = chapters("## A state machine", "deploying.md")

@@ -59,6 +59,7 @@ def test_its_figures_are_those_that_were_measured() -> None:
     assert alone_ms == pytest.approx(measured["aioraft", 1]["p50_ms"], abs=0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README asks its service with curl")
 async def test_the_shop_example_serves_a_price_and_the_dashboard(tmp_path: pathlib.Path) -> None:

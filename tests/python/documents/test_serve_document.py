@@ -87,6 +87,7 @@ def test_environment_variables_alone_configure_a_node() -> None:
     assert (settings.http.token, settings.objects) == ("a long secret", {"hits": "Counter"})
 
 
+@pytest.mark.slow
 def test_three_nodes_run_with_the_file(tmp_path: pathlib.Path) -> None:
     [file] = blocks(DOCUMENT, "toml")
     text = re.sub(r"10\.0\.0\.(\d):7400", r"127.0.0.1:740\1", file).replace("/var/lib/aioraft", "data-{id}")

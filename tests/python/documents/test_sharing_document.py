@@ -38,6 +38,7 @@ async def test_the_presence() -> None:
         await until(lambda: printed == [["http://a"]], "it has seen itself")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_all_feeds_are_polled_after_a_process_has_ended() -> None:
     async def feed(_: web.BaseRequest) -> web.Response:

@@ -49,6 +49,7 @@ async def running(
         await asyncio.wait_for(process.wait(), DEADLINE_S)
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("server", SERVERS)
 async def test_no_hit_is_lost_when_a_worker_and_a_node_are_killed(server: str, tmp_path: pathlib.Path) -> None:

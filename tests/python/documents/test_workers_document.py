@@ -149,6 +149,7 @@ def three_machines(folder: pathlib.Path, code: str, command: str) -> Iterator[li
         yield servers
 
 
+@pytest.mark.slow
 async def test_flags_on_three_machines(tmp_path: pathlib.Path) -> None:
     with three_machines(tmp_path, FLAGS, UVICORN) as (first, second, third):
         await first.call("PUT", "/flags/new?on=true")

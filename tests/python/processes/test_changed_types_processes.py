@@ -81,6 +81,7 @@ async def nodes(tmp_path: pathlib.Path) -> AsyncIterator[Nodes]:
         yield nodes
 
 
+@pytest.mark.slow
 @pytest.mark.once_each
 @pytest.mark.parametrize("restart", ["rolling", "kill -9", "all at once"])
 @pytest.mark.parametrize("build", ["migrated", "compatible"])

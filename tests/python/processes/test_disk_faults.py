@@ -48,6 +48,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.once_each("fault")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("fault", FAULTS)
@@ -438,6 +439,7 @@ def deleted(stopped: Stopped) -> Iterator[tuple[str, dict[pathlib.Path, bytes | 
     yield "the log deleted", {path: None for path in stopped.files if path.parts[0] == "log"}
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("damage", [cuts, flips, zeroed, deleted], ids=lambda damage: str(damage.__name__))
 @pytest.mark.parametrize("stop", [closed_in_good_order, killed_at_work], ids=lambda stop: str(stop.__name__))
 async def test_a_damaged_directory_opens_without_data_loss_or_is_refused(

@@ -129,6 +129,7 @@ async def run_and_kill(
     return [json.loads(line) for line in said if line.endswith(b"\n")]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.timeout(300 + 5 * ROUNDS)
 @pytest.mark.parametrize("loses_its_database", [False, True], ids=["", "its database lost at times"])
 @pytest.mark.asyncio

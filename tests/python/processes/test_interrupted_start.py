@@ -65,6 +65,7 @@ else:
 """
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.once_each("server", "wait")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize(

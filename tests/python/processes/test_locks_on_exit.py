@@ -133,6 +133,7 @@ async def test_a_node_that_has_opted_out_keeps_its_locks_after_a_restart(tmp_pat
         assert await is_held(places, "a")
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("transport", ["tcp", "unix"])
 async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted_out(
     tmp_path_factory: pytest.TempPathFactory, transport: str

@@ -78,6 +78,7 @@ def check_limit(served: list[Served], limits_mib: list[int], kind: int, item: st
     assert [one.call("GET", "/objects/l/size") for one in served] == [(200, count)] * 3
 
 
+@pytest.mark.slow
 def test_no_request_ends_a_node_that_has_a_memory_limit(tmp_path: pathlib.Path) -> None:
     limits_mib = [512, 512, 128]
     with serving(tmp_path, SETTINGS) as served:

@@ -63,6 +63,7 @@ async def test_nothing_acknowledged_is_lost_when_all_are_killed_at_once(tmp_path
             await processes.assert_counted_once()
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.once_each("how")
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -89,6 +90,7 @@ async def test_the_others_go_on_while_one_is_restarted(tmp_path: pathlib.Path, h
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_down_catches_up_and_reads_the_same_commits(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     # A small cache and small messages make the leader read the missing entries from disk, in several parts.
@@ -144,6 +146,7 @@ async def test_a_leader_keeps_leading_while_the_application_blocks_its_event_loo
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_a_slow_state_machine_delays_only_the_callers_on_its_own_node(tmp_path: pathlib.Path, role: str) -> None:
@@ -187,6 +190,7 @@ async def test_a_slow_state_machine_delays_only_the_callers_on_its_own_node(tmp_
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_a_cluster_that_restarts_with_a_long_log_answers_once_it_is_applied(tmp_path: pathlib.Path) -> None:
     async with three_processes(tmp_path, make_random().randrange(10**9)) as processes:
         for _ in range(3):  # some 20 MiB, which a node applies in dozens of steps

@@ -20,6 +20,7 @@ from thorough import rounds
 SHARDS = 1024
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_l6_no_shard_runs_twice_and_a_restart_moves_only_its_own_part(tmp_path: pathlib.Path) -> None:
     async def start() -> asyncio.subprocess.Process:

@@ -164,6 +164,7 @@ async def test_a_restart_applies_only_the_entries_after_the_snapshot(
             assert (await processes.status(other))["first_index"] == 2
 
 
+@pytest.mark.slow
 async def test_a_reader_of_compacted_entries_resumes_at_the_restart_index(
     tmp_path: pathlib.Path, chance: random.Random
 ) -> None:
@@ -190,6 +191,7 @@ async def test_a_reader_of_compacted_entries_resumes_at_the_restart_index(
 # Killed
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.once_each("stage")
 @pytest.mark.parametrize("stage", [CAPTURING, WRITING])
 @pytest.mark.parametrize("role", ["leader", "follower"])

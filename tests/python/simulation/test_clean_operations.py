@@ -59,6 +59,7 @@ async def become(witness, expected):
             await asyncio.sleep(0.1)
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(("wanted", "leave"), [(3, False), (3, True), (None, True)])
 def test_v5_a_drain_outlasts_takeovers_until_it_is_cancelled(wanted, leave):
     async def script(one, two, *_):
@@ -88,6 +89,7 @@ def test_v5_a_drain_ends_with_the_last_process():
     play(script, voters=3)
 
 
+@pytest.mark.slow
 def test_v5_a_member_that_was_removed_during_a_long_takeover_joins_drained():
     async def script(one, two, *_):
         assert await drain(one, leave=True) is None
@@ -99,6 +101,7 @@ def test_v5_a_member_that_was_removed_during_a_long_takeover_joins_drained():
     play(script, voters=3)
 
 
+@pytest.mark.slow
 def test_v5_a_drain_succeeds_only_once_it_is_recorded():
     async def script(one, *_):
         with mock.patch.object(MachineRun, "_record", side_effect=OSError):
@@ -131,6 +134,7 @@ def test_v6_a_drain_fails_if_a_group_needs_the_vote():
     play(script, spares=0, replicas=2)
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("replicas", [None, 3])
 def test_v7_new_members_lend_their_votes_once(replicas):
     async def script(one, _, __, *new):
@@ -146,6 +150,7 @@ def test_v7_new_members_lend_their_votes_once(replicas):
     play(script, spares=2, replicas=replicas)
 
 
+@pytest.mark.slow
 def test_v7_three_jobs_leave_a_cluster_that_tolerates_a_failure():
     async def script(one, _, three, *jobs):
         await asyncio.gather(*(it.stop() for it in jobs))
@@ -172,6 +177,7 @@ def test_v7_a_job_whose_loop_ends_without_aclose_lends_its_vote():
     (world := World(1, processes=3, spares=1, workers=2, main=main)).play(script, timeout=200)
 
 
+@pytest.mark.slow
 def test_v7_only_the_last_worker_lends_the_vote_even_if_it_has_no_node_yet():
     async def script(one, _, __, new):
         await asyncio.gather(host_of(new).stop(), stay(one, {1, 2, 3, 4}))
@@ -188,6 +194,7 @@ def test_v7_only_the_last_worker_lends_the_vote_even_if_it_has_no_node_yet():
     play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("founders", "spares", "remain"), [(1, 3, 3), (4, 2, 4)])
 def test_v7_as_many_voters_remain_as_founded_the_cluster_and_at_least_three(founders, spares, remain):
     async def script(one, *others):
@@ -214,6 +221,7 @@ def test_v7_a_vote_that_the_majority_needs_stays_without_a_wait():
     play(script, spares=2)
 
 
+@pytest.mark.slow
 def test_v7_a_learner_by_an_operators_choice_stays_one():
     async def script(one, _, __, new):
         await new.call(lambda node: node.demote(node.id))
@@ -224,6 +232,7 @@ def test_v7_a_learner_by_an_operators_choice_stays_one():
     play(script)
 
 
+@pytest.mark.slow
 def test_v7_all_vote_again_after_a_stop_of_everything():
     async def script(*machines):
         await asyncio.wait_for(asyncio.gather(*(it.stop() for it in machines)), 4)

@@ -131,6 +131,7 @@ async def test_j3_a_retry_goes_behind_the_jobs_that_were_ready_before_it(*, endl
     assert order == [0, 1, 0, 2, 3, 4, 5, 1, 3, 6, 1]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("name", ["jobs", "own"])
 @in_a_worker()
 async def test_j3_a_good_retry_gets_through_a_run_of_bad_jobs(name, *, worker):
@@ -190,6 +191,7 @@ async def test_j4_a_backlog_moves_through_two_queues_of_a_full_store(name, *, wo
     assert await rows.count("sent") == count > 10
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("way", ["transactional", "plain", "wrapped", "in a task group", "beside a former release"])
 def test_j4_a_job_waits_for_memory_without_an_attempt(way, monkeypatch):
     async def script(worker):

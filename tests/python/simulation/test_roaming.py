@@ -108,6 +108,7 @@ class Scene:
         return waits
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("trouble", ["frozen", "restarts"])
 def test_calls_and_locks_continue_elsewhere_and_return(trouble, monkeypatch):
     async def start_late(node, start=aioraft.Node.start):

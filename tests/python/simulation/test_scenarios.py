@@ -18,11 +18,13 @@ def all_is_logged(caplog):
     caplog.set_level(logging.INFO)
 
 
+@pytest.mark.mostly_slow("bank", "jobs", "leases", "releases", "takeover")
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_scenario_passes(name):
     assert SCENARIOS[name].run(1).applied > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [pytest.param(it, marks=[] if it == "releases" else pytest.mark.nightly) for it in SCENARIOS]
 )

@@ -49,6 +49,7 @@ async def differing(machines):
     return [bool(await it.call(lambda node: node.status().difference)) for it in machines]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("case", ["objects", "state machine", "leader of a former release", "restart"])
 def test_a_difference_after_the_last_command_is_reported(case, monkeypatch):
     has_objects, ask = case != "state machine", StateComparison._ask_when_quiet
@@ -73,6 +74,7 @@ def test_a_difference_after_the_last_command_is_reported(case, monkeypatch):
     play(script, with_counter if has_objects else lambda: {"state_machine": Digested})
 
 
+@pytest.mark.slow
 def test_a_quiet_log_gets_one_comparison_and_no_more(monkeypatch):
     compared, compare = [], StateComparison._compare_at
     monkeypatch.setattr(StateComparison, "_compare_at", lambda it, *at: compared.append(it.node) or compare(it, *at))

@@ -140,6 +140,7 @@ class Proxy:
 current_app = Proxy()
 
 
+@pytest.mark.slow
 def test_results_with_dates_and_mappings_in_any_order_are_equal() -> None:
     simulation = Simulation(1, 3, Dated, command=changes)
     simulation._logs = []
@@ -183,6 +184,7 @@ class Pair:
     right: set[str]
 
 
+@pytest.mark.slow
 def test_results_are_compared_by_value() -> None:
     class Opaque:
         def __init__(self, value: object) -> None:
@@ -368,6 +370,7 @@ def test_a_state_that_depends_on_the_replica_is_found_by_its_snapshot() -> None:
     assert error.entry is not None
 
 
+@pytest.mark.slow
 def test_the_seed_of_a_failure_reproduces_it_in_a_short_run() -> None:
     class Rare(Stock):
         def apply(self, entry: aioraft.Entry) -> Any:
@@ -469,6 +472,7 @@ def test_a_snapshot_that_observes_later_entries_is_found() -> None:
         assert error.entry is not None
 
 
+@pytest.mark.slow
 def test_a_restore_that_does_not_bring_everything_back_is_found() -> None:
     class Forgets(Stock):
         def __init__(self) -> None:

@@ -59,6 +59,7 @@ FAILS = """
 """
 
 
+@pytest.mark.slow
 def test_a_test_passes_with_a_new_seed_each_time(pytester: pytest.Pytester) -> None:
     seeds = """
     def test_seed(raft_simulation, raft_seed):
@@ -71,6 +72,7 @@ def test_a_test_passes_with_a_new_seed_each_time(pytester: pytest.Pytester) -> N
     assert seed[0] != seed[1]
 
 
+@pytest.mark.slow
 def test_each_of_many_seeds_is_a_test_with_the_seed_in_its_id(pytester: pytest.Pytester) -> None:
     result = run(pytester, PASSES, "--raft-seeds", "3", "-v", "--raft-once")
     result.assert_outcomes(passed=3)
@@ -136,6 +138,7 @@ def test_a_failure_reports_the_entry_and_a_seed_that_reproduces_it(pytester: pyt
     assert entry(first) == entry(again)
 
 
+@pytest.mark.slow
 def test_any_failure_reports_the_seed(pytester: pytest.Pytester) -> None:
     test = """
     def test_counter(raft_simulation):
@@ -176,6 +179,7 @@ def test_the_command_that_repeats_a_failure_is_for_the_folder_where_pytest_was_s
 # The second process, in which the plugin repeats a test with another hash seed and time zone
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("result", ['" ".join(set(WORDS))', 'hash("word")', "os.getpid()", "time.tzname[0]"])
 def test_results_that_depend_on_the_process_are_found_by_a_second_process(
@@ -324,6 +328,7 @@ def test_many_seeds_share_a_single_second_process(pytester: pytest.Pytester) -> 
     assert (pytester.path / "processes").read_text() in ("1", "2")
 
 
+@pytest.mark.slow
 def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pytester) -> None:
     test = """
     def test_rare(raft_simulation):
@@ -333,6 +338,7 @@ def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pyt
     run(pytester, "    import aioraft.testing\n" + test).assert_outcomes(passed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(  # test_lessons.py runs the blocks that name their files
     "place", [at for at, it in enumerate(blocks("docs/testing.md", "python")) if not it.startswith("# ")]
 )
@@ -389,6 +395,7 @@ def test_a_cluster_that_is_left_open_is_closed_without_its_loop(pytester: pytest
     run(pytester, test, "-p", "no:asyncio").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_a_failure_shows_what_the_nodes_have_logged(pytester: pytest.Pytester) -> None:
     test = """
     async def test_fails(raft_cluster):

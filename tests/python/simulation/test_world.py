@@ -51,6 +51,7 @@ def test_the_seed_decides_what_the_application_reads_and_the_real_world_comes_ba
     assert real == (time.time, os.urandom, threading.Thread.start, random.getstate())
 
 
+@pytest.mark.slow
 def test_a_failure_tells_its_story_and_its_command_repeats_it(pytester):
     pytester.makepyfile(
         """
@@ -225,6 +226,7 @@ def inside_a_world(function):
     return results[0]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("place", ["timer", "consumer", "task"])
 @pytest.mark.parametrize(
     "error", [AssertionError, pytest.fail.Exception, lambda text: ExceptionGroup("", [AssertionError(text)])]
@@ -297,6 +299,7 @@ def test_a_check_that_returns_false_or_does_not_run_fails(check):
         run_briefly(idle, check=check)
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("define", [lambda it: it(), inside_a_world], ids=["before", "in an earlier world"])
 def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(define):
     def module():
@@ -320,6 +323,7 @@ def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(defin
     assert make_order().seconds > order.seconds + 86400
 
 
+@pytest.mark.slow
 def test_freezegun_sets_the_date_around_a_world_and_inside_it():
     def read():
         return time.time(), datetime.datetime.now(datetime.UTC).timestamp()

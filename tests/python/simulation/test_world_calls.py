@@ -21,6 +21,7 @@ def run(main, fault=None, check=None, seconds=20, **size):
     return world.run(seconds=seconds, faults=[fault] if fault else [], check=check)
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("way", ["node", "worker", "client", "group", "task", "transaction"])
 def test_an_applied_write_loses_its_answer_until_the_deadline(way):
     seen = []

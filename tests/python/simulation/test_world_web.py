@@ -137,6 +137,7 @@ def order_through(seed, app, deploy, seconds=8, faults=None, **settings):
     return report.digest, answers, stored
 
 
+@pytest.mark.slow
 def test_a_fastapi_package_is_deployed_and_rolled_back_and_its_seed_repeats_that(depot):
     old, new = depot(), depot("v2", ADDED)
     before = list(sys.path), signal.getsignal(signal.SIGINT)
@@ -173,6 +174,7 @@ def test_each_worker_has_its_own_variables_until_it_restarts(depot):
     assert not nodes
 
 
+@pytest.mark.slow
 def test_the_tutorials_service_runs_with_its_dashboard_and_a_stand_in(service):
     mails = set()
 
@@ -265,6 +267,7 @@ def test_a_request_arrives_whole_and_a_fault_is_a_status(serve):
     (world := World(1, app=serve(handle), processes=1)).play(script)
 
 
+@pytest.mark.mostly_slow
 @both
 @pytest.mark.parametrize(
     ("outcome", "words"),

@@ -124,6 +124,7 @@ def releases_of(rng, style):
         former = release
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("seed", [1, *(pytest.param(it, marks=pytest.mark.nightly) for it in range(2, 61))])
 async def test_a_chain_of_edits_loses_nothing(seed, tmp_path, capsys):

@@ -108,6 +108,7 @@ async def test_a_backup_fetches_groups_from_the_members_that_have_them(
                 assert await (await restored.open(name)).propose(b"1", timeout=DEADLINE_S) == total + 1
 
 
+@pytest.mark.slow
 async def test_a_backup_is_restorable_when_groups_are_created_removed_and_written_during_it(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:

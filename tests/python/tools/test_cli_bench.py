@@ -27,6 +27,7 @@ def bench(folder: pathlib.Path, *arguments: str) -> subprocess.CompletedProcess[
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=100)
 
 
+@pytest.mark.slow
 def test_three_nodes_are_measured_and_leave_no_files(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--in-flight", "16", "--config", "configs:GOOD", "--json")
     assert done.returncode == Status.OK, done.stderr

@@ -172,6 +172,7 @@ async def test_a_state_that_has_failed_is_reported_with_its_group(raft_cluster: 
         assert re.search(r"total .* has failed on node 1: see its log", await said("groups", "--node", node.address))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_locks_of_a_group_are_listed_and_released(raft_cluster: RaftCluster) -> None:
     ttl = 2.0

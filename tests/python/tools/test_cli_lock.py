@@ -150,6 +150,7 @@ WITHOUT_GUARD = "import aioraft._cli._holding._locked_command as m, aioraft; m._
 """Runs `aioraft` without its guard, the helper process that ends the locked command if `aioraft` is killed."""
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(
     ("program", "script"),
     [
@@ -260,6 +261,7 @@ async def test_the_nodes_see_the_winner_of_elect(raft_cluster: RaftCluster) -> N
                         break
 
 
+@pytest.mark.slow
 async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: RaftCluster) -> None:
     """If the holder is a node, it loses only the released lock. If it is a client, it loses all its locks."""
     ttl = 2.0

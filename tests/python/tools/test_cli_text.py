@@ -23,6 +23,7 @@ ESCAPE = "a\x1b]0;title\x07"
 PATHS = ("COMMAND", "DATA_DIR", "DIR", "FILE")
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("command", _cli.commands(), ids=lambda command: command.name)
 def test_every_argument_but_a_path_refuses_latin_1(command: Subcommand, capsys: pytest.CaptureFixture[str]) -> None:
     parser = argparse.ArgumentParser()

@@ -276,6 +276,7 @@ def test_milliseconds_are_questioned(tmp_path: pathlib.Path) -> None:
     assert f" WARNING aioraft.serve: {file}: config.election_timeout = 1000 means 1000 seconds: write 1 if" in said
 
 
+@pytest.mark.slow
 def test_a_failed_start_reports_why_and_exits_with_the_status_stopped(tmp_path: pathlib.Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"

@@ -299,6 +299,7 @@ def test_top_ends_with_its_terminal(served: list[Served]) -> None:
         assert it.process.wait(DEADLINE_S) == -signal.SIGHUP
 
 
+@pytest.mark.slow
 def test_top_shows_a_killed_node_and_a_lost_quorum(served: list[Served]) -> None:
     first, second, third = served
     with terminal("--node", first.address) as it:
@@ -323,6 +324,7 @@ def test_without_a_terminal_top_prints_once(served: list[Served]) -> None:
     assert len(re.findall(r"^ *[123] .* ok *$", done.stdout, re.MULTILINE)) == 3
 
 
+@pytest.mark.slow
 def test_an_unreachable_cluster_is_reported_in_one_line(tmp_path: pathlib.Path) -> None:
     done = command("top", "--node", "127.0.0.1:1")
     assert (done.returncode, done.stdout) == (Status.UNREACHABLE, "")

@@ -434,6 +434,7 @@ class IterationTimer:
         gc.enable()
 
 
+@pytest.mark.slow
 async def test_fifty_thousand_locks_do_not_block_the_event_loop(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_claims._log, "disabled", True)  # logging is not measured
     core = CountingCore()

@@ -68,6 +68,7 @@ def test_other_exceptions_reach_a_client_as_remote_errors(error: BaseException, 
     assert name.rpartition(".")[2] in str(found)
 
 
+@pytest.mark.slow
 def test_an_error_longer_than_any_message_is_cut() -> None:
     found = raised(ValueError("x" * (65 << 20)))
     assert isinstance(found, aioraft.RemoteError)
