@@ -104,6 +104,8 @@ class Attempt:
         self.unanswered: Wanted | None = None
         self.index: int | None = None
         """All reads show the state after this entry."""
+        self.ranges_digest = 0
+        """Of the results of all reads of a range."""
         self.reads: dict[Read, Any] = {}
         """Each read, and the first argument of its call."""
         self.steps: list[bytes] = []
@@ -237,6 +239,8 @@ class Attempt:
             self.asked.append(call)
         read, result, error = self._fetched.get(key) or await self._fetch(call)
         self._note_read(read, call.subject)
+        if read is not None and read[1] in (PREFIX, RANGE, KEYS):
+            self.ranges_digest += hash(result)
         if error is not None:
             raise revive(error, signature.raises) if call.is_query and not key[-1] else self.failed_step_error(error)
         if len(result) > SHORT_ANSWER_BYTES:
@@ -427,8 +431,8 @@ class Attempt:
             ) from None
 
     def read_with(self, part: Read, *, has_moved: bool) -> Read:
-        """Return the read that covers the part which a verdict names. If the last conflict was elsewhere, a range has
-        probably led to that key, and counts instead.
+        """Return the read that covers the part which a verdict names. If the result of a range `has_moved` between
+        attempts, it has probably led to that key, and counts instead.
         """
         if (part in self.reads and not has_moved) or part[1] != KEY:
             return part

@@ -133,6 +133,8 @@ class Run:
         self._causes: list[str] = []
         self._turn: tuple[Line, Turn] | None = None
         self._lost_range: Read | None = None
+        self._first_ranges: int | None = None
+        """The `Attempt.ranges_digest` with which it has first joined a line."""
         self._defers_until = self._round_s = 0.0
         self.first_result: Any = None
 
@@ -340,7 +342,8 @@ class Run:
 
     async def _line_up(self, verdict: Verdict, about: Read, age: tuple[int, int]) -> None:
         attempt = self._attempt
-        read = attempt.read_with(about, has_moved=self._turn is not None and self._turn[0].read != about)
+        has_moved = self._first_ranges not in (None, attempt.ranges_digest)
+        read = attempt.read_with(about, has_moved=has_moved)
         if not attempt.may_change(read):
             return
         self._join_line(read, age)
@@ -351,6 +354,8 @@ class Run:
 
     def _join_line(self, read: Read, age: tuple[int, int]) -> None:
         """A transaction is in one line at a time, so two never wait for each other."""
+        if self._turn is None:
+            self._first_ranges = self._attempt.ranges_digest
         turn = self._log.lines.join(read, age)
         self._leave_line()
         self._turn = turn

@@ -2,12 +2,13 @@
 
 import asyncio
 import contextlib
+import itertools
 
 import pytest
 
 from aioraft._log._lines import Lines
 from aioraft._wire._ranges import Range
-from aioraft._wire._transactions import RANGE
+from aioraft._wire._transactions import KEY, RANGE
 from aioraft.objects import Dict
 from deployments import Deployment
 
@@ -51,6 +52,22 @@ async def test_entries_for_each_call(function, processes, most):
         assert len({it for some in results for it in some}) == CALLS
         assert await cluster.nodes[0].read_barrier() - before < most * CALLS
         assert not any(it._log.lines.by_read for it in clients)
+
+
+@pytest.mark.virtual
+async def test_a_range_that_stays_the_same_makes_no_line():
+    async def transfer(t, keys):
+        await (rows := t.on(cluster[1])).count()
+        await rows.get_many(keys)
+        await asyncio.sleep(0.02)
+        await rows.update(dict.fromkeys(keys, 1))
+        scopes.update(scope for _, scope, _ in node._log.lines.by_read)
+
+    async with Deployment(None, it=Dict[int]) as cluster:
+        [node], scopes = cluster.nodes, set()
+        await cluster[1].update(dict.fromkeys("abcde", 0))
+        await asyncio.gather(*(node.transact(transfer, [*it]) for it in itertools.permutations("abcde", 2)))
+        assert scopes == {KEY}
 
 
 async def test_only_ranges_that_overlap_share_a_line():
