@@ -110,6 +110,7 @@ async def test_a_read_takes_its_size_once_and_a_refusal_next_to_nothing(monkeypa
         await cluster[1].update(ROWS)
         monkeypatch.setattr(_listing, "ANSWER_BYTES_MAX", 2 * MIB)
         monkeypatch.setattr(_listing, "_PART_BYTES", 50_000)
+        monkeypatch.setattr(_listing, "_WHOLE_BYTES", 0)
         await (rows := Dict[str].on(client, "it")).size()
         tracemalloc.start()
         try:
@@ -135,6 +136,7 @@ async def test_a_node_keeps_room_for_the_copies_of_its_workers(leave_free, tmp_p
 async def test_values_that_the_reader_converts_or_cannot_read_are_in_any_part(monkeypatch, tmp_path):
     old, new = (dataclasses.make_dataclass("Item", [("size", it)]) for it in (int, int | None))
     monkeypatch.setattr(_listing, "_PART_ROWS", 2)
+    monkeypatch.setattr(_listing, "_WHOLE_BYTES", 0)
     async with Deployment(tmp_path, it=List[old]) as cluster:
         await cluster[1].extend([*map(old, range(5))])
         await (await cluster.deploy(it=List[new])).extend([*map(new, [None, 6, 7, 8])])
@@ -193,3 +195,9 @@ async def test_a_client_with_many_unread_answers_is_not_cut_off():
                 assert all(isinstance(it, bytes) or "scan" in str(it) for it in await calls)
             await asyncio.gather(*relays)
         assert not cluster.nodes[0].metrics().limits["client_backlog_bytes"]
+
+
+async def test_a_result_of_ordinary_size_is_read_once():
+    async with Deployment(None, it=Set[int]) as cluster:
+        await cluster[1].update(numbers := [*range(5000)])
+        assert _listing.Selection.under(cluster[1].elements).keys() == numbers

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
 from ..._core import Rows
+from ...objects._tables._listing import in_parts
 
 Row: TypeAlias = tuple[int, bytes]
 """Its place in the table's order, and its value."""
@@ -95,7 +96,7 @@ class Overlay:
     def under(self, prefix: str) -> SimpleNamespace:
         """Return what stands for `RowParts`."""
         keys = self._keys_under(prefix)
-        parts = iter([(keys, map(self.get, keys))])
+        parts = in_parts(keys, map(self.get, keys))
         return SimpleNamespace(read=lambda: next(parts, None))
 
     def _keys_under(self, prefix: str) -> list[Any]:

@@ -21,6 +21,10 @@ T = TypeVar("T")
 _PART_ROWS: Final = 2000
 _PART_BYTES: Final = 256 << 10
 
+_WHOLE_BYTES: Final = UNCHECKED_BYTES
+_ROW_BYTES: Final = 32
+"""A result up to this size, with this much added for each row, is built at once."""
+
 _Part: TypeAlias = tuple[list[Any], list[bytes]]
 """Keys, and their stored values."""
 
@@ -36,13 +40,13 @@ class Selection:
     def at(cls, table: Table[Any, Any], keys: Iterable[Any]) -> Self:
         """`keys` is iterated several times. Those without a row are left out."""
         rows = table._rows
-        return cls(table, lambda: _in_parts(keys, map(rows.get, keys)))
+        return cls(table, lambda: in_parts(keys, map(rows.get, keys)))
 
     @classmethod
     def under(cls, table: Table[Any, Any], prefix: str = "") -> Self:
         """As `Table._under`."""
         rows = table._rows
-        return cls(table, lambda: chain.from_iterable(_in_parts(*it) for it in iter(rows.under(prefix).read, None)))
+        return cls(table, lambda: iter(rows.under(prefix).read, None))
 
     @classmethod
     def between(
@@ -62,7 +66,7 @@ class Selection:
         def parts() -> Iterator[_Part]:
             cursor, left = after, len(rows) if limit is None else limit
             while left > 0 and (keys := rows.sorted_keys(prefix, cursor, min(left, _PART_ROWS), end, reverse)):
-                yield from _in_parts(keys, map(rows.get, keys)) if has_values else [(keys, [])]
+                yield from in_parts(keys, map(rows.get, keys)) if has_values else [(keys, [])]
                 cursor, left = keys[-1], left - len(keys) if len(keys) == _PART_ROWS else 0
 
         return cls(table, parts)
@@ -78,7 +82,7 @@ class Selection:
         return _result(lambda: (([], it) for _, it in self._parts()), lambda _, values: build(map(self._read, values)))
 
 
-def _in_parts(keys: Iterable[Any], values: Iterable[bytes | None]) -> Iterator[_Part]:
+def in_parts(keys: Iterable[Any], values: Iterable[bytes | None]) -> Iterator[_Part]:
     part: _Part = [], []
     room_bytes = _PART_BYTES
     for key, value in zip(keys, values, strict=True):
@@ -96,7 +100,20 @@ def _in_parts(keys: Iterable[Any], values: Iterable[bytes | None]) -> Iterator[_
 def _result(parts: Callable[[], Iterator[_Part]], build: Callable[[list[Any], list[bytes]], T]) -> T:
     found = parts()
     first: _Part = next(found, None) or ([], [])
-    return build(*first) if next(found, None) is None else cast("T", Listing(parts, build))
+    if (second := next(found, None)) is None:
+        return build(*first)
+    whole: _Part = [], []
+    size_bytes = 0
+    for keys, values in chain((first, second), found):
+        if (size_bytes := size_bytes + _bytes_of(keys, values) + len(keys or values) * _ROW_BYTES) > _WHOLE_BYTES:
+            return cast("T", Listing(parts, build))
+        whole[0].extend(keys)
+        whole[1].extend(values)
+    return build(*whole)
+
+
+def _bytes_of(keys: list[Any], values: list[bytes]) -> int:
+    return len(encoder()(keys)) + sum(map(len, values))
 
 
 class Listing:
@@ -137,7 +154,7 @@ class Listing:
         """A refusal takes time by the room that there is, and not by the size of the table."""
         size_bytes, next_check_bytes = 0, UNCHECKED_BYTES
         for keys, values in self._parts():
-            size_bytes += len(encoder()(keys)) + sum(map(len, values))
+            size_bytes += _bytes_of(keys, values)
             if is_sent and size_bytes > ANSWER_BYTES_MAX:
                 raise too_long_error(size_bytes, ANSWER_BYTES_MAX)
             if size_bytes > next_check_bytes:
