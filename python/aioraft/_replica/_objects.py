@@ -28,6 +28,7 @@ from .._state_machine import (
     has_batch,
     has_snapshot,
 )
+from .._transactions._scopes import ready_made_methods
 from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
@@ -74,6 +75,9 @@ on these numbers."""
 
 _WAKES_IN_STEPS: Final = Dict[object].wake, Queue[object].wake
 """The `wake` of an application's class cannot pause."""
+
+_IN_STEPS: Final = object()
+"""Takes the place of `Signature.reply` for a command that returns a generator of its steps."""
 
 _log = logging.getLogger("aioraft.objects")
 
@@ -271,7 +275,9 @@ class Objects(StateMachine[Any]):
                     if (method := self._dispatched.get(data[:end])) is not None:
                         log_if_defect(method, error)
                     raise
-                results.append(result if type(result) in plain else copy(result))
+                if type(result) not in plain:
+                    result = (yield from result) if copy is _IN_STEPS else copy(result)
+                results.append(result)
             except Exception as error:  # the core decides which exceptions are results
                 results.append(error)
             if upkeep.pending:
@@ -425,12 +431,15 @@ class Objects(StateMachine[Any]):
         self._dispatched[head], signature = method, method.signature
         if method.is_kept and method.command in method.target._unlisted and not method.command.startswith("_"):
             method.target._note_use(method.command)
-        call = self.wrap_command(method, types.MethodType(signature.function, method.target))
+        call: Callable[..., Any] = types.MethodType(signature.function, method.target)
+        reply: object = signature.reply
+        if method.command == "delete_prefix" and method.command in ready_made_methods(type(method.target)):
+            call, reply = cast("Dict[object]", method.target)._delete_in_steps, _IN_STEPS
         decode = signature.decode
         if not method.is_kept:
             has_catalog = self.catalog.is_in_use or self.catalog.is_new
             decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
-        return call, decode, signature.plain, signature.reply, self._journal.trails[method.target._name]
+        return self.wrap_command(method, call), decode, signature.plain, reply, self._journal.trails[method.target._name]
 
     def _forget_steps(self) -> None:
         while self._dispatched:

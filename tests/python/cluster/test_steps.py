@@ -64,6 +64,15 @@ async def test_keys_go_in_steps(cause):
         assert await cluster[1].keys() == (["29"] if cause == "cache" else [])
 
 
+async def test_a_prefix_is_deleted_in_steps(monkeypatch):
+    monkeypatch.setattr("aioraft.objects._collections._dict.PAGE_ROWS", 7)
+    async with Deployment(None, it=Dict[int]) as cluster, cluster.connect() as client:
+        await cluster[1].update(ITEMS)
+        deleted = asyncio.ensure_future(Dict[int].on(client, "it").delete_prefix("1"))
+        assert await in_each_turn(cluster[1]._items.__len__, deleted) >= {*range(22, 28)}
+        assert (await deleted, await cluster[1].size()) == (10, 20)
+
+
 @pytest.mark.parametrize("cause", ["delay", "lease"])
 async def test_jobs_become_ready_in_steps(cause):
     async with Deployment(None, it=Queue[int]) as cluster:

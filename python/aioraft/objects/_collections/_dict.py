@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime
 import math
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpack
 
 from ..._codec._validation import looks_up
@@ -19,7 +19,7 @@ from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local
 from .._tables._listing import Selection
-from .._tables._scan import Scan, page_of
+from .._tables._scan import PAGE_ROWS, Scan, page_of
 from .._tables._table import Table
 from .._watching._waiting import DELETED, Changes, Cursor, Update, Watch
 from ._caller_steps import compares, computes, removes
@@ -202,10 +202,16 @@ class Dict(Collection[V]):
     @since_level(3)
     def delete_prefix(self, prefix: str, **_: Unpack[Writes]) -> int:
         """Remove all keys that begin with `prefix`; return how many."""
-        keys = self._items._sorted_keys(prefix)
-        for key in keys:
-            self._remove(key)
-        return len(keys)
+        return sum(1 for _ in self._delete_in_steps(prefix))
+
+    def _delete_in_steps(self, prefix: str) -> Generator[None, None, int]:
+        count, last = 0, None
+        while keys := self._items._sorted_keys(prefix, last, PAGE_ROWS):
+            count, last = count + len(keys), keys[-1]
+            for key in keys:
+                self._remove(key)
+                yield
+        return count
 
     @command
     @since_level(5)
