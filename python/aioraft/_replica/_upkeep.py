@@ -113,13 +113,11 @@ class Upkeep(Caretaker):
                 return signature.function(state, *args)
             dates, now = target._end_dates, _wall_time()
             if scope == KEY:
-                keys = args[0] if query == "get_many" else args[:1]
+                found = ((key, dates.get(key, math.inf)) for key in (args[0] if query == "get_many" else args[:1]))
             else:
-                keys = dates._sorted_keys(args[0] if scope == PREFIX else "")
+                found = dates._under(args[0] if scope == PREFIX else "")
             with Draft(target).at(self._host.entry) as draft:
-                for key in keys:
-                    if dates.get(key, math.inf) <= now:
-                        draft._items._rows.remove(key)
+                draft._items._rows.hide(key for key, date in found if date <= now)
                 return signature.function(draft, *args)
 
         hiding = copy.copy(signature)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
@@ -66,6 +67,11 @@ class Overlay:
         self.differ(key, None)
         self.length -= 1
         return True
+
+    def hide(self, keys: Iterable[str]) -> None:
+        """Remove many keys of `base`, before any other change."""
+        self.differences = dict.fromkeys(keys)
+        self.length -= len(self.differences)
 
     def emptied(self) -> Overlay:
         empty = Overlay(Rows())
