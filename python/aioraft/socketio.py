@@ -29,7 +29,7 @@ from socketio.pubsub_manager import PubSubManager
 from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
 from ._runtime._inside import outside_of_transactions
 from ._runtime._reaching import SyncObject
-from ._runtime._usage import warn_of_usage
+from ._usage import warn_of_usage
 
 if TYPE_CHECKING:
     from . import objects, sync
