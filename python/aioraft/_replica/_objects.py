@@ -276,7 +276,7 @@ class Objects(StateMachine[Any]):
                         log_if_defect(method, error)
                     raise
                 if type(result) not in plain:
-                    result = (yield from result) if copy is _IN_STEPS else copy(result)
+                    result = cast("int", (yield from result)) if copy is _IN_STEPS else copy(result)
                 results.append(result)
             except Exception as error:  # the core decides which exceptions are results
                 results.append(error)
@@ -435,11 +435,12 @@ class Objects(StateMachine[Any]):
         reply: object = signature.reply
         if method.command == "delete_prefix" and method.command in ready_made_methods(type(method.target)):
             call, reply = cast("Dict[object]", method.target)._delete_in_steps, _IN_STEPS
+        call = self.wrap_command(method, call)
         decode = signature.decode
         if not method.is_kept:
             has_catalog = self.catalog.is_in_use or self.catalog.is_new
             decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
-        return self.wrap_command(method, call), decode, signature.plain, reply, self._journal.trails[method.target._name]
+        return call, decode, signature.plain, reply, self._journal.trails[method.target._name]
 
     def _forget_steps(self) -> None:
         while self._dispatched:
