@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
 
 from ..._core import Rows
+from ...objects._tables._listing import in_parts
 
 Row: TypeAlias = tuple[int, bytes]
 """Its place in the table's order, and its value."""
@@ -66,6 +68,11 @@ class Overlay:
         self.length -= 1
         return True
 
+    def hide(self, keys: Iterable[str]) -> None:
+        """Remove many keys of `base`, before any other change."""
+        self.differences = dict.fromkeys(keys)
+        self.length -= len(self.differences)
+
     def emptied(self) -> Overlay:
         empty = Overlay(Rows())
         empty.is_emptied = True
@@ -95,7 +102,7 @@ class Overlay:
     def under(self, prefix: str) -> SimpleNamespace:
         """Return what stands for `RowParts`."""
         keys = self._keys_under(prefix)
-        parts = iter([(keys, map(self.get, keys))])
+        parts = in_parts(keys, map(self.get, keys))
         return SimpleNamespace(read=lambda: next(parts, None))
 
     def _keys_under(self, prefix: str) -> list[Any]:
