@@ -5,8 +5,8 @@ emitted = Topic[str](max_age=600, max_bytes=16 << 20)  # one of the node's objec
 server = socketio.AsyncServer(client_manager=aioraft.socketio.AsyncManager(emitted))
 ```
 
-A server gets what the others emit once and in order, also through a failover. `emit` raises the errors of a command.
-A server that falls behind what the topic keeps logs an error, and continues with new messages.
+A server gets what the others emit once and in order, also through a failover. In an outage `emit` logs an error and
+returns, as with Redis. A server that falls behind what the topic keeps logs an error, and continues with new messages.
 """
 
 # The library has no types.
@@ -29,7 +29,7 @@ from socketio.pubsub_manager import PubSubManager
 from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
 from ._runtime._inside import outside_of_transactions
 from ._runtime._reaching import SyncObject
-from ._runtime._usage import warn_of_usage
+from ._usage import warn_of_usage
 
 if TYPE_CHECKING:
     from . import objects, sync
@@ -49,6 +49,16 @@ def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
             "this topic keeps events that no client waits for, and they can fill the store: limit it, as in "
             "Topic[str](max_age=600, max_bytes=16 << 20)"
         )
+
+
+@contextlib.contextmanager
+def _publishing() -> Generator[None]:
+    """The library expects no error: one would end the task that emits, or keep a client that has left in its rooms."""
+    try:
+        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
+            yield
+    except RaftError as error:
+        _log.error("the other Socket.IO servers may not get an event: %s", error)
 
 
 class _Cursor:
@@ -85,7 +95,7 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
         return await super().pre_connect(eio_sid, namespace)
 
     async def _publish(self, data: object) -> None:
-        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
+        with _publishing():
             await self._topic.publish(self.json.dumps(data), self.channel)
 
     async def _listen(self) -> AsyncIterator[str]:
@@ -117,7 +127,7 @@ class Manager(PubSubManager):  # type: ignore[misc]
         return super().pre_connect(eio_sid, namespace)
 
     def _publish(self, data: object) -> None:
-        with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
+        with _publishing():
             self._topic.publish(self.json.dumps(data), self.channel)
 
     def _listen(self) -> Iterator[str]:

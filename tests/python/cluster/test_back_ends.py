@@ -121,3 +121,11 @@ async def test_a_manager_warns_if_its_topic_is_known_to_have_no_limit_of_bytes(t
     async with Deployment(None, it=lambda: Topic[str](max_bytes=1000)) as cluster, cluster.connect() as client:
         aioraft.socketio.AsyncManager(cluster[1])
         aioraft.socketio.AsyncManager(Topic[str].on(client, "it"))
+
+
+@pytest.mark.virtual
+async def test_an_emit_without_a_majority_logs_and_returns(caplog):
+    async with Deployment(None, 2, it=lambda: Topic[str](max_bytes=1000)) as cluster:
+        await cluster.nodes[1].aclose()
+        await aioraft.socketio.AsyncManager(cluster[1], write_only=True).emit("tick", 1)
+    assert "may not get an event" in caplog.text
