@@ -9,21 +9,26 @@ aiohttp_session.setup(app, aioraft.aiohttp_session.Storage(sessions, max_age=864
 from __future__ import annotations
 
 import contextlib
+import datetime
 import hashlib
 import math
 import secrets
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from aiohttp import web
 from aiohttp_session import AbstractStorage, Session
 
 from ._config import Duration, as_seconds
-from ._errors import AppliedWithoutResultError, describe_type
+from ._errors import AppliedWithoutResultError, ApplyError, describe_type
+from ._runtime import runtime
 from ._runtime._inside import outside_of_transactions
 from .objects import Dict
 
 __all__ = ["Storage"]
+
+_AGE_MAX_S: Final = 10**10
+"""Three centuries: a `datetime` cannot hold every `max_age`."""
 
 
 class Storage(AbstractStorage):
@@ -45,6 +50,7 @@ class Storage(AbstractStorage):
             raise TypeError(f"Storage({describe_type(sessions)}): it takes a Dict[str] of the node or client")
         super().__init__(max_age=None if max_age is None else math.ceil(as_seconds(max_age)), **options)
         self._sessions, self._key_factory = sessions, key_factory
+        self._has_dates = True
 
     async def load_session(self, request: web.Request) -> Session:
         """Return the request's session, or a new one. Raises the errors of a query."""
@@ -65,11 +71,28 @@ class Storage(AbstractStorage):
         has_ended = session.empty or (session.max_age is not None and session.max_age <= 0)
         with contextlib.suppress(AppliedWithoutResultError), outside_of_transactions():
             if not has_ended:
-                stored = self._encoder(self._get_session_data(session))
-                await self._sessions.put(self._key_of(cookie), stored, session.max_age)
+                stored: Any = self._encoder(self._get_session_data(session))
+                try:
+                    await self._put(self._key_of(cookie), stored, session.max_age)
+                except TypeError:  # `orjson.dumps` returns bytes, which only a `Dict[bytes]` takes as they are
+                    if not isinstance(stored, bytes):
+                        raise
+                    await self._put(self._key_of(cookie), stored.decode(), session.max_age)
             elif session.identity is not None:
                 await self._sessions.delete(self._key_of(cookie))
         self.save_cookie(response, "" if has_ended else cookie, max_age=session.max_age)
+
+    async def _put(self, key: str, stored: Any, max_age: int | None) -> None:
+        """Prefer a date as `ttl`, because seconds do not pass while the cluster is down."""
+        if max_age is not None and self._has_dates:
+            end_s = runtime.wall_ns() / 1e9 + min(max_age, _AGE_MAX_S)
+            try:
+                await self._sessions.put(key, stored, datetime.datetime.fromtimestamp(end_s, datetime.UTC))
+            except ApplyError:  # a subclass with commands, or a cluster before `aioraft switch`
+                self._has_dates = False
+            else:
+                return
+        await self._sessions.put(key, stored, max_age)
 
     def _key_of(self, cookie: str) -> str:
         return f"{self.cookie_name}_{hashlib.sha256(cookie.encode(errors='surrogatepass')).hexdigest()}"

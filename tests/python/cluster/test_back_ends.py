@@ -5,6 +5,7 @@ import json
 from unittest import mock
 
 import limits
+import msgspec
 import pytest
 from aiohttp import web
 
@@ -129,3 +130,27 @@ async def test_an_emit_without_a_majority_logs_and_returns(caplog):
         await cluster.nodes[1].aclose()
         await aioraft.socketio.AsyncManager(cluster[1], write_only=True).emit("tick", 1)
     assert "may not get an event" in caplog.text
+
+
+class WithoutDates(Dict[str]):
+    @aioraft.command
+    def touch(self) -> None:
+        pass
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("kind", [Dict[str], Dict[bytes], WithoutDates])
+async def test_a_session_from_an_encoder_of_bytes_ages_while_the_cluster_is_down(kind, tmp_path):
+    async with Deployment(tmp_path, it=kind) as cluster:
+        storage = aioraft.aiohttp_session.Storage(cluster[1], cookie_name="s", encoder=msgspec.json.encode)
+        session, response = await storage.new_session(), web.Response()
+        session["user"], session.max_age = "zoë", 60
+        await storage.save_session(None, response, session)
+        assert (await storage.load_session(mock.Mock(cookies={"s": response.cookies["s"].value})))["user"] == "zoë"
+        await cluster.nodes[0].aclose()
+        await asyncio.sleep(61)
+        sessions = await cluster.deploy(snapshot=False, it=kind)
+        await cluster.advance(1)
+        assert await sessions.size() == (kind is WithoutDates)
+        await cluster.advance(60)
+        assert await sessions.size() == 0
