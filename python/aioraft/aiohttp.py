@@ -373,7 +373,7 @@ def answer_errors(app: web.Application) -> None:
     async def answer(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             return await handler(request)
-        except RaftError as error:
+        except Exception as error:
             outer = itertools.takewhile(lambda other: other is not app, request.match_info.apps)
             # If the handler has begun to send its answer, the client would read an error answer as the rest of it.
             has_begun = request.writer.output_size > 0

@@ -13,14 +13,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import copy
 import sys
 import urllib.parse
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, MutableMapping
-from typing import Any, TypeAlias, TypeVar
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, MutableMapping
+from typing import Any, TypeAlias, TypeVar, cast
 
 from ._cluster._calls import Calls
 from ._config import Duration, as_seconds, warn_if_milliseconds
-from ._errors import RaftError
 from ._runtime._reaching import SyncCalls, post_to
 from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Answer, Request
@@ -70,14 +70,14 @@ def lifespan(
 
     @contextlib.asynccontextmanager
     async def run_node(app: A) -> AsyncGenerator[Any, None]:
-        if answers_errors:
-            _answer_errors(app)
         async with contextlib.AsyncExitStack() as stack:
             async with interruptible():
                 await stack.enter_async_context(running(node))
                 stack.callback(post_to, node, Recorder.of(node).end)
                 handlers = stack.enter_context(contextlib.ExitStack())  # they stay until `own` has ended
                 state = None if own is None else await stack.enter_async_context(own(app))
+            if answers_errors:
+                _answer_errors(app, set())  # after `own`, which may mount applications
             handlers.callback(handle_signals_first(node, as_seconds(linger)))
             await stack.enter_async_context(running_tasks(node, background))
             yield state
@@ -138,30 +138,56 @@ class _ErrorMiddleware:
 
         try:
             await self._app(scope, receive, tracking_send)
-        except RaftError as error:
+        except Exception as error:
             refused = None if has_begun else refusal_for(error)
             if refused is None:
                 raise
             headers = {"Content-Type": "text/plain; charset=utf-8", **refused.headers}
-            await _send_response(Answer(refused.status, refused.text.encode(), headers), receive, send)
+            await self._with_cors(Answer(refused.status, refused.text.encode(), headers))(scope, receive, send)
+
+    def _with_cors(self, answer: Answer) -> Application:
+        """The error has passed the CORS middleware, without whose headers a browser hides the answer from its page."""
+
+        async def respond(_: Scope, receive: Receive, send: Send) -> None:
+            await _send_response(answer, receive, send)
+
+        cors = sys.modules.get("starlette.middleware.cors")
+        for layer in _layers(self._app):
+            if cors is not None and isinstance(layer, cors.CORSMiddleware):
+                twin = copy.copy(layer)
+                twin.app = respond
+                return cast("Application", twin)
+        return respond
 
 
-def _answer_errors(app: Any) -> None:
+def _layers(app: Any) -> Iterator[Any]:
+    """Yield `app` and what it wraps, down to the first whole application."""
+    while app is not None:
+        yield app
+        app = None if hasattr(app, "router") else getattr(app, "app", None)
+
+
+def _answer_errors(outer: Any, seen: set[int]) -> None:
     """Put `_ErrorMiddleware` where Starlette would answer 500, so that the application's own handlers come first.
 
     `lifespan` promises this without a further line in the application. But Starlette refuses `add_middleware` once it
-    runs a lifespan, so this edits the stack that it has built.
+    runs a lifespan, so this edits the stack that it has built. Each mounted application has a stack of its own.
     """
     starlette = sys.modules.get("starlette.middleware.errors")
-    if starlette is None or not hasattr(app, "build_middleware_stack"):
+    app = next((it for it in _layers(outer) if isinstance(getattr(it, "routes", None), list)), None)
+    if starlette is None or app is None or id(app) in seen:
         return
-    if app.middleware_stack is None:  # Starlette makes it only when the first event or request arrives
-        app.middleware_stack = app.build_middleware_stack()
-    layer = app.middleware_stack
-    while layer is not None and not isinstance(layer, starlette.ServerErrorMiddleware):
-        layer = getattr(layer, "app", None)  # another layer, such as tracing, may be outside it
-    if layer is not None and layer.handler is None and not isinstance(layer.app, _ErrorMiddleware):
-        layer.app = _ErrorMiddleware(layer.app)
+    seen.add(id(app))
+    if hasattr(app, "build_middleware_stack"):
+        if app.middleware_stack is None:  # Starlette makes it only when the first event or request arrives
+            app.middleware_stack = app.build_middleware_stack()
+        for layer in _layers(app.middleware_stack):  # another layer, such as tracing, may come first
+            if isinstance(layer, starlette.ServerErrorMiddleware):
+                if layer.handler is None and not isinstance(layer.app, _ErrorMiddleware):
+                    layer.app = _ErrorMiddleware(layer.app)
+                break
+    for route in app.routes:
+        _answer_errors(getattr(route, "app", None), seen)
 
 
 async def _read_body(receive: Receive) -> AsyncIterator[bytes]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from typing import Final
+from typing import Final, cast
 
 from .._errors import (
     AppliedWithoutResultError,
@@ -79,16 +79,25 @@ class Refusal:
     headers: dict[str, str]
 
 
-def refusal_for(error: RaftError) -> Refusal | None:
+def _leaves(error: BaseException) -> list[BaseException]:
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
+    return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in _leaves(it)]
+
+
+def refusal_for(raised: BaseException) -> Refusal | None:
     """Return the answer for an error that no handler has caught, and log the error. None if the web server must handle
-    it.
+    it, as it must if a task group has also raised an error without a status.
     """
+    leaves, known = _leaves(raised), tuple(kind for kind, _, _ in STATUSES)
+    errors = [it for it in leaves if isinstance(it, RaftError) and (it._lacks_object or isinstance(it, known))]
+    if len(errors) < len(leaves):
+        return None
+    error = max(errors, key=lambda it: (it._lacks_object, it.outcome is Outcome.UNKNOWN))
     if error._lacks_object:
         _log.error("a request was answered with 500: %s", error, exc_info=error)
         return Refusal(500, "the application uses an object that is missing from objects= of its node or client\n", {})
-    found = next(((status, text) for kind, status, text in STATUSES if isinstance(error, kind)), None)
-    if found is None:
-        return None
+    found = next((status, text) for kind, status, text in STATUSES if isinstance(error, kind))
     status, text = (504, _CHECK_FIRST) if error.outcome is Outcome.UNKNOWN else found
     _log.warning("a request was answered with %d: %s: %s", status, type(error).__name__, error)
     return Refusal(status, f"{text}\n", {"Retry-After": str(RETRY_AFTER_S)} if status == 503 else {})

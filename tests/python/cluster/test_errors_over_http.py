@@ -6,10 +6,13 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+import httpx2
 import pytest
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from aiohttp.typedefs import Handler
 from fastapi import FastAPI, Request
+from fastapi.middleware.cors import CORSMiddleware
+from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import PlainTextResponse, StreamingResponse
 
 import aioraft
@@ -216,3 +219,27 @@ async def test_the_applications_exception_handler_takes_precedence(kind: type[Ex
 
     async with running_on_uvicorn(app) as url, ClientSession(timeout=DEADLINE) as session, session.get(url) as response:
         assert (response.status, await response.text()) == (418, "ReadTimeoutError")
+
+
+@SERVERS
+async def test_a_task_group_gets_the_status_of_its_gravest_error(serve: Any) -> None:
+    others = {503: of(aioraft.NotCommittedError), 504: of(aioraft.OutcomeUnknownError), 500: ValueError()}
+    groups = [ExceptionGroup("", [of(aioraft.ReadTimeoutError), ExceptionGroup("", [it])]) for it in others.values()]
+    async with serve(raising(*groups)) as url, ClientSession(timeout=DEADLINE) as session:
+        for status in others:
+            async with session.get(url) as response:
+                assert response.status == status
+
+
+async def test_mounted_applications_answer_too_and_with_cors_headers() -> None:
+    app, mounted, wrapped, page = FastAPI(), FastAPI(), FastAPI(), "https://shop.example"
+    app.add_middleware(CORSMiddleware, allow_origins=[page])
+    app.mount("/v1", mounted)
+    app.mount("/again", app)
+    mounted.mount("/zipped", GZipMiddleware(wrapped))
+    for it in (app, mounted, wrapped):
+        it.get("/")(raising(of(aioraft.ReadTimeoutError)))
+    async with aioraft.asgi.lifespan(alone())(app), httpx2.AsyncClient(transport=httpx2.ASGITransport(app)) as browser:
+        for path in ("/", "/v1/", "/v1/zipped/"):
+            response = await browser.get(f"http://localhost{path}", headers={"Origin": page})
+            assert (response.status_code, response.headers["Access-Control-Allow-Origin"]) == (503, page)
