@@ -6,12 +6,15 @@ been stored under another name before it became a secret. What cannot be told is
 
 from __future__ import annotations
 
+import re
+import urllib.parse
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, cast
 
 from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape, is_labelled
 
 _HIDDEN: Final = "**********"
+_START_CHARS: Final = 16
 
 
 class Mask:
@@ -31,10 +34,17 @@ class Mask:
         return self._hide(value) if needs_migration and self.has_secrets else self._mask(value, self._roots)
 
     def text(self, text: str) -> str:
-        """Return a text, such as an error, without the secrets of the last `value`."""
-        for secret in sorted(set(_spellings(self._found)) - {""}, key=lambda it: (-len(it), it)):
+        """Return a text, such as an error, without the secrets of the last `value`, as far as they are recognised.
+
+        A word that still has the start of one is hidden whole: the secret may be cut off there, or escaped in a URL.
+        """
+        secrets = sorted(set(_spellings(self._found)) - {""}, key=lambda it: (-len(it), it))
+        for secret in secrets:
             text = text.replace(secret, _HIDDEN)
-        return text
+        return "".join(
+            _HIDDEN if any(it[:_START_CHARS] in urllib.parse.unquote(word) for it in secrets) else word
+            for word in re.split(r"(\s+)", text)
+        )
 
     def _hide(self, value: object) -> str:
         self._found.append(value)

@@ -66,3 +66,10 @@ def test_a_field_is_hidden_if_it_may_be_a_secret_in_any_build(value, reader):
 
 def test_declared_bytes_are_shown():
     assert Mask(shape_of(bytes), [stored(bytes)]).value(b"a") == b"a"
+
+
+@pytest.mark.parametrize("word", ["/pay?key=a%2Bb/0123456789abcdef%3D", "a+b/0123456789abc..."])
+def test_a_secret_is_recognised_in_a_url_and_where_it_is_cut_off(word):
+    mask = Mask(shape_of(SecretStr))
+    mask.value("a+b/0123456789abcdef=")
+    assert mask.text(f"404 for {word}\nagain") == "404 for **********\nagain"

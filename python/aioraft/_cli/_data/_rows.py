@@ -102,6 +102,7 @@ unless you lower --limit.
         summary="list the failed jobs of a queue with their errors, or retry or delete one",
         description="""\
 Prints a page of the jobs that a queue has set aside: the id, the item as in `aioraft show`, and the last error.
+The text of an error may show secrets: they cannot all be recognised.
 """,
         add_arguments=_failed_arguments,
         run=_run_failed,
