@@ -20,7 +20,7 @@ flags = Dict[bool]()
 node = aioraft.Node.from_env(objects={"flags": flags})
 
 app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
-app.mount("/raft", aioraft.asgi.admin(node))
+app.mount("/raft", aioraft.asgi.admin(node, open_to="loopback"))
 
 
 @app.get("/flags/{name}")

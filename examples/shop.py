@@ -31,6 +31,6 @@ async def get(request: web.Request) -> web.Response:
 
 app = web.Application()
 app.add_routes([web.put("/prices/{item}", put), web.get("/prices", get)])
-app.add_subapp("/raft", aioraft.aiohttp.admin(node))  # the dashboard
+app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="loopback"))  # the dashboard
 aioraft.aiohttp.setup(app, node)  # the node starts and closes with the service
 web.run_app(app, host="127.0.0.1", port=8080 + number)

@@ -127,7 +127,8 @@ async def serve(environment: dict[str, str]) -> None:
     state = Dictionary()
     node = make_node(state, environment)
     runner = web.AppRunner(make_app(node, state), shutdown_timeout=DRAIN_S)
-    admin_runner = web.AppRunner(aioraft.aiohttp.admin(node), shutdown_timeout=DRAIN_S)
+    # The dashboard has a port of its own, which networkpolicy.yaml opens only for monitoring.
+    admin_runner = web.AppRunner(aioraft.aiohttp.admin(node, open_to="anywhere"), shutdown_timeout=DRAIN_S)
     await runner.setup()
     await admin_runner.setup()
     stop_requested = asyncio.Event()

@@ -8,7 +8,7 @@ async def put(request: web.Request) -> web.Response:
 node = aioraft.Node(id=1, ...)
 app = web.Application()
 app.add_routes([web.put("/", put)])
-app.add_subapp("/raft", aioraft.aiohttp.admin(node))  # the dashboard, /raft/readyz, ...
+app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="loopback"))  # the dashboard, /raft/readyz, ...
 aioraft.aiohttp.setup(app, node)  # starts and closes the node with the application
 ```
 
@@ -29,7 +29,7 @@ import signal
 import sys
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, Literal, TypeVar, cast, overload
 
 from ._cluster._calls import Calls
 from ._cluster._node import Node
@@ -137,9 +137,14 @@ def setup(
 
 
 def admin(
-    node: Calls[Any] | SyncCalls, *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
+    node: Calls[Any] | SyncCalls,
+    *,
+    token: str | None = None,
+    origins: Iterable[str] = (),
+    shows_values: bool = False,
+    open_to: Literal["loopback", "anywhere"] | None = None,
 ) -> web.Application:
-    """Return an application with the dashboard of `node`: `app.add_subapp("/raft", aioraft.aiohttp.admin(node))`.
+    """Return an application with the dashboard of `node`, for `app.add_subapp`.
 
     | path | what |
     |---|---|
@@ -153,13 +158,17 @@ def admin(
     | `/leader`, `/members`, `/snapshot`, `/retry` | POST, with `token` as bearer token; disabled if `token` is None |
     | `/rows` | likewise, and only with `shows_values`: keys, values, and the errors of failed jobs |
 
+    On a public port, pass `open_to="loopback"`: requests from other machines or through a proxy then need `token`,
+    except for `/healthz` and `/readyz`. With `"anywhere"`, every visitor reads the names of locks, groups and objects.
+    That is also so by default, with one warning in the log when a visitor may be a stranger.
+
     The dashboard also reads the events of the other members. It finds a member's dashboard at the URL under the key
     `admin` in that member's metadata. Without that key, it appends its own path to the URL under the key `http`, as in
     `Node(metadata={"http": ...})`. In a browser, only pages of the members and of `origins`, such as
     "https://raft.example.org", can read the answers. `node` may be a client or one of `aioraft.sync`, and need not be
     started yet. Raises `ConfigError`.
     """
-    endpoints = Admin(node, token, origins, shows_values)
+    endpoints = Admin(node, token, origins, shows_values, open_to)
     app = web.Application()
 
     async def answer(request: web.Request) -> web.StreamResponse:
@@ -171,6 +180,7 @@ def admin(
             headers={name.lower(): value for name, value in request.headers.items()},
             body=request.content.iter_any(),
             query=request.query,
+            peer=request.remote or "",
         )
         answer = await endpoints.answer(admin_request)
         if isinstance(answer.body, bytes):

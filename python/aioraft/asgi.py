@@ -3,7 +3,7 @@
 ```python
 node = aioraft.Node(id=1, ...)
 app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
-app.mount("/raft", aioraft.asgi.admin(node))  # the dashboard, /raft/readyz, ...
+app.mount("/raft", aioraft.asgi.admin(node, open_to="loopback"))  # the dashboard, /raft/readyz, ...
 ```
 
 `examples/fastapi_flags.py` is a complete service.
@@ -17,7 +17,7 @@ import copy
 import sys
 import urllib.parse
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, MutableMapping
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, Literal, TypeAlias, TypeVar, cast
 
 from ._cluster._calls import Calls
 from ._config import Duration, as_seconds, warn_if_milliseconds
@@ -86,13 +86,18 @@ def lifespan(
 
 
 def admin(
-    node: Calls[Any] | SyncCalls, *, token: str | None = None, origins: Iterable[str] = (), shows_values: bool = False
+    node: Calls[Any] | SyncCalls,
+    *,
+    token: str | None = None,
+    origins: Iterable[str] = (),
+    shows_values: bool = False,
+    open_to: Literal["loopback", "anywhere"] | None = None,
 ) -> Application:
-    """Return an ASGI application with the dashboard of `node`: `app.mount("/raft", aioraft.asgi.admin(node))`.
+    """Return an ASGI application with the dashboard of `node`, for `app.mount`.
 
     See `aioraft.aiohttp.admin` for its paths and arguments.
     """
-    endpoints = Admin(node, token, origins, shows_values)
+    endpoints = Admin(node, token, origins, shows_values, open_to)
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":
@@ -113,6 +118,7 @@ def admin(
             headers=headers,
             body=_read_body(receive),
             query=query,
+            peer=(scope.get("client") or [""])[0],
         )
         answer = await endpoints.answer(request)
         if not isinstance(answer.body, bytes):

@@ -9,6 +9,7 @@ import contextlib
 import copy
 import dataclasses
 import functools
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
@@ -32,6 +33,9 @@ from ._origins import is_allowed_origin, member_origins, origin
 from ._recorder import Recorder
 from ._relay import relay, serve_workers
 from ._report import report, why_not_ready
+from ._visitors import is_local, may_be_stranger
+
+_log: Final = logging.getLogger("aioraft.web")
 
 _OF_NODE: Final = ("", "status", "locks", "groups", "objects", "events")
 """The paths that are read from the worker that runs the node. The probes are about each process itself."""
@@ -44,7 +48,12 @@ class Admin:
     """Answers requests about one node. It never raises: whatever the node's state is, there is an answer."""
 
     def __init__(
-        self, node: Calls[Any] | SyncCalls, token: str | None, origins: Iterable[str], shows_values: bool = False
+        self,
+        node: Calls[Any] | SyncCalls,
+        token: str | None,
+        origins: Iterable[str],
+        shows_values: bool = False,
+        open_to: str | None = None,
     ) -> None:
         """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
         if not isinstance(node, Calls | SyncCalls):
@@ -55,7 +64,9 @@ class Admin:
             raise ConfigError(f"shows_values = {safe_repr(shows_values)}: it must be True or False")
         if shows_values and token is None:
             raise ConfigError("shows_values=True needs a token=: without one, every visitor could read the data")
-        self._shows_values = shows_values
+        if open_to not in (None, "loopback", "anywhere"):
+            raise ConfigError(f"open_to = {safe_repr(open_to)}: it must be 'loopback' or 'anywhere'")
+        self._shows_values, self._open_to = shows_values, open_to
         self._origins = frozenset(_check_origin(one) for one in origins)
         if isinstance(worker := self._calls, Worker):
             worker._declaration.beside_node = functools.partial(serve_workers, answer=self._answer_other_worker)
@@ -70,9 +81,24 @@ class Admin:
 
     async def answer(self, request: Request) -> Answer:
         """Call this in the web server's loop."""
+        is_probe = request.path in ("healthz", "readyz")
+        is_known = is_local(request) or (self._token is not None and has_token(request.headers, self._token))
+        is_barred = self._open_to == "loopback" and not is_known
+        if is_barred and not is_probe:
+            return text_answer(403, "open this at 127.0.0.1 on its own machine, as through `ssh -L`, or send the token")
+        if self._open_to is None and not (is_known or is_probe) and may_be_stranger(request):
+            self._open_to = "anywhere"
+            _log.warning(
+                "the dashboard was reached through a proxy or from a public address, and shows every visitor the names "
+                'of locks, groups and objects: block its path there, or mount it as admin(node, open_to="loopback"). '
+                'If it is protected already, pass open_to="anywhere"'
+            )
         if isinstance(self._given, SyncCalls):
-            return await self._answer_across_loops(self._given, request)
-        return await self._answer(request)
+            answer = await self._answer_across_loops(self._given, request)
+        else:
+            answer = await self._answer(request)
+        # The reason for a failed probe may name addresses and groups.
+        return text_answer(503, "unavailable") if is_barred and answer.status == 503 else answer
 
     async def _answer_across_loops(self, node: SyncCalls, request: Request) -> Answer:
         """The request's body is read in the server's loop, and the answer is made in the node's."""

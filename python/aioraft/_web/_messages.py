@@ -30,6 +30,8 @@ class Request:
     """The parts of the body, as they arrive."""
     query: Mapping[str, str] = dataclasses.field(default_factory=dict[str, str])
     """The parameters after the "?"."""
+    peer: str = ""
+    """The IP address that the request came from, if it has one."""
 
     async def read_body(self) -> bytes:
         """Return enough of a command's body to carry it out, or to refuse it as too long."""
