@@ -23,6 +23,7 @@ from .._files import progress, temporary_path
 from .._output import plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
+from ._owner import keeping_owner
 
 _PIPE: Final = "-"
 
@@ -248,8 +249,10 @@ def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
             f"the backup is of cluster {former!r}, and the new one is named {arguments.cluster!r}: to keep the name, "
             f"restore it into an empty directory with --cluster {former}",
         )
-    with progress(describe):
+    with keeping_owner(arguments.data_dir), progress(describe):
         done = cast("Restored", _core.restore(path, arguments.data_dir, id=arguments.id, cluster=arguments.cluster))
+    if "SUDO_USER" in os.environ and os.stat(arguments.data_dir).st_uid == 0:
+        write_notice("aioraft restore", "the directory belongs to root: if the service has another user, `chown -R` it")
     return f"{json.dumps(done)}\n" if arguments.json else _report_restored(done)
 
 

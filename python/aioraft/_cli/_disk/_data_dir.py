@@ -19,6 +19,7 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
 from .._output import columns, is_confirmed, plural, sections, write_result
 from .._parser import did_you_mean
+from ._owner import keeping_owner
 
 
 def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
@@ -529,7 +530,8 @@ def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
 
 def _recover(data_dir: str, *, foresee: bool, copies: str | None = None) -> Recovery:
     try:
-        return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
+        with keeping_owner(data_dir):  # a preview also makes a lock file anew
+            return cast("Recovery", _core.recover(data_dir, foresee=foresee, copies=copies))
     except RaftError as error:
         raise CommandError(
             _failure_reason(data_dir, error), ExitStatus.UNREADABLE if foresee else ExitStatus.REFUSED

@@ -18,6 +18,7 @@ from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import plural, printable, write_lines, write_result
 from .._parser import count, member, node_id
 from ._data_dir import Replay, Report, describe_log, read_report
+from ._owner import keeping_owner
 
 _REPAIRS_AT_ONCE: Final = 16
 
@@ -139,7 +140,8 @@ def _run_replay(arguments: argparse.Namespace) -> ExitStatus:
     reports = [_read_stopped(data_dir, arguments.group) for data_dir in arguments.data_dirs]
     for data_dir, report, logs in [(it["data_dir"], it, choose(arguments, it)) for it in reports]:
         try:
-            _core.order_replay(data_dir, logs, skip=arguments.skip, source=arguments.source)
+            with keeping_owner(data_dir):
+                _core.order_replay(data_dir, logs, skip=arguments.skip, source=arguments.source)
         except RaftError as error:
             raise CommandError(f"{data_dir}: {error}", ExitStatus.REFUSED) from error
         where = describe_log(report, logs[0]) if len(logs) == 1 else f"{len(logs)} logs"
