@@ -223,3 +223,12 @@ async def test_clients_of_an_older_node_are_found_through_their_locks(
             _, row, trouble = (await run.said("clients")).splitlines()
             assert row.split() == [str(client.id), "-", "-", "-", "-", "lock", "backup", "nightly"]
             assert trouble.startswith("node 1 does not say which clients it has: node 1 runs aioraft")
+
+
+async def test_get_escapes_control_characters_only_for_a_terminal(raft_cluster, capsys, monkeypatch):
+    async with raft_cluster(1, make) as cluster:
+        run = Run(cluster.nodes[0].address, capsys)
+        await run.said("put", "a", "é\x1b[2J\n\x9b")
+        assert await run.said("get", "a") == "é\x1b[2J\n\x9b\n"
+        monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+        assert await run.said("get", "a") == "é\\x1b[2J\n\\x9b\n"

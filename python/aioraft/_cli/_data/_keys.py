@@ -21,7 +21,7 @@ from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
 from .._files import LineError, decode_text
-from .._output import printable, write_result
+from .._output import printable, write_lines, write_result
 from .._parser import seconds
 
 _PAGE_SIZE = 1000
@@ -83,7 +83,8 @@ async def _get(keys: Dict[Any], arguments: argparse.Namespace) -> ExitStatus:
     value = await keys.get(arguments.key, stale=arguments.stale)
     if value is None:
         raise CommandError(f"there is no key {arguments.key!r}", ExitStatus.REFUSED)
-    sys.stdout.write(f"{_format_value(value, as_json=arguments.json)}\n")
+    lines = _format_value(value, as_json=arguments.json).split("\n")
+    write_lines(map(printable, lines) if sys.stdout.isatty() else lines)
     return ExitStatus.OK
 
 
