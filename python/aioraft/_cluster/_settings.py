@@ -12,6 +12,7 @@ from typing import Any, Final, cast
 
 from .._config import TLS, Config
 from .._errors import ConfigError, safe_repr
+from .._usage import warn_of_usage
 
 VARIABLE_PREFIX: Final = "AIORAFT_SERVE_"
 """The prefix of environment variables, before the section and the key."""
@@ -115,6 +116,12 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     text = unquote(typed)
     if not text and section in ("node", "tls", "config"):
         raise _empty_error(variable)
+    if key in ("name", "cluster", "zone") and re.search(r"\s#", text):
+        # It stays in the value: a node that has run with it would become another one.
+        warn_of_usage(
+            f"{variable} has a comment, which counts as a part of its value: for a new node, put it on its own line",
+            UserWarning,
+        )
     if key == "seeds":
         return split_list(variable, text)
     if key == "members":

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hmac
 import json
+import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, cast
 
@@ -141,8 +142,13 @@ def _encoded(text: str) -> bytes:
 
 def strip_token(what: str, token: str) -> str:
     """Return `token` without white space around it, and warn if there was any: files and secrets often end with a
-    newline.
+    newline. Also warn of a variable's name in its place.
     """
+    if re.fullmatch(r"\$(\{.+\}|\(.+\)|[A-Z_][A-Z0-9_]*)", token.strip().strip("'\"")):
+        warn_of_usage(
+            f"{what} looks like a variable that no shell has replaced, so it can be guessed: give the secret itself",
+            UserWarning,
+        )
     if token.strip() != token:
         warn_of_usage(
             f"{what} begins or ends with white space, which no client can send: that space is ignored",
