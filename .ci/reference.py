@@ -10,7 +10,7 @@ from typing import Any
 
 import aioraft
 from aioraft._cli._server._settings import OBJECTS, Http, Logging
-from aioraft._cluster._settings import SECTIONS, VARIABLE_PREFIX
+from aioraft._cluster._settings import SECTIONS, SHORT_NAMES, VARIABLE_PREFIX
 from aioraft._field_docs import field_docs
 from aioraft._wire import _metrics
 
@@ -28,6 +28,10 @@ A setting is an argument in Python, an environment variable for [`Node.from_env`
 [`aioraft serve`](../serve.md), and a key in the file of `aioraft serve`. So `Config(election_timeout=2)` is
 `{VARIABLE_PREFIX}CONFIG_ELECTION_TIMEOUT=2`, and `election_timeout = 2` under `[config]`. `Node(...)` itself reads no
 variables.
+
+Most variables also have a short name. If both are set, the long one wins. `aioraft serve` reads short names only if it
+has no `--config`, no `--id` and no `{VARIABLE_PREFIX}NODE_...`. The command line's `AIORAFT_NODE`, `AIORAFT_CLUSTER`
+and `AIORAFT_TLS_...` never configure a node.
 
 Times are numbers of seconds, and sizes numbers of bytes. In variables and files, `false` stands for a None of `Config`,
 and `{{id}}` and `{{name}}` for the node's id and name.
@@ -82,7 +86,10 @@ def table(section: str, kind: type, docs: dict[str, str]) -> str:
     rows = ["| setting and variable | default | meaning |", "|---|---|---|"]
     for name, parameter in inspect.signature(kind).parameters.items():
         if name != "config":  # it has a section of its own
-            variable = f"<br>`{VARIABLE_PREFIX}{section.upper()}_{name.upper()}`" if name in SECTIONS[section] else ""
+            long = f"{VARIABLE_PREFIX}{section}_{name}".upper()
+            variable = "".join(
+                f"<br>`{it}`" for it in (SHORT_NAMES.get(long), long) if it and name in SECTIONS[section]
+            )
             meaning = docs[name][0].upper() + docs[name][1:]
             rows.append(f"| `{name}`{variable} | {default(parameter.default)} | {meaning} |")
     return "\n".join(rows)

@@ -8,14 +8,14 @@ import os
 from collections.abc import Iterable, Iterator
 
 from aioraft._cluster._notice import DEFAULT_DIR, LOCK_FILE, Notice
-from aioraft._cluster._settings import VARIABLE_PREFIX, unquote
+from aioraft._cluster._settings import node_variable, unquote
 
 
 def nearby_node() -> Notice | None:
     """Return None unless exactly one runs: a command must not guess."""
-    if given := unquote(os.environ.get(f"{VARIABLE_PREFIX}NODE_DATA_DIR", "")):
+    if given := unquote(node_variable(os.environ, "data_dir") or ""):
         for key in ("id", "name"):
-            given = given.replace(f"{{{key}}}", unquote(os.environ.get(f"{VARIABLE_PREFIX}NODE_{key.upper()}", "")))
+            given = given.replace(f"{{{key}}}", unquote(node_variable(os.environ, key) or ""))
         return _only_running([given])
     return _only_running([DEFAULT_DIR, *glob.glob(f"*{os.sep}"), *_of_processes_here()])
 

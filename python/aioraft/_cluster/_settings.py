@@ -37,6 +37,16 @@ SECTIONS: Final[Mapping[str, tuple[str, ...]]] = {
 
 ALL_SECTIONS: Final = (*SECTIONS, "objects")
 
+SHORT_NAMES: Final = {
+    f"{VARIABLE_PREFIX}{section}_{key}".upper(): f"AIORAFT_{prefix}{key}".upper()
+    for section, prefix in (("node", ""), ("config", ""), ("tls", "node_"))
+    for key in SECTIONS[section]
+} | {f"{VARIABLE_PREFIX}NODE_CLUSTER": "AIORAFT_NODE_CLUSTER", f"{VARIABLE_PREFIX}HTTP_URL": "AIORAFT_HTTP_URL"}
+"""The short name of each variable that `from_env` reads. None may be a variable of the command line, as AIORAFT_CLUSTER
+and AIORAFT_TLS_CERT are: an operator's shell must not configure a node."""
+
+LONG_NAMES: Final = {short: long for long, short in SHORT_NAMES.items()}
+
 _KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
 """Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
 
@@ -46,17 +56,25 @@ _OPTIONAL_CONFIG_KEYS: Final = frozenset(
 """The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
 
 
+def node_variable(environment: Mapping[str, str], key: str) -> str | None:
+    """Return the text for a key of the section `node`, under either name."""
+    long = f"{VARIABLE_PREFIX}NODE_{key.upper()}"
+    return environment.get(long, environment.get(SHORT_NAMES[long]))
+
+
 def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
     """Whether environment variables list the members or the seeds. Then no settings file is needed."""
-    return any(f"{VARIABLE_PREFIX}NODE_{key}" in environment for key in ("MEMBERS", "SEEDS"))
+    return any(node_variable(environment, key) is not None for key in ("members", "seeds"))
 
 
 def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any]]:
     """Return the settings from the environment, by section. Raises `ConfigError` for unknown variables."""
     sections: dict[str, dict[str, Any]] = {}
     for variable, text in environment.items():
-        section, _, key = variable.removeprefix(VARIABLE_PREFIX).lower().partition("_")
-        if not variable.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
+        if (long := LONG_NAMES.get(variable, variable)) != variable and long in environment:
+            continue
+        section, _, key = long.removeprefix(VARIABLE_PREFIX).lower().partition("_")
+        if not long.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
             continue
         if section not in ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
             known = [

@@ -34,7 +34,7 @@ def _in_empty_folder(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) ->
     ("variables", "named"),
     [
         ({"SERVE_NODE_SEDS": "a:1"}, "NODE_SEDS.*NODE_SEEDS"),
-        ({"SEEDS": "a:1"}, "AIORAFT_SEEDS.*SERVE_NODE_SEEDS"),
+        ({"SEED": "a:1"}, "AIORAFT_SEED:.*AIORAFT_SEEDS"),
         ({"SERV_CONFIG_READ_TIMEOUT": "1"}, "SERV_CONFIG.*SERVE_CONFIG_READ_TIMEOUT"),
         ({"SERVE_NODE_NAME": "a"}, "NODE_SEEDS"),
         ({"SERVE_NODE_SEEDS": "a:1"}, "NODE_NAME"),

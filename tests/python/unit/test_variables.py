@@ -2,8 +2,11 @@
 
 import pytest
 
+from aioraft import _cli
+from aioraft._cli._server import _node
 from aioraft._cli._server._settings import example, read_settings
 from aioraft._cluster._settings import parse_environment
+from aioraft._cluster._workers._environment import read_environment
 
 
 @pytest.mark.parametrize("token", ["${TOKEN}", '"${TOKEN:-}"', "$TOKEN", "$(cat token)"])
@@ -17,3 +20,31 @@ def test_a_comment_behind_a_name_draws_a_warning_and_renames_no_node():
     with pytest.warns(UserWarning, match="comment"):
         assert parse_environment({"AIORAFT_SERVE_NODE_NAME": "a # first"}) == {"node": {"name": "a # first"}}
     assert parse_environment({"AIORAFT_SERVE_NODE_NAME": "a#1"}) == {"node": {"name": "a#1"}}
+
+
+def test_a_long_name_wins_over_a_short_one_and_that_over_a_default(monkeypatch, tmp_path):
+    for name, text in {"SERVE_NODE_NAME": "long", "NAME": "", "SEEDS": "a:1", "DATA_DIR": str(tmp_path)}.items():
+        monkeypatch.setenv(f"AIORAFT_{name}", text)
+    node = read_environment({"data_dir": "default"}).node
+    assert (node["name"], node["seeds"], str(node["data_dir"])) == ("long", ["a:1"], str(tmp_path))
+
+
+def test_the_variables_of_the_command_line_configure_no_node():
+    names = ("NODE_CERT", "NODE", "CLUSTER", "TLS_CA", "TLS_CERT", "TLS_KEY", "LOCK", "TOKEN")
+    assert parse_environment({f"AIORAFT_{it}": it for it in names}) == {"tls": {"cert": "NODE_CERT"}}
+
+
+@pytest.mark.parametrize("way", ["short", "long", "id", "file"])
+def test_short_names_do_not_move_a_server_that_has_other_settings(way, monkeypatch, tmp_path):
+    def stop(*arguments, **options):
+        raise SystemExit(read_settings(*arguments, **options).node)
+
+    monkeypatch.setattr(_node, "read_settings", stop)
+    (file := tmp_path / "node.toml").write_text('[node]\nid = 1\ndata_dir = "data"')
+    variables = {"NAME": "a", "SEEDS": "a:1", "DATA_DIR": "other"} | ({"SERVE_NODE_ID": "1"} if way == "long" else {})
+    for name, text in variables.items():
+        monkeypatch.setenv(f"AIORAFT_{name}", text)
+    with pytest.raises(SystemExit) as stopped:
+        _cli.main(["serve", *{"id": ["--id", "1"], "file": ["--config", str(file)]}.get(way, [])])
+    node = stopped.value.code
+    assert (node["data_dir"] == "other") == ("seeds" in node) == (way == "short")

@@ -17,6 +17,7 @@ from typing import Any, Never
 from aiohttp import web
 
 import aioraft
+from aioraft._cluster._settings import LONG_NAMES
 from aioraft._cluster._start import bind
 from aioraft._system import signals
 from aioraft.aiohttp import hand_over
@@ -33,6 +34,7 @@ from ._settings import (
     example,
     lists_members_or_seeds,
     read_settings,
+    usable_variables,
     with_toml_names,
 )
 
@@ -64,16 +66,17 @@ def run(path: str | None, *, id: int | None, name: str | None, imported: str | N
     Without a file, the example settings are used, unless the environment lists members or seeds. Raises CommandError.
     `imported` names further objects, which replace those of the example, and have no HTTP routes.
     """
-    source = path or ("the environment" if lists_members_or_seeds(os.environ) else "the example")
-    if not lists_members_or_seeds(os.environ) and any(variable.startswith(VARIABLE_PREFIX) for variable in os.environ):
+    variables = usable_variables(os.environ, has_file_or_id=bool(path) or id is not None)
+    source = path or ("the environment" if lists_members_or_seeds(variables) else "the example")
+    if not lists_members_or_seeds(variables) and any(variable.startswith(VARIABLE_PREFIX) for variable in variables):
         source += " and the environment"
-    text = _read_file(path) if path else "" if lists_members_or_seeds(os.environ) else example()
+    text = _read_file(path) if path else "" if lists_members_or_seeds(variables) else example()
     if imported is not None and not path:
         text = text.partition("\n[objects]")[0]  # the later sections of the example set nothing
     try:
         with warnings.catch_warnings(record=True) as caught:
             warnings.simplefilter("always")
-            settings = read_settings(text, id=id, name=name, environment=os.environ)
+            settings = read_settings(text, id=id, name=name, environment=variables)
             objects = make_objects(settings.objects)
             hosted = objects if imported is None else objects | import_objects(imported, objects)
             metadata = None if settings.http.url is None else {"http": settings.http.url}
@@ -84,6 +87,8 @@ def run(path: str | None, *, id: int | None, name: str | None, imported: str | N
     handler = logging.StreamHandler()
     handler.setFormatter(_PrintableFormatter("%(asctime)s %(levelname)s %(name)s: %(message)s"))
     logging.basicConfig(level=settings.log.level.upper(), handlers=[handler])
+    for short in sorted(LONG_NAMES.keys() & os.environ.keys() - variables.keys()):
+        _log.warning("%s is ignored beside --config, --id or long names: use %s", short, LONG_NAMES[short])
     for warning in caught:
         _log.warning("%s: %s", source, with_toml_names(warning.message))
     app = make_app(node, objects, settings.http.token, is_local=settings.http.is_local)

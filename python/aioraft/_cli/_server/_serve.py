@@ -8,7 +8,7 @@ import sys
 
 from .._command import CommandError, ExitStatus, Subcommand, require_modules
 from .._parser import node_id
-from ._settings import VARIABLE_PREFIX, example
+from ._settings import VARIABLE_PREFIX, example, lists_members_or_seeds
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -28,6 +28,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     if (
         arguments.config is None
         and arguments.id is None
+        and not lists_members_or_seeds(os.environ)
         and not any(it.startswith(VARIABLE_PREFIX) for it in os.environ)
     ):
         raise CommandError(

@@ -13,6 +13,7 @@ from typing import Any, Final, Literal, cast
 import aioraft
 from aioraft._cluster._settings import (
     ALL_SECTIONS,
+    LONG_NAMES,
     SECTIONS,
     VARIABLE_PREFIX,
     fill_placeholders,
@@ -37,6 +38,7 @@ __all__ = [
     "example",
     "lists_members_or_seeds",
     "read_settings",
+    "usable_variables",
     "with_toml_names",
 ]
 
@@ -114,6 +116,17 @@ _OBJECT_NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 def example() -> str:
     """Return the example file, which explains all sections."""
     return pathlib.Path(__file__).with_name("_example.toml").read_text(encoding="utf-8")
+
+
+def usable_variables(environment: Mapping[str, str], *, has_file_or_id: bool) -> Mapping[str, str]:
+    """Leave out the short names, unless only they say which node this is.
+
+    Former releases ignored them. So beside other settings they may have another purpose, and would move a running node
+    to an empty directory or another cluster.
+    """
+    if has_file_or_id or any(it.startswith(f"{VARIABLE_PREFIX}NODE_") for it in environment):
+        return {name: text for name, text in environment.items() if name not in LONG_NAMES}
+    return environment
 
 
 def read_settings(

@@ -14,7 +14,9 @@ from ..._runtime import runtime
 from .._notice import DEFAULT_DIR
 from .._policy import PolicySettings
 from .._settings import (
+    LONG_NAMES,
     SECTIONS,
+    SHORT_NAMES,
     VARIABLE_PREFIX,
     fill_placeholders,
     make_config,
@@ -134,7 +136,7 @@ def _check_identity(node: Mapping[str, Any], *, has_peers: bool) -> None:
 
 
 def _refuse_near_misses(variables: Mapping[str, str]) -> None:
-    """Refuse variables such as AIORAFT_SEEDS. `parse_environment` checks only those that have the whole prefix."""
+    """Refuse variables such as AIORAFT_SEED. `parse_environment` checks only those that have the whole prefix."""
     meant = {CONNECT.removeprefix(_PREFIX): CONNECT}
     for section, keys in SECTIONS.items():
         for key in keys:
@@ -143,7 +145,9 @@ def _refuse_near_misses(variables: Mapping[str, str]) -> None:
                 meant.setdefault(form, name)
     for variable in variables:
         short = variable.removeprefix(_PREFIX)
-        if variable.startswith(VARIABLE_PREFIX) or variable == CONNECT or short in _OF_COMMAND_LINE:
+        if variable.startswith(VARIABLE_PREFIX) or variable in (CONNECT, *LONG_NAMES) or short in _OF_COMMAND_LINE:
             continue
         if near := difflib.get_close_matches(short.upper(), meant, 1, 0.85):
-            raise ConfigError(f"the environment has {variable}: did you mean {meant[near[0]]}?")
+            name = meant[near[0]]
+            hint = name if short.startswith("SERV") else SHORT_NAMES.get(name, name)
+            raise ConfigError(f"the environment has {variable}: did you mean {hint}?")
