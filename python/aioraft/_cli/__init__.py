@@ -30,7 +30,7 @@ import aioraft
 from aioraft._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
-from ._index import MODULES, commands
+from ._index import MODULES, TASKS, commands
 from ._output import write_notice
 from ._parser import Parser, did_you_mean, hide_dashes
 
@@ -123,11 +123,14 @@ def _parser(arguments: Sequence[str] = ()) -> Parser:
     )
     parser.typed = arguments
     parser.add_argument("--version", action="version", version=f"aioraft {aioraft.__version__}")
-    subparsers = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
-    for command in [] if arguments[:1] == ["--version"] else commands(arguments):
-        subparser = subparsers.add_parser(
-            command.name, help=command.summary, description=command.description, epilog=parser.epilog
-        )
+    subparsers = parser.add_subparsers(
+        metavar="COMMAND", required=True, help="one of those below; each has its own --help"
+    )
+    loaded = {it.name: it for it in ([] if arguments[:1] == ["--version"] else commands(arguments))}
+    for task, names in TASKS.items():
+        parser.add_argument_group(task, "\n".join(f" {it:10}  {loaded[it].summary}" for it in names if it in loaded))
+    for command in loaded.values():
+        subparser = subparsers.add_parser(command.name, description=command.description, epilog=parser.epilog)
         subparser.typed = arguments[1:]
         command.add_arguments(subparser)
         subparser.set_defaults(command=command, parser=subparser)

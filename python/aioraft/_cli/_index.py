@@ -31,7 +31,18 @@ MODULES: Final = {
     "_data._catalog": ("switch", "drop"),
     "_completion": ("completion",),
 }
-"""The modules, and the commands of each, in the order of `aioraft --help`."""
+"""The modules, and the commands of each."""
+
+TASKS: Final = {
+    "see what is going on": ("status", "top", "objects", "show", "failed", "locks", "clients", "groups"),
+    "read and change data": ("get", "put", "delete", "watch", "clear", "drop"),
+    "back up and restore": ("backup", "restore", "export", "import"),
+    "run a node or a command": ("serve", "lock", "elect"),
+    "change the machines": ("members", "drain", "add", "promote", "demote", "remove", "transfer"),
+    "after a failure": ("inspect", "repair", "replay", "revive", "recover"),
+    "set up and maintain": ("switch", "snapshot", "bench", "completion"),
+}
+"""The commands as `aioraft --help` groups them, the daily ones first."""
 
 
 def commands(arguments: Sequence[str] = ()) -> list[Subcommand]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import math
 import os
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -37,6 +38,12 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
 _WIDTH_MAX: Final = 80
 
 
+def _hanging_indent(line: str) -> int:
+    """An indented line continues below its second column, if it has one."""
+    first_column = re.match(r" +\S+  +", line)
+    return first_column.end() if first_column else 5 * line.startswith(" ")
+
+
 class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
     """Wraps the text of descriptions, and keeps indented lines separate."""
 
@@ -60,7 +67,7 @@ class _HelpFormatter(argparse.RawDescriptionHelpFormatter):
                 line,
                 width,
                 initial_indent=indent,
-                subsequent_indent=indent + ("     " if line.startswith(" ") else ""),
+                subsequent_indent=indent + " " * _hanging_indent(line),
                 break_long_words=False,
                 break_on_hyphens=False,
             )

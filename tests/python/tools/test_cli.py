@@ -9,6 +9,7 @@ import functools
 import io
 import os
 import pathlib
+import re
 import shutil
 import signal
 import subprocess
@@ -214,3 +215,9 @@ def test_a_shell_completes_commands_options_and_their_values(
     if shell == "bash":
         done = subprocess.run(["bash", "-c", COMPLETE, "bash", script], capture_output=True, text=True, timeout=60)
         assert (done.stdout, done.stderr) == ("status\n--release\nelection\n\n", "")  # the shell completes file names
+
+
+def test_the_help_lists_each_command_once_and_the_daily_ones_first() -> None:
+    listed = re.findall(r"^   ([a-z]+)  ", help_of(), re.MULTILINE)
+    assert sorted(listed) == sorted(it.name for it in _cli.commands())
+    assert listed[0] == "status"
