@@ -14,7 +14,7 @@ import pytest
 
 import aioraft
 from aioraft.coordination import Grant
-from aioraft.objects import Dict
+from aioraft.objects import Dict, List, Queue, Topic
 from aioraft.testing.plugin import RaftCluster
 from beside import beside
 from documents import ROOT, blocks
@@ -78,7 +78,8 @@ def test_the_calls_in_the_tables_are_valid() -> None:
     assert len(expressions) > 30
     names = {**vars(aioraft), **vars(aioraft.objects), "aioraft": aioraft}
     names |= {"function": print, "members": {1: "127.0.0.1:7401"}, "objects": {"prices": Dict[float]()}}
-    for name, kind in (("node", aioraft.Node), ("grant", Grant), ("prices", Dict)):
+    objects = {"prices": Dict, "hits": Dict, "recent": List, "jobs": Queue, "news": Topic}
+    for name, kind in {"node": aioraft.Node, "grant": Grant, **objects}.items():
         names[name] = create_autospec(kind, instance=True)
     for expression in expressions:
         result = eval(expression, names)
