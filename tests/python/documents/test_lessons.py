@@ -21,7 +21,7 @@ from documents import DOCUMENTS, blocks, files
 from processes import DEADLINE_S, FAULT, reserved_addresses
 
 LESSONS = [document for document in DOCUMENTS if files(document)]
-SLOW = ("docs/fastapi.md", "docs/django.md", "docs/developing.md", "docs/testing.md")
+SLOW = ("docs/fastapi.md", "docs/django.md", "docs/developing.md", "docs/testing.md", "docs/operations.md")
 """These start many interpreters. test_workers_document.py and test_world_web.py have cheaper tests of the same."""
 
 PORT = re.compile(r"\b(?:740|800|808|940)\d\b")
