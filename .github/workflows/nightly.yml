@@ -1,0 +1,49 @@
+# Runs the checks that are too slow for each push, with new seeds. .ci/nightly.py lists their stages.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions: {}
+
+concurrency:
+  group: nightly-${{ github.ref }}
+  cancel-in-progress: false
+
+jobs:
+  nightly:
+    name: make nightly
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    permissions:
+      contents: read
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          fetch-depth: 0 # former releases are built from the history
+          persist-credentials: false
+      - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
+        with:
+          python-version: "3.11"
+      - name: Install what the stages need
+        run: |
+          sudo apt-get update -qq
+          sudo apt-get install -y -qq --no-install-recommends postgresql-16 prometheus wine wine64 gcc-mingw-w64-x86-64-win32
+          rustup toolchain install nightly --profile minimal
+          rustup target add x86_64-pc-windows-gnu
+      - name: Allow the user namespaces in which tests mount their disks
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - name: Run all stages
+        run: make nightly
+        env:
+          POSTGRES_BIN: /usr/lib/postgresql/16/bin
+      - name: Keep the logs with their seeds, and the inputs that fuzzing has found
+        if: failure()
+        uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: nightly
+          path: |
+            target/nightly
+            fuzz/artifacts
