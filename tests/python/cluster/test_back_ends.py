@@ -5,6 +5,7 @@ import json
 from unittest import mock
 
 import limits
+import msgspec
 import pytest
 from aiohttp import web
 
@@ -121,3 +122,35 @@ async def test_a_manager_warns_if_its_topic_is_known_to_have_no_limit_of_bytes(t
     async with Deployment(None, it=lambda: Topic[str](max_bytes=1000)) as cluster, cluster.connect() as client:
         aioraft.socketio.AsyncManager(cluster[1])
         aioraft.socketio.AsyncManager(Topic[str].on(client, "it"))
+
+
+@pytest.mark.virtual
+async def test_an_emit_without_a_majority_logs_and_returns(caplog):
+    async with Deployment(None, 2, it=lambda: Topic[str](max_bytes=1000)) as cluster:
+        await cluster.nodes[1].aclose()
+        await aioraft.socketio.AsyncManager(cluster[1], write_only=True).emit("tick", 1)
+    assert "may not get an event" in caplog.text
+
+
+class WithoutDates(Dict[str]):
+    @aioraft.command
+    def touch(self) -> None:
+        pass
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("kind", [Dict[str], Dict[bytes], WithoutDates])
+async def test_a_session_from_an_encoder_of_bytes_ages_while_the_cluster_is_down(kind, tmp_path):
+    async with Deployment(tmp_path, it=kind) as cluster:
+        storage = aioraft.aiohttp_session.Storage(cluster[1], cookie_name="s", encoder=msgspec.json.encode)
+        session, response = await storage.new_session(), web.Response()
+        session["user"], session.max_age = "zoë", 60
+        await storage.save_session(None, response, session)
+        assert (await storage.load_session(mock.Mock(cookies={"s": response.cookies["s"].value})))["user"] == "zoë"
+        await cluster.nodes[0].aclose()
+        await asyncio.sleep(61)
+        sessions = await cluster.deploy(snapshot=False, it=kind)
+        await cluster.advance(1)
+        assert await sessions.size() == (kind is WithoutDates)
+        await cluster.advance(60)
+        assert await sessions.size() == 0
