@@ -197,6 +197,8 @@ enum ClientCall {
         client: NodeId,
         number: u64,
         arrived_ns: Option<u64>,
+        /// See [`Command::is_urgent`].
+        is_urgent: bool,
     },
     Ask {
         connection: u64,
@@ -554,9 +556,10 @@ impl HostedClients {
         let floor = self.connected.get(&connection).map_or(0, |client| client.floor).min(number);
         let is_measured = !matches!(kind, CommandKind::Coordination | CommandKind::Group);
         let arrived_ns = is_measured.then_some(context.now.clock.boottime_ns);
-        let token = self.register_call(ClientCall::Propose { connection, client, number, arrived_ns });
         let payload = if completed_action.is_empty() { payload } else { &completed_action };
         let command = Command::for_client(ClientHeader { client, number, floor }, kind, payload);
+        let is_urgent = command.is_urgent();
+        let token = self.register_call(ClientCall::Propose { connection, client, number, arrived_ns, is_urgent });
         self.propose_in_order(context, connection, token, command, need);
     }
 
@@ -663,6 +666,11 @@ impl HostedClients {
                 CallEnd::Answered { answer: coordination::ClaimAnswer::Session(_), .. },
                 Some(ClientCall::Propose { connection, number, .. }),
             ) => context.send(connection, ToClient::Declined { number }),
+            // As on a node, a renewal does not wait for the application: one long entry would cost the client its locks.
+            (CallEnd::Answered { answer, .. }, Some(call @ ClientCall::Propose { is_urgent: true, .. })) => {
+                let applied = context.replica.application_applied;
+                self.answer_waiting_call(context, applied, WaitingCall { call, answer: Some(answer) });
+            }
             (CallEnd::Answered { index, answer }, Some(call)) => {
                 self.waiting.push((index, WaitingCall { call, answer: Some(answer) }));
             }
@@ -753,7 +761,7 @@ impl HostedClients {
                 (Some(ClientCall::Ask { connection, call }), Some(answer)) => {
                     context.send(connection, ToClient::Answered { call, index, answer });
                 }
-                (Some(ClientCall::Propose { connection, client, number, arrived_ns }), None) => {
+                (Some(ClientCall::Propose { connection, client, number, arrived_ns, .. }), None) => {
                     context.count_applied(arrived_ns);
                     context.send_result(connection, client, number, index);
                 }
@@ -809,7 +817,7 @@ impl HostedClients {
     ) {
         let claims = answer.as_ref().map(encode_claims);
         match call {
-            ClientCall::Propose { connection, client, number, arrived_ns } => match claims {
+            ClientCall::Propose { connection, client, number, arrived_ns, .. } => match claims {
                 Some(outcome) => context.send(connection, ToClient::Outcome { number, index, outcome }),
                 None => {
                     context.count_applied(arrived_ns);
