@@ -63,7 +63,6 @@ def random_command(rng: random.Random) -> bytes:
     return rng.choice(commands)()
 
 
-@pytest.mark.mostly_slow
 def test_the_ready_made_objects_agree_whatever_happens(raft_simulation: RaftSimulation) -> None:
     report = raft_simulation(3, make, command=random_command).run(seconds=rounds(10, nightly=60))
     assert report.snapshots

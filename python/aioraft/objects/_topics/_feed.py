@@ -14,6 +14,7 @@ from typing import Final, Generic, cast
 
 from ..._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._log._log import Log
+from ..._log._route import Call
 from ..._log._starts import Start
 from ..._runtime import runtime
 from ..._wire._transactions import decoder_of
@@ -240,8 +241,9 @@ class Feed(Generic[V]):
         inbox.wake()
 
 
-async def _read_position(log: Log, topic: object) -> str:
-    page: Page[object] = await log.wait(lambda: log.query((topic, "_page", ("", None), {}), None, False))
+async def _read_position(log: Log, topic: Replicated | None) -> str:
+    call: Call = cast("Replicated", topic), "_page", ("", None), {}
+    page: Page[object] = await log.wait(lambda: log.query(call, None, False))
     return page.through
 
 
