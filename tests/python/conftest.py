@@ -57,6 +57,13 @@ def quick_starts() -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def own_folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """`aioraft` without `--node` uses the node that runs in the current folder. That must not be another test's."""
+    with contextlib.chdir(tmp_path_factory.mktemp("current")):
+        yield
+
+
 @pytest.fixture(scope="session")
 def shim(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
     if not can_build_shim():

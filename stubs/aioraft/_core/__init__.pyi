@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "Machines", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "end_by_sigterm", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "end_by_sigterm", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:

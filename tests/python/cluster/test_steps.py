@@ -223,11 +223,14 @@ async def test_a_lock_outlasts_a_long_entry(place, monkeypatch):
 
     may_end = asyncio.Event()
     monkeypatch.setattr(Dict, "_delete_in_steps", endless)
-    async with Deployment(None, it=Dict[int]) as cluster, cluster.connect() as client:
-        async with (client if place == "client" else cluster.nodes[0]).lock("it", ttl=1):
-            deleted = asyncio.ensure_future(cluster[1].delete_prefix(""))
-            asyncio.get_running_loop().call_later(1.2, may_end.set)
-            assert await deleted == 0
+    async with (
+        Deployment(None, it=Dict[int]) as cluster,
+        cluster.connect() as client,
+        (client if place == "client" else cluster.nodes[0]).lock("it", ttl=1),
+    ):
+        deleted = asyncio.ensure_future(cluster[1].delete_prefix(""))
+        asyncio.get_running_loop().call_later(1.2, may_end.set)
+        assert await deleted == 0
 
 
 async def test_the_wake_of_a_subclass_runs_once():

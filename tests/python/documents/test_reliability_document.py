@@ -74,6 +74,10 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_all_groups_of_a_node_share_its_memory_and_stay_at_rest",
         "test_a_group_on_some_nodes_is_limited_only_by_these",
     ),
+    "a read such as `items()` has no room for its result, or many at once have none": (
+        "test_each_long_read_is_whole_or_refused",
+        "test_a_host_without_memory_adds_no_long_answer_to_its_sockets",
+    ),
     "the voter with the least room is down": ("test_an_absent_voter_counts_only_until_the_absence_timeout",),
     "a client sends more than its link carries": (
         "test_a_burst_of_a_client_does_not_clog_a_slow_link",

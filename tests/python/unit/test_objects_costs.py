@@ -58,6 +58,7 @@ COMMANDS = {
 
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_visits_no_other_rows(name: str) -> None:
+    filled(2000).apply(COMMANDS[name])  # a process examines each class once
     assert lines_of(functools.partial(filled(2000).apply, COMMANDS[name])) < 1000
 
 
