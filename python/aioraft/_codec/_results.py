@@ -1,7 +1,7 @@
 """The kept results of jobs and of idempotency keys. `Migrating` reads them, as it reads the values of objects.
 
-A result is *bare*, as former releases have it, or *marked*: then each typed part has the stamp of its writer's shape.
-Replicas store each shape once. A reader gets a *parcel*, which is a marked result with its shapes.
+A result is *bare*, as former releases have it, or *stamped*: then each typed part has the stamp of its writer's shape.
+Replicas store each shape once. A reader gets a *parcel*, which is a stamped result with its shapes.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Stamped: TypeAlias = bytes
 
 STAMP_BYTES: Final = 4
 
-_MARKED: Final = b"\xc1"
+_STAMPED: Final = b"\xc1"
 """No MessagePack begins with this byte."""
 
 _DECLARED: Final = 0x64
@@ -50,15 +50,15 @@ def stamped_shape(hint: Any) -> Stamped:
     return b"" if (shape := shape_of(hint)).kind in ("Any", "None", "other") else _stamped(shape)
 
 
-def is_marked(kept: bytes) -> bool:
-    return kept.startswith(_MARKED)
+def is_stamped(kept: bytes) -> bool:
+    return kept.startswith(_STAMPED)
 
 
-def marked(result: object) -> tuple[bytes, set[Stamped]]:
+def stamped(result: object) -> tuple[bytes, set[Stamped]]:
     """Encode each record and enum in a result by its own class. Also return their shapes; without any it is bare."""
     shapes = set[Stamped]()
 
-    def mark(value: Any) -> Any:
+    def with_stamps(value: Any) -> Any:
         kind = value.__class__
         if (codec := _codec_of(kind, False)) is None:
             if not issubclass(kind, (dict, list, tuple, set, frozenset)):
@@ -66,16 +66,16 @@ def marked(result: object) -> tuple[bytes, set[Stamped]]:
             if (kinds := {*map(type, value.values() if is_map(value) else value)}) <= PLAIN:
                 return value
             if is_map(value):
-                return {key: mark(it) for key, it in value.items()}
+                return {key: with_stamps(it) for key, it in value.items()}
             if kind is not list or len(kinds) > 1 or (codec := _codec_of(kinds.pop(), True)) is None:
-                return [*map(mark, value)]
+                return [*map(with_stamps, value)]
         shapes.add(codec[0])
         return msgspec().msgpack.Ext(
             _INSTANCES if kind is list else _INSTANCE, codec[0][:STAMP_BYTES] + codec[1](value)
         )
 
-    data = untyped_writer()(mark(result))
-    return _MARKED + data if shapes else data, shapes
+    data = untyped_writer()(with_stamps(result))
+    return _STAMPED + data if shapes else data, shapes
 
 
 @functools.lru_cache(1024)
@@ -104,20 +104,20 @@ def _without_stamps(value: Any) -> bytes:
 
 def bare(kept: bytes) -> bytes:
     """Return a result as readers of former releases take it."""
-    return _without_stamps(builtin(kept[1:])) if is_marked(kept) else kept
+    return _without_stamps(builtin(kept[1:])) if is_stamped(kept) else kept
 
 
 def parcel_of(kept: bytes, find: Callable[[bytes], Stamped | None]) -> bytes:
     """`find` returns the shape with a stamp. A bare result stays as it is."""
-    if not is_marked(kept):
+    if not is_stamped(kept):
         return kept
     stamps = set[bytes]()
     _over_parts(builtin(kept[1:]), lambda part: stamps.add(part[:STAMP_BYTES]))
-    return _MARKED + encoder()(([*filter(None, map(find, sorted(stamps)))], raw()(kept[1:])))
+    return _STAMPED + encoder()(([*filter(None, map(find, sorted(stamps)))], raw()(kept[1:])))
 
 
 def parcel_of_declared(data: bytes, shape: Stamped) -> bytes:
-    return _MARKED + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:STAMP_BYTES] + data)))
+    return _STAMPED + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:STAMP_BYTES] + data)))
 
 
 @functools.lru_cache(1024)
@@ -127,9 +127,9 @@ def result_decoder(hint: Any) -> Callable[[bytes], Any]:
     has_records = any(it.kind == "record" for it in own.walk())
 
     def read(data: bytes) -> Any:
-        if not (is_marked(data) or has_records):
+        if not (is_stamped(data) or has_records):
             return decode(data)
-        shapes, value = builtin(data[1:]) if is_marked(data) else ((), builtin(data))
+        shapes, value = builtin(data[1:]) if is_stamped(data) else ((), builtin(data))
         return decode(_without_stamps(_fitted(value, own, {it[:STAMP_BYTES]: it for it in shapes})))
 
     return read

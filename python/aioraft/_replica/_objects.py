@@ -429,7 +429,7 @@ class Objects(StateMachine[Any]):
         if (method := self.lookup.logged_command(head)) is None:
             raise KeyError(head)
         self._dispatched[head], signature = method, method.signature
-        if method.is_kept and method.command in method.target._unlisted and not method.command.startswith("_"):
+        if method.in_catalog and method.command in method.target._unlisted and not method.command.startswith("_"):
             method.target._note_use(method.command)
         call: Callable[..., Any] = types.MethodType(signature.function, method.target)
         reply: object = signature.reply
@@ -437,7 +437,7 @@ class Objects(StateMachine[Any]):
             call, reply = cast("Dict[object]", method.target)._delete_in_steps, _IN_STEPS
         call = self.wrap_command(method, call)
         decode = signature.decode
-        if not method.is_kept:
+        if not method.in_catalog:
             has_catalog = self.catalog.is_in_use or self.catalog.is_new
             decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
         return call, decode, signature.plain, reply, self._journal.trails[method.target._name]
@@ -470,7 +470,7 @@ class Objects(StateMachine[Any]):
             return ObjectsMismatch(str(error))
         head, _ = split_header(data)
         method = self.lookup.command(head)
-        if method is not None and method.is_kept:  # no build can apply it, so it is a result
+        if method is not None and method.in_catalog:  # no build can apply it, so it is a result
             return TypeError(f"{method.signature.what} has got wrong arguments: {error}")
         if method is None:
             return ObjectsMismatch(

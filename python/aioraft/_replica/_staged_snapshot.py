@@ -15,7 +15,7 @@ from .._memory import is_half_used
 from .._runtime import runtime
 from ..objects._classes._replicated import Replicated, tables_of
 from ..objects._classes._stored_types import Upgrade, types_of, upgrade_of
-from ..objects._tables._kept import KeptValues
+from ..objects._tables._encoded import EncodedValues
 from ..objects._tables._table import Table
 from ._builds._logged_types import later_builds
 from ._contents._catalog import Catalog
@@ -164,7 +164,7 @@ def _all_tables(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
 class _ObjectReader:
     """Restores one object, and converts what another build has written."""
 
-    def __init__(self, name: str, target: Replicated, upgrade: Upgrade, kept: Mapping[str, KeptValues]) -> None:
+    def __init__(self, name: str, target: Replicated, upgrade: Upgrade, encoded: Mapping[str, EncodedValues]) -> None:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
@@ -172,7 +172,7 @@ class _ObjectReader:
         self.links: Mapping[str, Any] = {}
         """The shapes of the `Originals` of each table."""
         self._name = name
-        self._tables = {table: it._stage(kept.get(table)) for table, it in tables_of(target).items()}
+        self._tables = {table: it._stage(encoded.get(table)) for table, it in tables_of(target).items()}
         self._target = target
         self._upgrade = upgrade
         self._fields: Fields = {}

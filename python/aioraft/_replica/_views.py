@@ -26,7 +26,7 @@ from ..objects._collections._ready_made import Set
 from ..objects._collections._unknown_keys import MembersSignature
 from ..objects._collections._value_signature import ValueSignature, each_value
 from ..objects._declarations import declaration_of
-from ..objects._tables._kept import TOKEN, unreadable_error
+from ..objects._tables._encoded import TOKEN, unreadable_error
 from ..objects._tables._listing import Listing
 
 

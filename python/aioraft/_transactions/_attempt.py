@@ -458,7 +458,7 @@ class _Caller:
     name: str
     signature: Signature
 
-    def is_kept(self) -> bool:
+    def in_catalog(self) -> bool:
         return self.attempt.route.generation(self.target) >= STAMP_MIN
 
     def query(self, name: str, *args: Any) -> Awaitable[Any]:

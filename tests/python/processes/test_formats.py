@@ -389,7 +389,7 @@ async def test_e15_stored_subclasses_and_enum_keys_have_all_calls(tmp_path: path
     data_dir, expected = unpacked(make_archive.HERE / f"{name}.tar.gz", tmp_path, "data")
     async with make_archive.node_with(data_dir, **(objects := ways_archive.objects())) as node:
         assert await ways_archive.describe(node) == expected
-        await until(lambda: objects["stock"]._items._kept is not None, "the object enters the catalog")
+        await until(lambda: objects["stock"]._items._encoded is not None, "the object enters the catalog")
         await objects["rates"].rewrite()
         assert await objects["stock"].expire("US", 1000)
         assert await ways_archive.describe(node) == expected

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 import pydantic
 import pytest
 
-from aioraft._codec._results import STAMP_BYTES, bare, marked, parcel_of, result_decoder, stamped_shape
+from aioraft._codec._results import STAMP_BYTES, bare, parcel_of, result_decoder, stamped, stamped_shape
 from aioraft._codec._values import encoder
 from aioraft._replica._transactions._ledger import SavedLedger
 from aioraft._replica._transactions._receipts import Receipts
@@ -37,7 +37,7 @@ BOOKING = Booking(at="2027-01-01T08:00+09:00", code="1234")
 
 
 def read(result, hint):
-    data, shapes = marked(result)
+    data, shapes = stamped(result)
     return result_decoder(hint)(parcel_of(data, {it[:STAMP_BYTES]: it for it in shapes}.get))
 
 
@@ -100,5 +100,5 @@ def test_a_bare_result_follows_renames_and_gets_no_default_in_their_place():
 
 @pytest.mark.parametrize("result", [7, BOLT, [BOLT] * 100, {"a": BOLT, "b": [1]}])
 def test_a_result_grows_by_a_few_bytes_which_former_releases_do_not_get(result):
-    assert bare(data := marked(result)[0]) == encoder()(result)
+    assert bare(data := stamped(result)[0]) == encoder()(result)
     assert len(data) - len(bare(data)) <= 9

@@ -29,7 +29,7 @@ class ExportedValues:
         self._held = held = Held(kind, encoder()("Any"), links, current, None)
         self.target = held.target
         for table, values in held.tables.items():
-            getattr(self.target, table)._keep(values)
+            getattr(self.target, table)._set_encoded(values)
         if kind == "Map":
             vars(self.target)["_items"]._read = _read_pair
         self._of_keys: Record = {"key" if kind == "Map" else "value": builtin(keys)} if kind in ("Map", "Set") else {}

@@ -160,10 +160,10 @@ class Agreement:
         if (reason := self.registrar.why_shape_waits(method)) is not None:
             return reason
         if lacking == [self.site.id] and (
-            method.is_kept or method.is_mended or self.registrar.is_awaited(method.target._name)
+            method.in_catalog or method.is_mended or self.registrar.is_awaited(method.target._name)
         ):
             return self._note_error or "a majority did not answer in time"
-        if not method.is_kept and (conflict := self._known_commands.types.conflict(method)) is not None:
+        if not method.in_catalog and (conflict := self._known_commands.types.conflict(method)) is not None:
             return conflict
         connection_errors = {peer.id: peer.trouble for peer in status.peers if peer.trouble is not None}
         unreported = [
@@ -212,14 +212,16 @@ class Agreement:
 
     def loss(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
         """Return some serving members that cannot hold the arguments in this entry, and why; None if all can."""
-        if method.is_kept or self.agreed.get((method.target._name, method.command)) is method:
+        if method.in_catalog or self.agreed.get((method.target._name, method.command)) is method:
             return None
         return self._known_commands.types.loss(method, data[len(method.head) :], self._serving(method)[0])
 
     def holders(self, method: Method) -> Builds:
         """Return the builds that must hold the arguments of a call, eldest first."""
         return (
-            {} if method.is_kept else self._known_commands.types.holders(method.target._name, self._serving(method)[0])
+            {}
+            if method.in_catalog
+            else self._known_commands.types.holders(method.target._name, self._serving(method)[0])
         )
 
     def lacking_object(self, target: Replicated) -> list[int]:

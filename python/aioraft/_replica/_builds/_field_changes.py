@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from ..._codec._defaults import added_otherwise, lost_declarations
 from ..._wire._catalog import Declaration, Mend
-from ...objects._tables._kept import value_in
+from ...objects._tables._encoded import value_in
 from ...objects._tables._table import Table
 from .._contents._held import Held
 from .._contents._lookup import Lookup

@@ -140,7 +140,7 @@ class Registrar:
 
         Raises `FatalError` if this build's type is refused.
         """
-        if not method.is_kept:
+        if not method.in_catalog:
             return self.lacking_object(method.target)
         name, stamp = method.target._name, method.generation & ~UNCHECKED
         if stamp >= STAMP_MIN and stamp not in (held := self._catalog.held[name]).lineage.numbers:

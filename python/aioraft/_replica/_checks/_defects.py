@@ -37,7 +37,7 @@ def log_if_defect(method: Method, error: Exception) -> None:
         return
     modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
     # Outside of the catalog, a command can run the application's code, such as the `__eq__` of a value.
-    is_ours = method.is_kept or all(it.startswith("aioraft.") for it in modules)
+    is_ours = method.in_catalog or all(it.startswith("aioraft.") for it in modules)
     if is_ours and method.command in ready_made_methods(target.__class__):
         method.has_defect = True
         _log.error(

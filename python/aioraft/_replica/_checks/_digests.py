@@ -21,7 +21,7 @@ from ._comparison import Digests, value_digest
 _COMPARED_BYTES_MAX: Final = 1 << 16
 _CHECKED_BYTES_MAX: Final = 1 << 18
 
-_KEPT_FORM: Final = 0
+_ENCODED_FORM: Final = 0
 """The values of the catalog are the same bytes in every build."""
 
 
@@ -62,7 +62,7 @@ class ObjectDigests:
             for table in schema.tables if fields else ():
                 if not (rows := getattr(target, table)) and table in target._unlisted:
                     continue
-                number = _form(schema, table, is_check=is_check) if rows._kept is None else _KEPT_FORM
+                number = _form(schema, table, is_check=is_check) if rows._encoded is None else _ENCODED_FORM
                 digests[f"{name}.{table}"] = number, *rows._digest()
         if self._own is None:
             return digests, is_complete

@@ -163,7 +163,7 @@ class Catalog:
         if held.own is None:
             read_fields(held.target, self._initial.logged_values[name])
         for table, values in held.tables.items():
-            getattr(held.target, table)._keep(values)
+            getattr(held.target, table)._set_encoded(values)
         if (changes := getattr(held.target, "_changes", None)) is not None and changes.has_values:
             changes.reset()
         self.dropped.discard(name)
@@ -190,7 +190,7 @@ class Catalog:
         for rows in filter(None, (getattr(target, table) for table in held.schema.tables)):
             rows.clear()  # the shapes of a queue's results
         for table in held.tables:
-            getattr(target, table)._keep(None)
+            getattr(target, table)._set_encoded(None)
         if held.own is not None:
             read_fields(target, self._initial.fields[name])
         self._initial.forget(name)

@@ -14,7 +14,7 @@ from ..._wire._catalog import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limi
 from ...objects._classes._replicated import Replicated, Schema, schema_of
 from ...objects._collections._dict import Dict
 from ...objects._declarations import declaration_of, held_class, key_hint, value_hint
-from ...objects._tables._kept import KeptValues, value_in
+from ...objects._tables._encoded import EncodedValues, value_in
 from ...objects._tables._table import Table
 from ...objects._topics._topic import Topic
 from .._former.callers import FormerView
@@ -66,7 +66,7 @@ class Held:
         """This build's declaration, if `target` is the application's instance."""
         self.target: Replicated = held_class(kind, keys)() if declared is None or self.own is None else declared
         names: tuple[str, ...] = getattr(self.target, "_value_tables", ())
-        self.tables = {name: KeptValues(self.schema.tables[name], self.lineage) for name in names}
+        self.tables = {name: EncodedValues(self.schema.tables[name], self.lineage) for name in names}
 
     def save(self) -> tuple[Any, ...]:
         """Return the first arguments of the constructor."""

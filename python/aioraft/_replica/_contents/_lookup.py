@@ -216,14 +216,16 @@ class Lookup:
         view = self._view(name, held, generation)
         if view is None or not version or (signature := view.signature(command, version)) is None:
             return self._methods.by_head.get(head)
-        method = Method(held.target, command, version, signature, generation, is_kept=True)
+        method = Method(held.target, command, version, signature, generation, in_catalog=True)
         return self._commands.setdefault(head, method) if method.head == head else None
 
     def logged_command(self, head: bytes) -> Method | None:
         """As `command`, for an entry. Raises `ObjectGoneError`."""
         method, name = self.command(head), name_in(head)
         if (held := self._catalog.held.get(name)) is not None:
-            is_valid = method is not None and method.is_kept and held.view(held.lineage, method.generation) is not None
+            is_valid = (
+                method is not None and method.in_catalog and held.view(held.lineage, method.generation) is not None
+            )
         else:
             digits = head.rpartition(b"/")[2]
             has_stamp = method is None and digits.isdigit() and split_version(int(digits))[0] >= STAMP_MIN

@@ -22,7 +22,7 @@ from ...objects._classes._replicated import Replicated, tables_of
 from ...objects._classes._signature import Signature
 from ...objects._classes._stored_types import types_of
 from ...objects._declarations import declaration_of, key_hint, overridden_helpers, value_hint
-from ...objects._tables._kept import value_in, with_value
+from ...objects._tables._encoded import value_in, with_value
 from ...objects._tables._table import Table
 from ._held import Held
 

@@ -48,8 +48,8 @@ class Draft:
         for name in self._fields:  # all are immutable
             own[name] = real[name] if moment is None else moment.fields.get(name, real[name])
         for name, table in self._tables.items():
-            if table._kept is not real[name]._kept:
-                table._keep(real[name]._kept)
+            if table._encoded is not real[name]._encoded:
+                table._set_encoded(real[name]._encoded)
             table._utc_digest, rows = None, real[name]._rows if moment is None else moment.rows[name]
             # The copy of a list shares its blocks with the original.
             table._rows = copy.deepcopy(rows) if self._base is List else Overlay(rows)

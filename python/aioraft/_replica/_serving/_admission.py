@@ -127,7 +127,7 @@ class Admission:
         try:
             for data in commands:
                 arguments = check(data[start:])
-                if not method.is_kept and (_doubt(method, data, arguments) or agreement.loss(method, data)):
+                if not method.in_catalog and (_doubt(method, data, arguments) or agreement.loss(method, data)):
                     return False
         except ValueError:
             return False
@@ -168,10 +168,10 @@ class Admission:
         decode = self.check_step if isinstance(record, Commit) else self._decode
         for step in steps_of(record):
             method = self._method(step)
-            if not method.is_kept or self._lookup.is_outdated(method):
+            if not method.in_catalog or self._lookup.is_outdated(method):
                 self._lookup.check_generation(method.target._name, method.generation)
             _, arguments = decode(step)
-            if is_unchecked and not method.is_kept and (doubt := _doubt(method, step, arguments)):
+            if is_unchecked and not method.in_catalog and (doubt := _doubt(method, step, arguments)):
                 return doubt
         self._gate.budget.promise([data], [verdict])
         return None

@@ -216,7 +216,7 @@ class Ledger:
         method, _ = step = self.host.decode_step(guarded.step)
         if key is not None:
             mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
-            receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.is_kept)
+            receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.in_catalog)
             if receipt is not None:
                 return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
             try:
@@ -234,7 +234,7 @@ class Ledger:
         if key is not None:
             receipt = Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result)))
             # In the catalog, the values in a result have their own tags.
-            self._remember(key, mark, receipt, b"" if method.is_kept else method.signature.result_shape)
+            self._remember(key, mark, receipt, b"" if method.in_catalog else method.signature.result_shape)
         return Receipt(entry.index, result)
 
     def lift_limit(self) -> None:
@@ -361,8 +361,8 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
     target: Any = method.target
     if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
         return True
-    if method.is_kept:
-        return bool(target._items._kept.may_refuse(arguments[1]))
+    if method.in_catalog:
+        return bool(target._items._encoded.may_refuse(arguments[1]))
     target._items._write(arguments[1])  # the caller may have left a field to its default
     return False
 

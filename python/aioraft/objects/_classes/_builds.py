@@ -35,7 +35,7 @@ def has_unknown_fields(method: Method, arguments: bytes, decoded: Sequence[Any])
     """Whether this build has dropped a part of a client's arguments when it has decoded them."""
     own = types_of(method.target._schema()).described
     if (
-        method.is_kept
+        method.in_catalog
         or method.key not in stored_types(own).named_arguments
         or method.signature.write_arguments(decoded) == arguments
     ):

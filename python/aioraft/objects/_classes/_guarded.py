@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from ..._codec._results import is_marked
+from ..._codec._results import is_stamped
 from ..._config import Timeout, resolve_timeout
 from ..._errors import (
     AppliedWithoutResultError,
@@ -81,7 +81,7 @@ class _Caller:
     deadline: Deadline
     signature: Signature
 
-    def is_kept(self) -> bool:
+    def in_catalog(self) -> bool:
         return self.log.current().generation(self.call[0]) >= STAMP_MIN
 
     async def query(self, name: str, *args: Any) -> Any:
@@ -156,7 +156,7 @@ class _GuardedCall:
         try:
             reading = await log.on_route(lambda route: route.read(None, (), [ask], self.deadline))
             receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
-            if receipt and receipt.result and is_marked(receipt.result):
+            if receipt and receipt.result and is_stamped(receipt.result):
                 receipt = receipt._replace(result=signature.from_receipt(receipt.result))
             elif receipt and receipt.result and signature.returns_values:
                 receipt = receipt._replace(result=await self._recall(receipt.result))

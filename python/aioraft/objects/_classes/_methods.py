@@ -29,8 +29,8 @@ class Method:
         "growth",
         "has_defect",
         "head",
+        "in_catalog",
         "is_former",
-        "is_kept",
         "is_mended",
         "may_use_offsets",
         "short_bytes",
@@ -49,7 +49,7 @@ class Method:
         generation: int,
         *,
         is_former: bool = False,
-        is_kept: bool = False,
+        in_catalog: bool = False,
     ) -> None:
         self.target = target
         self.command = command
@@ -58,13 +58,13 @@ class Method:
         """The version that entries and notes name."""
         self.is_former = is_former
         """Whether the arguments in its entries need migrations."""
-        self.is_kept = is_kept
+        self.in_catalog = in_catalog
         """Whether a replica runs it on encoded values."""
         self.has_defect = False
         """Whether it has raised an exception that was logged as a defect of aioraft."""
         self.signature = signature
-        self.is_mended = is_mended(signature.function) or (signature.is_mended_if_decoded and not is_kept)
-        is_own = not is_kept and not type(target).__module__.startswith("aioraft.")
+        self.is_mended = is_mended(signature.function) or (signature.is_mended_if_decoded and not in_catalog)
+        is_own = not in_catalog and not type(target).__module__.startswith("aioraft.")
         self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
         """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""
         self.drops_offsets = False

@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from ..._codec._hints import fill_in, hints_of, signature_of
 from ..._codec._offsets import ZONED
-from ..._codec._results import Stamped, is_marked, result_decoder, stamped_shape
+from ..._codec._results import Stamped, is_stamped, result_decoder, stamped_shape
 from ..._codec._shapes import shape_of
 from ..._codec._validation import roles_of
 from ..._codec._values import (
@@ -47,7 +47,7 @@ class Exactly:
 class Caller(Protocol):
     """One call of a command, by itself or in a transaction."""
 
-    def is_kept(self) -> bool:
+    def in_catalog(self) -> bool:
         """Whether the object is in the catalog, as far as is known here."""
         ...
 
@@ -226,7 +226,7 @@ class Signature:
     def from_receipt(self, kept: bytes) -> bytes | None:
         """Return such a result as `write` would; None if its type is not known any more."""
         try:
-            return self.write(result_decoder(self.hint)(kept)) if is_marked(kept) else kept
+            return self.write(result_decoder(self.hint)(kept)) if is_stamped(kept) else kept
         except (TypeError, ValueError):
             return None
 

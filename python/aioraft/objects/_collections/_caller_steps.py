@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from ..._codec._shapes import Shape
 from ..._errors import ConfigError, UnreadableValueError
 from .._classes._signature import Caller, Exactly, Steps
-from .._tables._kept import TOKEN
+from .._tables._encoded import TOKEN
 from ._value_signature import ValueSignature
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -85,16 +85,16 @@ def _has_own_equality(shape: Shape) -> bool:
 async def _stored(caller: Caller, key: tuple[Any, ...]) -> list[tuple[bytes, Any]] | None:
     """Return the value of a key, or all values of a list, with tokens. None if the replicas decode them."""
     try:
-        stored: list[tuple[bytes, Any]] = await caller.query("_stored", *key) if caller.is_kept() else []
+        stored: list[tuple[bytes, Any]] = await caller.query("_stored", *key) if caller.in_catalog() else []
     except UnreadableValueError as error:
         if key:
             raise
         stored = error.rest  # a search goes on
     except ConfigError:
-        if caller.is_kept():
+        if caller.in_catalog():
             raise
         return None  # the host runs a former release
-    return stored if caller.is_kept() and all(token for token, _ in stored) else None
+    return stored if caller.in_catalog() and all(token for token, _ in stored) else None
 
 
 async def _compare(caller: Caller, signature: ValueSignature, args: tuple[Any, ...]) -> Any:

@@ -15,7 +15,7 @@ from .._classes._growth import grows
 from .._classes._options import command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._tables._kept import token_of, value_in, with_value
+from .._tables._encoded import token_of, value_in, with_value
 from .._tables._table import Table
 from ._value_signature import V, ValueSignature
 
@@ -89,7 +89,7 @@ class Collection(Replicated, Generic[V]):
     ) -> tuple[dict[str | int, tuple[bytes, V]], int | None]:
         """Return the next values that do not have the shape `stamp`, with their tokens; and the next cursor."""
         rows, found = self._value_table(table), dict[str | int, tuple[bytes, V]]()
-        if rows._kept is None:
+        if rows._encoded is None:
             if rows:
                 raise ConfigError(
                     f"the nodes decode the values of {self._name!r}, so there is nothing to rewrite: its class has "
@@ -102,7 +102,7 @@ class Collection(Replicated, Generic[V]):
             keys, following = rows._rows.page(cursor, 1)
             if not keys:
                 return found, None
-            if not rows._kept.is_written_as(stamp, value := value_in(rows[keys[0]])):
+            if not rows._encoded.is_written_as(stamp, value := value_in(rows[keys[0]])):
                 if (most_bytes := most_bytes - len(value) - len(str(keys[0]))) < 0 and found:
                     break
                 found[keys[0]] = token_of(value), value
@@ -115,8 +115,8 @@ class Collection(Replicated, Generic[V]):
     def _rewrite(self, values: dict[str | int, tuple[bytes, V]], table: str) -> None:
         rows = self._value_table(table)
         for key, (token, value) in values.items():
-            if rows._kept is not None and (row := rows.get(key)) is not None:
-                rows[key] = with_value(row, rows._kept.rewritten(value_in(row), token, value))
+            if rows._encoded is not None and (row := rows.get(key)) is not None:
+                rows[key] = with_value(row, rows._encoded.rewritten(value_in(row), token, value))
 
     @query
     def _recall(self, command: str, kept: bytes) -> bytes | None:
@@ -131,4 +131,4 @@ class Collection(Replicated, Generic[V]):
 
     def _with_tokens(self, values: Iterable[V]) -> list[tuple[bytes, V]]:
         """For `_stored`: what a caller needs to compare or convert values itself."""
-        return [(b"" if self._value_table("_items")._kept is None else token_of(it), it) for it in values]
+        return [(b"" if self._value_table("_items")._encoded is None else token_of(it), it) for it in values]

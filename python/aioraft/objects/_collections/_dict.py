@@ -390,7 +390,7 @@ class Dict(Collection[V]):
             del self._end_dates[key]
 
     def _use_catalog(self, use: str) -> None:
-        if self._items._kept is None:  # a member may run a former release
+        if self._items._encoded is None:  # a member may run a former release
             raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
         self._note_use(use)
 

@@ -275,8 +275,8 @@ class List(Collection[V]):
     def _place_of(self, item: V) -> int | None:
         items, hint = self._items, self._schema().tables["_items"]
         # Only such values are equal exactly if their encodings are: 1 equals 1.0, and dicts ignore their order.
-        if items._kept is not None:
-            is_exact = items._kept.has_one_encoding(item)
+        if items._encoded is not None:
+            is_exact = items._encoded.has_one_encoding(item)
         else:
             is_exact = hint in (str, bytes, int) or (hint is Any and type(item) in (str, bytes))
         if is_exact:

@@ -11,7 +11,7 @@ from ..._codec._translation import Misfit
 from ..._codec._values import builtin, decoder, encoder
 from ..._errors import Outcome, UnreadableValueError
 from .._classes._signature import Signature
-from .._tables._kept import unreadable_error
+from .._tables._encoded import unreadable_error
 
 
 class MembersSignature(Signature):

@@ -27,7 +27,7 @@ from ..._wire._transactions import decoder_of
 from .._classes._growth import check_decodable
 from .._classes._raised import check_raises
 from .._classes._signature import Signature
-from .._tables._kept import unreadable_error
+from .._tables._encoded import unreadable_error
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 

@@ -54,7 +54,7 @@ class Intake:
         self._unreadable: set[str] = set()
         self._backlog = 0
         """How many ready jobs the last take has left."""
-        self._is_kept = False
+        self._in_catalog = False
         """Whether the queue is known to be in the catalog, although this process has no stamp for it."""
         self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
 
@@ -140,11 +140,11 @@ class Intake:
         count = min(1 + len(self._idle), _BATCH_MAX)
         backlog, self._backlog = self._backlog, 0
         stamp = log_of(self._queue).current().generation(cast(Replicated, self._queue))
-        if stamp >= STAMP_MIN or self._is_kept:
+        if stamp >= STAMP_MIN or self._in_catalog:
             try:
                 return await self._take_from_catalog(self.avoided, count, stamp)
             except ConfigError:  # the queue has got a class of the application
-                self._is_kept = False
+                self._in_catalog = False
         takes = [self._take_as_get_does() for _ in range(min(count, backlog or 1))]
         outcomes = await asyncio.gather(*takes, return_exceptions=True)
         if not (jobs := [it for it in outcomes if isinstance(it, HeldJob)]) and isinstance(outcomes[0], BaseException):
@@ -164,7 +164,8 @@ class Intake:
             await self._refuse([*range(first, first + count)], None)
             return []
         return [
-            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, is_kept=True) for at, it in items.items()
+            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, in_catalog=True)
+            for at, it in items.items()
         ]
 
     async def _refuse(self, leases: list[int], stamp: int | None) -> None:
@@ -182,12 +183,16 @@ class Intake:
         if not taken:
             return None
         try:
-            terms, self._backlog, self._is_kept = await queue._describe_lease(taken[0].lease, stale=True, timeout=None)
+            terms, self._backlog, self._in_catalog = await queue._describe_lease(
+                taken[0].lease, stale=True, timeout=None
+            )
         except ConfigError:  # the host runs a former release: guess that more jobs follow
             self._backlog = min(self._backlog + 2, _BATCH_MAX)
-            return HeldJob(queue, taken[0], None, asked_at, self._finishing, is_kept=False)
+            return HeldJob(queue, taken[0], None, asked_at, self._finishing, in_catalog=False)
         return (
-            None if terms is None else HeldJob(queue, taken[0], terms, asked_at, self._finishing, is_kept=self._is_kept)
+            None
+            if terms is None
+            else HeldJob(queue, taken[0], terms, asked_at, self._finishing, in_catalog=self._in_catalog)
         )
 
     def _note_unreadable(self, error: UnreadableValueError) -> None:

@@ -65,7 +65,7 @@ def _bytes_of_job(queue: Queue[Any], lease: int) -> int:
     """Without the rows of its lease, which may have been granted beyond the limit."""
     if (number := queue._leases.get(lease)) is None:
         return 0
-    has_ready_row = queue._items._kept is not None and not queue._record_of_job(number).keep_s
+    has_ready_row = queue._items._encoded is not None and not queue._record_of_job(number).keep_s
     return len(queue._items._find(number) or b"") + (1 + has_ready_row) * ROW_BYTES
 
 
@@ -524,7 +524,7 @@ class Queue(QueueState[V]):
 
     @query
     def _count_refusals(self, lease: int, **_: Unpack[Reads]) -> int | None:
-        can_count = self._home._has_mends and self._items._kept is not None
+        can_count = self._home._has_mends and self._items._encoded is not None
         return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
 
     @query
@@ -542,7 +542,7 @@ class Queue(QueueState[V]):
     def _describe_lease(self, lease: int, **_: Unpack[Reads]) -> tuple[Terms | None, int, bool]:
         """Also return how many jobs are ready, and whether the queue is in the catalog."""
         terms = self._terms_of_job(self._leases[lease]) if lease in self._leases else None
-        return terms, len(self._ready), self._items._kept is not None
+        return terms, len(self._ready), self._items._encoded is not None
 
     @query
     def _cancelled_leases(self) -> list[int]:

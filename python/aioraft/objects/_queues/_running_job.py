@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from ..._background._loops import is_passing, retry_delay_s
 from ..._codec._lineage import NIL
-from ..._codec._results import STAMP_BYTES, Stamped, bare, marked
+from ..._codec._results import STAMP_BYTES, Stamped, bare, stamped
 from ..._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from ..._former.errors import says_another_queue_full, says_never_fits
 from ..._log._log import Log
@@ -57,7 +57,7 @@ class Finishing:
     async def encode(self, result: object, send: Send) -> bytes | None:
         """Return None if it cannot be kept. Sends the shapes that the queue lacks."""
         try:
-            data, shapes = marked(result)
+            data, shapes = stamped(result)
         except Exception:  # a result may be any object
             return None
         room_bytes = self._entry_bytes // 2
@@ -111,7 +111,7 @@ class HeldJob:
         asked_at: float,
         finishing: Finishing,
         *,
-        is_kept: bool,
+        in_catalog: bool,
     ) -> None:
         self.queue = queue
         self.item, self.lease = job
@@ -120,7 +120,7 @@ class HeldJob:
         """None at a host of a former release."""
         self.asked_at = asked_at
         """By `steady`. The lease has not begun before."""
-        self.is_kept = is_kept
+        self.in_catalog = in_catalog
         self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
         self.interrupt: Callable[[str], None] = lambda reason: None
         self.is_wanted_back = self.has_asked_to_end = False
@@ -147,7 +147,7 @@ class HeldJob:
         for failures in itertools.count(1):
             try:
                 data = await self.encode_result(result, _send_alone) if has_room else None
-                if self.is_kept:
+                if self.in_catalog:
                     if len(data or b"") <= SHORT_RESULT_BYTES and await self._finishing.add(self.lease, data):
                         return
                     with contextlib.suppress(ConfigError):
@@ -165,7 +165,7 @@ class HeldJob:
     async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> bool:
         """`delay_s` gets the number of this attempt. Return False if there is no memory for the error."""
         queue, terms = self.queue, self.terms
-        if self.is_kept and terms is not None:
+        if self.in_catalog and terms is not None:
             try:
                 if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
                     log_set_aside(queue._name, terms.id, terms.attempt, text)

@@ -183,7 +183,7 @@ class QueueState(Collection[V]):
         return self._job_records[number] if self._job_records._rows.has(number) else NO_RECORD
 
     def _is_job_recorded(self, record: JobRecord) -> bool:
-        return record is not NO_RECORD or self._items._kept is not None
+        return record is not NO_RECORD or self._items._encoded is not None
 
     def _number_of_job(self, id: str) -> int | None:
         if not id.startswith(UNNAMED):

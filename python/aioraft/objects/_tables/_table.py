@@ -14,7 +14,7 @@ from ..._codec._values import decoder, has_floats, writer
 from ..._core import RowParts, Rows
 from ..._errors import ConfigError
 from ..._former.digests import UtcDigest, UtcListDigest
-from ._kept import KeptValues, value_in
+from ._encoded import EncodedValues, value_in
 from ._originals import Originals
 
 K = TypeVar("K", bound=str | int)
@@ -68,12 +68,12 @@ class Table(MutableMapping[K, V]):
 
     __slots__ = (
         "_deriver",
+        "_encoded",
         "_has_floats",
         "_hint",
         "_home",
         "_is_list",
         "_is_undoable",
-        "_kept",
         "_keys_version",
         "_originals",
         "_read",
@@ -96,7 +96,7 @@ class Table(MutableMapping[K, V]):
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
         self._hint: Any = Any
-        self._kept: KeptValues | None = None
+        self._encoded: EncodedValues | None = None
         """Set if the table has the values of an object in the catalog. It then takes and returns them encoded."""
         self._originals: Originals | None = None
         self._deriver: Deriver | None = None
@@ -187,14 +187,14 @@ class Table(MutableMapping[K, V]):
 
         Raises `UnknownFieldError`, about the key `shown` if that is given.
         """
-        if self._kept is None or not self._kept.may_refuse(value) or (row := self._rows.get(key)) is None:
+        if self._encoded is None or not self._encoded.may_refuse(value) or (row := self._rows.get(key)) is None:
             return value
-        return self._kept.over(key if shown is None else shown, value_in(self._read(row)), value)
+        return self._encoded.over(key if shown is None else shown, value_in(self._read(row)), value)
 
     def _equals(self, key: object, stored: Any, expected: Any, *, is_search: bool = False) -> bool:
-        if self._kept is None:
+        if self._encoded is None:
             return bool(stored == expected)
-        return self._kept.equals(key, stored, expected, is_search=is_search)
+        return self._encoded.equals(key, stored, expected, is_search=is_search)
 
     def _encode(self, value: V) -> bytes:
         data = self._write(value)
@@ -241,7 +241,7 @@ class Table(MutableMapping[K, V]):
         return self._utc_digest.twin if isinstance(self._utc_digest, UtcListDigest) else None
 
     def _new_utc_digest(self) -> UtcDigest | UtcListDigest | None:
-        if self._kept is not None or not shape_of(self._hint).has_datetimes:
+        if self._encoded is not None or not shape_of(self._hint).has_datetimes:
             return None
         return UtcListDigest() if self._is_list else UtcDigest()
 
@@ -280,33 +280,33 @@ class Table(MutableMapping[K, V]):
         """
         self._deriver = deriver_of(shape_of(hint), home) if is_own else None
         self._home, self._hint = home, hint
-        self._keep(None)
+        self._set_encoded(None)
 
-    def _keep(self, kept: KeptValues | None) -> None:
+    def _set_encoded(self, encoded: EncodedValues | None) -> None:
         """Leave the values encoded from now on; or with None, decode them. The rows stay as they are."""
-        self._kept, self._originals, hint = kept, None, self._hint
-        self._has_floats = kept is None and hint is not Any and has_floats(hint)
+        self._encoded, self._originals, hint = encoded, None, self._hint
+        self._has_floats = encoded is None and hint is not Any and has_floats(hint)
         self._utc_digest = self._new_utc_digest()
-        self._read, self._write = (decoder(hint), writer(hint)) if kept is None else (kept.read, kept.write)
+        self._read, self._write = (decoder(hint), writer(hint)) if encoded is None else (encoded.read, encoded.write)
 
     def _snapshot(self) -> Iterator[tuple[list[Any], list[bytes]]]:
         """Return the present keys and encoded values in parts. These may be read later, and in another thread."""
         return iter(self._rows.snapshot().read, None)
 
-    def _stage(self, kept: KeptValues | None = None) -> Table[K, V]:
+    def _stage(self, encoded: EncodedValues | None = None) -> Table[K, V]:
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
         staged._rows, staged._home, staged._record = self._rows.emptied(), _UNFROZEN, None
         staged._utc_digest, staged._originals = self._new_utc_digest(), None
-        if kept is not self._kept:
-            staged._keep(kept)
+        if encoded is not self._encoded:
+            staged._set_encoded(encoded)
         self._staged = staged
         return staged
 
     def _take_staged(self) -> None:
         if self._staged is not None:
-            if self._staged._kept is not self._kept:
-                self._keep(self._staged._kept)
+            if self._staged._encoded is not self._encoded:
+                self._set_encoded(self._staged._encoded)
             self._originals = self._staged._originals
             self._rows, self._utc_digest, self._staged = self._staged._rows, self._staged._utc_digest, None
             self._keys_version += 1
@@ -320,7 +320,7 @@ class Table(MutableMapping[K, V]):
         """
         if (
             has_new_type
-            and self._kept is None
+            and self._encoded is None
             and (self._has_floats or any(it.style or it.is_set for it in shape_of(self._hint).walk()))
         ):
             values = [*map(self._reencode, values)]

@@ -1,7 +1,7 @@
 """`Message`, and the forms that a topic's messages, positions and subjects have between a replica and its subscribers.
 
-A *position* is the index of a message's entry, its number within that entry, and the *mark* of its history, all in
-hexadecimal digits of fixed width. A new topic draws a mark, and so does each epoch (rule N1).
+A *position* is the index of a message's entry, its number within that entry, and the *salt* of its history, all in
+hexadecimal digits of fixed width. A new topic draws a salt, and so does each epoch (rule N1).
 
 A *pattern* is a prefix of subjects, or one subject followed by `END`.
 """
@@ -58,15 +58,15 @@ def position_after(last: str, entry: Entry) -> str:
     """Return the position of the next message, which is in `entry`."""
     index = int(last[:16], 16)
     if index == entry.index:
-        return f"{index:016x}{int(last[16:20], 16) + 1:04x}{mark_of(last)}"
+        return f"{index:016x}{int(last[16:20], 16) + 1:04x}{salt_of(last)}"
     if index and epoch_of(index) == epoch_of(entry.index):
-        return f"{entry.index:016x}0000{mark_of(last)}"
-    # With the times, two restores of one backup get different marks, and so do two clusters.
-    mark = zlib.crc32(b"%d %d %d" % (entry.index, entry.timestamp_ns, int((entry.wall_time or 0) * 1e3)))
-    return f"{entry.index:016x}0000{mark:08x}"
+        return f"{entry.index:016x}0000{salt_of(last)}"
+    # With the times, two restores of one backup get different salts, and so do two clusters.
+    salt = zlib.crc32(b"%d %d %d" % (entry.index, entry.timestamp_ns, int((entry.wall_time or 0) * 1e3)))
+    return f"{entry.index:016x}0000{salt:08x}"
 
 
-def mark_of(position: str) -> str:
+def salt_of(position: str) -> str:
     return position[20:]
 
 

@@ -24,7 +24,7 @@ from .._tables._table import Table
 from .._watching._waiting import wait_at
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox
-from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, check_subject, mark_of, position_after
+from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, check_subject, position_after, salt_of
 from ._subscription import Subscription
 
 # The state depends on these numbers, so all replicas and all later releases must use the same.
@@ -67,7 +67,7 @@ class Topic(Collection[V]):
     """Up to this position, messages may have been dropped that `_dropped` does not show."""
     _newest: str = ORIGIN
     _ended: Table[str, str]
-    """The last position with each earlier mark. Those beyond it were lost in a recovery."""
+    """The last position with each earlier salt. Those beyond it were lost in a recovery."""
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
     """Those that hold, from the catalog."""
@@ -100,8 +100,8 @@ class Topic(Collection[V]):
             return
         entry, last = self._home.entry, self._newest
         position = position_after(last, entry)
-        if mark_of(position) != mark_of(last) and last != ORIGIN:
-            self._ended[mark_of(last)] = last
+        if salt_of(position) != salt_of(last) and last != ORIGIN:
+            self._ended[salt_of(last)] = last
         self._newest = position
         self._items[position] = (subject, context, entry.timestamp), value
         self._by_subject[subject + END + position] = None
@@ -210,8 +210,8 @@ class Topic(Collection[V]):
 
     def _is_foreign(self, position: str) -> bool:
         """Whether a position is from another topic, a removed group, or entries that a recovery has lost (rule N1)."""
-        mark = mark_of(position)
-        return position > (self._newest if mark == mark_of(self._newest) else self._ended.get(mark, ORIGIN))
+        salt = salt_of(position)
+        return position > (self._newest if salt == salt_of(self._newest) else self._ended.get(salt, ORIGIN))
 
     def _has_dropped(self, pattern: str, after: str) -> bool:
         if after in self._items:

@@ -1,4 +1,4 @@
-"""`KeptValues`: what a table of the catalog does with its values, which it cannot decode. They are `msgspec.Raw`."""
+"""`EncodedValues`: what a table of the catalog does with its values, which it cannot decode. They are `msgspec.Raw`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def _for_clients(key: object) -> object:
     return key if isinstance(key, str | int | None) else repr(key)
 
 
-class KeptValues:
+class EncodedValues:
     __slots__ = ("lineage", "members", "read", "write")
 
     def __init__(self, row: Any, lineage: Lineage) -> None:
