@@ -24,8 +24,8 @@ def settings() -> str:
 
 {NOTICE}
 
-A setting is an argument in Python, an environment variable for [`Node.from_env`](../workers.md) and
-[`aioraft serve`](../serve.md), and a key in the file of `aioraft serve`. So `Config(election_timeout=2)` is
+A setting is an argument in Python, an environment variable for [`Node.from_env`](workers.md) and
+[`aioraft serve`](../advanced/serve.md), and a key in the file of `aioraft serve`. So `Config(election_timeout=2)` is
 `{VARIABLE_PREFIX}CONFIG_ELECTION_TIMEOUT=2`, and `election_timeout = 2` under `[config]`. `Node(...)` itself reads no
 variables.
 
@@ -45,7 +45,9 @@ alone, on a free port of 127.0.0.1, with its data in `aioraft-data/app`.
 {table("node", aioraft.Node, argument_docs(aioraft.Node.join) | argument_docs(aioraft.Node.__init__))}
 
 With `AIORAFT_CONNECT=host:7400,other:7400`, `Node.from_env` starts no node, and
-[connects to these](../workers.md#the-node-apart).
+[connects to these](workers.md#the-node-apart).
+
+A seed on this page is a [seed node](glossary.md): an address at which a starting node looks for its cluster.
 
 ## Config
 
@@ -56,7 +58,7 @@ local network. Use the same values on all nodes.
 
 ## TLS
 
-The fields of `aioraft.TLS`, for `Config(tls=...)`. [Security](../security.md) shows how to make the files.
+The fields of `aioraft.TLS`, for `Config(tls=...)`. [Security](../operations/security.md) shows how to make the files.
 
 {table("tls", aioraft.TLS, field_docs(aioraft.TLS))}
 
@@ -103,7 +105,7 @@ def default(value: Any) -> str:
 
 def metrics() -> str:
     lines = ["# Metrics", "", NOTICE, ""]
-    lines += ["`node.metrics()` returns a `Metrics`. [Prometheus](../observability.md) gets the same figures."]
+    lines += ["`node.metrics()` returns a `Metrics`. [Prometheus](../operations/monitoring.md) gets the same figures."]
     for name in dict.fromkeys(["Metrics", *_metrics.__all__]):
         kind = getattr(aioraft, name)
         docs = field_docs(kind)

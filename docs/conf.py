@@ -1,7 +1,7 @@
 """Sphinx settings for `make docs`, which builds README.md, CONTRIBUTING.md and docs/ from the repository's root.
 
 The Markdown is also read in the repository, so it contains nothing that only Sphinx understands. The table of contents
-is `site_map` below, and only docs/reference has directives, which insert docstrings.
+is `site_map` below, and the only directives are those that insert docstrings.
 """
 
 from __future__ import annotations
@@ -35,75 +35,73 @@ exclude_patterns = [
 ]
 
 site_map = {
-    "Tutorial": ["docs/tutorial", "docs/developing", "docs/serve", "examples/README"],
-    "How to": [
-        "docs/coordination",
-        "docs/background",
-        "docs/jobs",
-        "docs/sharing",
-        "docs/recipes",
-        "docs/objects",
-        "docs/transactions",
-        "docs/listing",
-        "docs/events",
-        "docs/own-objects",
-        "docs/changing-types",
-        "docs/state-machines",
-        "docs/changing-code",
-        "docs/groups",
-        "docs/web",
-        "docs/fastapi",
-        "docs/django",
-        "docs/workers",
-        "docs/clients",
-        "docs/sync",
-        "docs/patroni",
-        "docs/testing",
-        "docs/deploying",
-        "docs/operations",
-        "docs/upgrading",
-        "docs/scaling",
-        "docs/kubernetes",
-        "docs/security",
-        "docs/observability",
-        "docs/logging",
-        "docs/tracing",
-        "docs/networks",
+    "Guide": [
+        "docs/guide/tutorial",
+        "docs/guide/data",
+        "docs/guide/transactions",
+        "docs/guide/locks",
+        "docs/guide/jobs",
+        "docs/guide/events",
+        "docs/guide/aiohttp",
+        "docs/guide/fastapi",
+        "docs/guide/django",
+        "docs/guide/redis",
+        "docs/guide/testing",
+        "docs/guide/production",
+        "docs/guide/deploying",
+    ],
+    "Operations": [
+        "docs/operations/running",
+        "docs/operations/recovery",
+        "docs/operations/monitoring",
+        "docs/operations/security",
+        "docs/operations/scaling",
+        "docs/operations/upgrading",
+    ],
+    "Advanced": [
+        "docs/advanced/own-objects",
+        "docs/advanced/state-machines",
+        "docs/advanced/changing-types",
+        "docs/advanced/changing-code",
+        "docs/advanced/groups",
+        "docs/advanced/serve",
+        "docs/advanced/patroni",
+        "docs/advanced/raw",
     ],
     "Reference": [
-        "docs/other-ways",
-        "docs/errors",
-        "docs/platforms",
-        "docs/raw",
+        "docs/reference/glossary",
         "docs/reference/settings",
-        "docs/reference/metrics",
-        "docs/reference/admin",
-        "docs/reference/node",
         "docs/reference/objects",
-        "docs/reference/ways",
+        "docs/reference/transactions",
         "docs/reference/coordination",
-        "docs/reference/sync",
+        "docs/reference/workers",
+        "docs/reference/ways",
+        "docs/reference/web",
         "docs/reference/testing",
-        "docs/reference/integrations",
         "docs/reference/errors",
-        "docs/reference/raw",
-        "docs/reference/json",
-        "docs/reference/core",
-    ],
-    "Explanation": [
-        "docs/consistency",
-        "docs/reliability",
+        "docs/reference/guarantees",
+        "docs/reference/cli",
+        "docs/reference/metrics",
+        "docs/reference/node",
+        "docs/reference/platforms",
+        "docs/reference/comparison",
         "docs/performance",
-        "docs/internals",
-        "docs/verification",
-        "docs/comparison",
+        "examples/README",
+        "CHANGELOG",
     ],
-    "The project": ["CONTRIBUTING", "docs/releasing", "CHANGELOG", "SECURITY"],
+    "Contributing": [
+        "CONTRIBUTING",
+        "docs/internals",
+        "docs/contributing/verification",
+        "docs/contributing/releasing",
+        "docs/contributing/core",
+        "SECURITY",
+    ],
 }
 
 # Indented blocks and fences without a language are terminal output.
 highlight_language = "text"
-myst_heading_anchors = 3
+myst_heading_anchors = 4
 default_role = "py:obj"
 # Names such as `Node` also exist in aioraft.sync. For an ambiguous name Sphinx takes the first match, which is correct.
 suppress_warnings = ["ref.python"]

@@ -11,7 +11,7 @@ import time
 from disks import compile_shim
 
 DRIFT = 0.002
-"""The fraction that a clock may gain or lose: the most that locks tolerate (docs/coordination.md)."""
+"""The fraction that a clock may gain or lose: the most that locks tolerate (docs/reference/coordination.md)."""
 VARIABLE = "AIORAFT_TEST_CLOCKS"
 
 

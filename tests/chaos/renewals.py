@@ -1,4 +1,4 @@
-"""Renews the certificates and their CA under load, in the steps that docs/security.md describes."""
+"""Renews the certificates and their CA under load, in the steps that docs/operations/security.md describes."""
 
 from __future__ import annotations
 

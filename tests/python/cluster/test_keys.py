@@ -96,8 +96,8 @@ async def test_keys_survive_a_crash_and_log_compaction(tmp_path: pathlib.Path) -
 @pytest.mark.asyncio
 @pytest.mark.real_time
 async def test_a_repeated_http_request_creates_one_order() -> None:
-    """The program in docs/other-ways.md."""
-    (program,) = blocks("docs/other-ways.md", "python")
+    """The program in docs/reference/ways.md."""
+    (program,) = blocks("docs/reference/ways.md", "python")
     names: dict[str, Any] = {}
     exec(program, names)
     async with Cluster(3, Adder) as cluster:

@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from documents import ROOT, blocks
+from documents import ROOT, blocks, text_of
 from machines import Adder
 from processes import HERE
 
@@ -57,7 +57,7 @@ async def test_a_fatal_error_is_logged_once_with_its_cause(caplog: pytest.LogCap
     assert isinstance(said[0].exc_info[1], OSError)
 
 
-TERMINAL, JSON = blocks("docs/logging.md", "python")
+TERMINAL, JSON = blocks("docs/operations/monitoring.md#logging", "python")
 
 
 def run_documented(program: str) -> list[str]:
@@ -98,7 +98,7 @@ def test_the_documented_configuration_for_json() -> None:
 
 
 def test_every_logger_is_documented() -> None:
-    text = (ROOT / "docs" / "logging.md").read_text()
+    text = text_of("docs/operations/monitoring.md#logging")
     subjects = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
     rows = set(re.findall(r"`(aioraft\.\w+)`", subjects))
     rust = {
@@ -117,9 +117,7 @@ def test_every_logger_is_documented() -> None:
 
 
 def test_log_messages_that_the_document_quotes_exist_in_the_source() -> None:
-    section = (
-        (ROOT / "docs" / "logging.md").read_text().partition("## What happened last night\n")[2].partition("\n## ")[0]
-    )
+    section = text_of("docs/operations/monitoring.md#what-happened-last-night")
     sources = "".join(path.read_text() for path in [*(ROOT / "src").rglob("*.rs"), *(ROOT / "python").rglob("*.py")])
     rows = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
     parts = [part for row in rows for part in re.findall("`(.+?)`", row)]

@@ -114,7 +114,7 @@ async def test_huge_and_infinite_timeouts_are_accepted(name: str, long: float) -
 
 
 async def test_the_documented_function_passes_a_timeout_on() -> None:
-    (program,) = blocks("docs/errors.md", "python")
+    (program,) = blocks("docs/reference/errors.md", "python")
     names: dict[str, Any] = {}
     exec(program, names)
     async with Cluster(1, Adder) as cluster:

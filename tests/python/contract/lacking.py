@@ -4,13 +4,13 @@ import builtins
 import datetime
 import fnmatch
 import inspect
-import pathlib
 import re
 from typing import NamedTuple
 
 import aioraft
+from documents import text_of
 
-PAGE = pathlib.Path(__file__).parents[3] / "docs/reference/ways.md"
+TABLE = text_of("docs/reference/ways.md#what-each-way-lacks")
 
 
 class Lack(NamedTuple):
@@ -20,7 +20,7 @@ class Lack(NamedTuple):
 
 
 def read_table():
-    _head, *rows = (line.split("|")[1:4] for line in PAGE.read_text().splitlines() if line.startswith("| "))
+    _head, *rows = (line.split("|")[1:4] for line in TABLE.splitlines() if line.startswith("| "))
     errors = vars(builtins) | vars(aioraft)
     return [
         Lack(way.strip(), pattern, errors[error.strip("` ")])

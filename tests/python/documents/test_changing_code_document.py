@@ -1,4 +1,4 @@
-"""docs/changing-code.md: its programs do what it says."""
+"""docs/advanced/changing-code.md: its programs do what it says."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ import pytest
 import aioraft
 from documents import blocks
 
-BANK, LINES, SCORE = blocks("docs/changing-code.md", "python")
+BANK, SCORE, _, LINES = blocks("docs/advanced/changing-code.md", "python")
 
 
 def run(program: str) -> dict[str, Any]:
     shown: dict[str, Any] = {"__name__": __name__}
-    exec(compile(program, "docs/changing-code.md", "exec", dont_inherit=True), shown)
+    exec(compile(program, "docs/advanced/changing-code.md", "exec", dont_inherit=True), shown)
     return shown
 
 
 def test_a_refused_deposit_stays_refused(capsys: pytest.CaptureFixture[str]) -> None:
     run(BANK)
-    assert capsys.readouterr().out == blocks("docs/changing-code.md", "text")[0]
+    assert capsys.readouterr().out == blocks("docs/advanced/changing-code.md", "text")[0]
 
 
 def test_the_checksum_is_that_of_a_restored_state() -> None:

@@ -1,4 +1,4 @@
-"""docs/changing-types.md: each of its builds reads what the former one has stored."""
+"""docs/advanced/changing-types.md: each of its builds reads what the former one has stored."""
 
 from __future__ import annotations
 
@@ -16,13 +16,14 @@ from records import record
 
 pytestmark = pytest.mark.asyncio
 
-PROGRAMS = blocks("docs/changing-types.md", "python")
-FIRST, ADDED, DECLARED, REMOVED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED, VISITS = PROGRAMS
+PROGRAMS = blocks("docs/advanced/changing-types.md", "python")
+FIRST, ADDED, DECLARED, REMOVED, RENAMED, RETYPED, WITH_ID, CENTS, RETIRED = PROGRAMS
+(VISITS,) = blocks("docs/advanced/changing-code.md#rename-a-field-of-an-object", "python")
 
 
 def declared(program: str, name: str) -> Any:
     shown: dict[str, Any] = {"__name__": __name__}
-    exec(compile(program, "docs/changing-types.md", "exec", dont_inherit=True), shown)
+    exec(compile(program, "docs/advanced/changing-types.md", "exec", dont_inherit=True), shown)
     return shown[name]
 
 

@@ -1,4 +1,4 @@
-"""docs/clients.md: its program does what it says."""
+"""docs/reference/workers.md#clients: its program does what it says."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from aioraft.testing import TEST_CONFIG
 from documents import blocks
 from processes import reserved_addresses
 
-(PROGRAM,) = blocks("docs/clients.md", "python")
+(PROGRAM,) = blocks("docs/reference/workers.md#clients", "python")
 
 
 @pytest.mark.asyncio
 async def test_a_client_of_the_shop(capsys: pytest.CaptureFixture[str]) -> None:
     shown: dict[str, Any] = {"__name__": __name__}
-    exec(compile(PROGRAM, "docs/clients.md", "exec", dont_inherit=True), shown)
+    exec(compile(PROGRAM, "docs/reference/workers.md#clients", "exec", dont_inherit=True), shown)
     async with contextlib.AsyncExitStack() as nodes:
         members = nodes.enter_context(reserved_addresses(3))
         for number in members:

@@ -1,4 +1,4 @@
-"""docs/coordination.md: its program does what it says."""
+"""docs/guide/locks.md: its program does what it says."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from documents import blocks
 from machines import Adder
 from waiting import until
 
-DOCUMENT = "docs/coordination.md"
-(PROGRAM,) = blocks("docs/coordination.md", "python")
+DOCUMENT = "docs/guide/locks.md"
+(PROGRAM,) = blocks("docs/guide/locks.md", "python")
 
 
 @pytest.mark.asyncio

@@ -6,6 +6,7 @@ A block that nothing runs or checks fails `test_every_block_is_run_or_checked`.
 from __future__ import annotations
 
 import functools
+import itertools
 import os
 import pathlib
 import re
@@ -20,7 +21,7 @@ from markdown_it import MarkdownIt
 
 import aioraft
 from aioraft import _cli
-from documents import DOCUMENTS, ROOT, blocks, check_programs, files
+from documents import DOCUMENTS, ROOT, blocks, check_programs, files, sections, text_of
 
 
 def run_elsewhere() -> set[tuple[str, str]]:
@@ -28,8 +29,8 @@ def run_elsewhere() -> set[tuple[str, str]]:
     found = set()
     for path in pathlib.Path(__file__).parents[1].rglob("test_*.py"):
         text = path.read_text()
-        names = dict(re.findall(r'^(\w+) = ("[\w/.-]+\.md")$', text, re.MULTILINE))
-        for given, language in re.findall(r'\b(?:blocks|commands)\(("?[\w/.-]+"?)(?:, "(\w+)")?\)', text):
+        names = dict(re.findall(r'^(\w+) = ("[\w/.-]+\.md[#\w-]*")$', text, re.MULTILINE))
+        for given, language in re.findall(r'\b(?:blocks|commands)\(("?[\w/.#-]+"?)(?:, "(\w+)")?\)', text):
             found.add((names.get(given, given).strip('"'), language or "sh"))
     return found
 
@@ -107,8 +108,9 @@ def shown(document: str) -> list[tuple[str, str]]:
 
 @pytest.mark.parametrize("document", DOCUMENTS)
 def test_every_block_is_run_or_checked(document: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    run = {block for it in RUN_ELSEWHERE if it[0].partition("#")[0] == document for block in blocks(*it)}
     for language, block in shown(document):
-        if (document, language) in RUN_ELSEWHERE or language in OUTPUT_LANGUAGES or language == "{eval-rst}":
+        if block in run or language in OUTPUT_LANGUAGES or language == "{eval-rst}":
             continue
         if files(document) and block in (*files(document).values(), *blocks(document, "console")):
             continue  # test_lessons.py runs it
@@ -144,7 +146,7 @@ def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None
         assert not programs.keys() & files(document).keys(), document
         programs |= files(document)
     for document, language in RUN_ELSEWHERE:
-        if language == "python" and document != "docs/kubernetes.md":
+        if language == "python":
             name = re.sub(r"\W", "_", document)
             programs |= {f"{name}_{place}.py": block for place, block in enumerate(blocks(document, language))}
     check_programs(programs, tmp_path)
@@ -193,17 +195,34 @@ def test_every_example_is_listed() -> None:
     assert programs == set(re.findall(r"\]\(([\w/]+\.py)\)", text))
 
 
-def anchors_of(page: pathlib.Path) -> list[str]:
-    headings = re.findall(r"^#+ (.*)", page.read_text(), re.MULTILINE)
-    return [re.sub(r"[^\w -]", "", it.lower()).replace(" ", "-") for it in headings]
-
-
 def test_links_lead_to_files_and_headings() -> None:
     broken = []
     for page in map(ROOT.joinpath, DOCUMENTS):
         prose = re.sub(r"(`+).+?\1", "", page.read_text(), flags=re.DOTALL)  # `Queue[str](...)` is no link
         for link, anchor in re.findall(r"\]\(([^)#:]*)(?:#([^)]*))?\)", prose):
             target = page.parent / link if link else page
-            if not target.exists() or (anchor and anchor not in anchors_of(target)):
+            if not target.exists() or (anchor and anchor not in sections(target.resolve())):
                 broken.append(f"{page.name}: {link}#{anchor}")
     assert not broken, broken
+
+
+def test_the_pages_that_code_and_messages_name_exist() -> None:
+    folders = (".ci", ".github", "benches", "docs", "examples", "python", "src", "stubs", "tests")
+    paths = [*ROOT.iterdir(), *(path for folder in folders for path in (ROOT / folder).rglob("*"))]
+    named = {
+        (page, anchor): path
+        for path in paths
+        if path.is_file() and path.suffix not in (".pyc", ".so", ".pyd")
+        for page, anchor in re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", path.read_text(encoding="latin-1"))
+    }
+    assert named
+    for (page, anchor), path in named.items():
+        assert (ROOT / page).exists(), path
+        assert not anchor or anchor in sections(ROOT / page), path
+
+
+def test_each_page_of_the_guide_leads_to_the_next_in_the_readme() -> None:
+    order = re.findall(r"docs/guide/([\w.]+)", text_of("README.md#documentation"))
+    assert sorted(order) == sorted(it.name for it in (ROOT / "docs/guide").iterdir())
+    for page, following in itertools.pairwise(order):
+        assert f"]({following})" in text_of(f"docs/guide/{page}").splitlines()[-1]

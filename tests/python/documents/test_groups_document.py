@@ -1,31 +1,13 @@
-"""docs/groups.md: its program prints what the page says, and the names in its tables exist."""
+"""docs/advanced/groups.md: the names in its tables exist."""
 
 from __future__ import annotations
 
-import asyncio
-import pathlib
 import re
-import subprocess
-import sys
-
-import pytest
 
 import aioraft
-from documents import ROOT, blocks
-from processes import DEADLINE_S
+from documents import text_of
 
-(PROGRAM,) = blocks("docs/groups.md", "python")
-TEXT = (ROOT / "docs/groups.md").read_text(encoding="utf-8")
-
-
-@pytest.mark.asyncio
-async def test_the_program(tmp_path: pathlib.Path) -> None:
-    (said,) = re.findall(r"program prints `([^`]+)`", TEXT)
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", PROGRAM, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE
-    )
-    output, errors = await asyncio.wait_for(process.communicate(), DEADLINE_S)
-    assert (process.returncode, output.decode()) == (0, f"{said}\n"), errors.decode()
+TEXT = text_of("docs/advanced/groups.md")
 
 
 def test_the_methods_in_the_tables_exist() -> None:

@@ -11,7 +11,6 @@ import pathlib
 import re
 import runpy
 import socket
-import textwrap
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
@@ -21,7 +20,7 @@ import pytest_asyncio
 from aiohttp import ClientConnectorError
 
 from disks import can_build_shim
-from documents import ROOT, blocks
+from documents import ROOT
 from pods import Pod, Pods, make_session, manifests, stateful_set
 from processes import CROWDED, DEADLINE_S, make_random
 
@@ -97,12 +96,6 @@ def test_the_manifests_fit_each_other() -> None:
     assert [port["port"] for port in to_pods["ports"]] == [ports["raft"]]
     assert to_pods["from"] == [{"podSelector": {"matchLabels": spec["selector"]["matchLabels"]}}]
     assert [port["port"] for port in to_all["ports"]] == [ports["http"]]
-
-
-def test_the_documents_snippet_is_part_of_the_program() -> None:
-    (shown,) = blocks("docs/kubernetes.md", "python")
-    program = (ROOT / "examples/kubernetes/app.py").read_text()
-    assert textwrap.indent(shown, "    ").replace("aioraft.Node", "return aioraft.Node") in program
 
 
 def test_the_admin_address_defaults_to_loopback() -> None:

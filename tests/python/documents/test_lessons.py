@@ -21,7 +21,7 @@ from documents import DOCUMENTS, blocks, files
 from processes import DEADLINE_S, FAULT, reserved_addresses
 
 LESSONS = [document for document in DOCUMENTS if files(document)]
-SLOW = ("docs/fastapi.md", "docs/django.md", "docs/developing.md", "docs/testing.md", "docs/operations.md")
+SLOW = ("docs/guide/fastapi.md", "docs/guide/django.md", "docs/guide/testing.md", "docs/operations/recovery.md")
 """These start many interpreters. test_workers_document.py and test_world_web.py have cheaper tests of the same."""
 
 PORT = re.compile(r"\b(?:740|800|808|940)\d\b")
@@ -40,7 +40,7 @@ def test_every_file_is_run_or_imported(document: str) -> None:
         assert re.search(rf" {module}(\.py|:)", typed) or re.search(f'from {module} import|"{module}:', code), name
 
 
-@pytest.mark.mostly_slow("README.md", "docs/objects.md")
+@pytest.mark.mostly_slow("README.md", "docs/guide/data.md")
 @pytest.mark.skipif(not (shutil.which("curl") and shutil.which("bash")), reason="the pages use a shell and curl")
 @pytest.mark.parametrize(
     "document", [pytest.param(it, marks=[pytest.mark.nightly] if it in SLOW else []) for it in LESSONS]

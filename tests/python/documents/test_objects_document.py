@@ -1,4 +1,4 @@
-"""docs/objects.md and docs/own-objects.md: the functions that they show do what they say."""
+"""docs/reference/objects.md and docs/advanced/own-objects.md: the functions that they show do what they say."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from aioraft.testing.plugin import RaftCluster
 from beside import beside
 from documents import blocks, files
 
-WAITING, MODELS = blocks("docs/objects.md", "python")
-(EXCEPTIONS,) = blocks("docs/own-objects.md", "python")
-ACCOUNTS = files("docs/own-objects.md")["accounts.py"]
+MODELS, WAITING = blocks("docs/reference/objects.md", "python")
+(EXCEPTIONS,) = blocks("docs/advanced/own-objects.md", "python")
+ACCOUNTS = files("docs/advanced/own-objects.md")["accounts.py"]
 
 
 def run(program: str) -> dict[str, Any]:
     shown: dict[str, Any] = {"__name__": __name__}
-    exec(compile(program, "docs/objects.md", "exec", dont_inherit=True), shown)
+    exec(compile(program, "docs/reference/objects.md", "exec", dont_inherit=True), shown)
     return shown
 
 

@@ -1,4 +1,4 @@
-"""docs/observability.md: its programs do what the page says, and the names in its tables exist."""
+"""docs/operations/monitoring.md: its programs do what the page says, and the names in its tables exist."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ import pytest
 import yaml
 
 from aioraft.testing import Cluster
-from documents import ROOT, blocks
+from documents import ROOT, blocks, text_of
 from machines import Adder
 from processes import reserved_addresses
 from test_prometheus import check_query, series
 
-DOCUMENT = "docs/observability.md"
-WATCH, SHOW = blocks(DOCUMENT, "python")
+DOCUMENT = "docs/operations/monitoring.md"
+WATCH, SHOW, _, _ = blocks(DOCUMENT, "python")  # test_logging.py runs the others
 
 
 def run(program: str) -> dict[str, Any]:
@@ -75,11 +75,10 @@ def test_every_alert_uses_series_that_exist() -> None:
 
 @pytest.mark.asyncio
 async def test_every_series_and_every_limit_has_its_row() -> None:
-    text = (ROOT / DOCUMENT).read_text()
-    table = text.partition("## What each figure means")[2].partition("## Limits")[0]
+    table = text_of(f"{DOCUMENT}#what-each-figure-means")
     documented = {name.partition("{")[0] for name in re.findall(r"`(aioraft_\w+(?:\{[\w,]+\})?)`", table)}
     known = {name for name in series() if not name.endswith(("_count", "_sum"))}
     assert documented == {name.removesuffix("_bucket") for name in known}
-    rows = "".join(re.findall(r"^\| (`.*?) \|", text.partition("## Limits")[2], re.MULTILINE))
+    rows = "".join(re.findall(r"^\| (`.*?) \|", text_of("docs/reference/guarantees.md#limits"), re.MULTILINE))
     async with Cluster(1, Adder) as cluster:
         assert set(re.findall(r"`(\w+)`", rows)) == set(cluster.nodes[0].metrics().limits)

@@ -1,4 +1,4 @@
-"""docs/operations.md, followed as an operator would: every command on the page is run."""
+"""Running and recovering a cluster, as an operator would: the commands of these pages are run."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from collections.abc import Iterator
 import pytest
 
 from aioraft import _core
+from documents import ROOT, text_of
 from processes import reserved_addresses
-from test_cli import OPERATIONS
 
-ROOT = OPERATIONS.parent.parent
+PAGES = ("docs/operations/running.md", "docs/operations/recovery.md", "docs/advanced/changing-code.md")
+TEXT = "\n".join(map(text_of, PAGES))
 DEADLINE = 60.0
 
 
@@ -120,9 +121,9 @@ def walk(tmp_path: pathlib.Path) -> Iterator[Walk]:
             node.communicate()
 
 
-def chapters(title: str, page: str = OPERATIONS.name) -> list[list[str]]:
+def chapters(title: str) -> list[list[str]]:
     """Return the commands below a heading, block by block."""
-    _, _, section = f"\n{OPERATIONS.with_name(page).read_text()}".partition(f"\n{title}\n")
+    _, _, section = f"\n{TEXT}".partition(f"\n{title}\n")
     section = re.split(r"^#{2,3} ", section, flags=re.MULTILINE)[0]
     blocks = re.findall(r"(?:^    .+\n)+", section, re.MULTILINE)
     return [[line.strip() for line in block.splitlines()] for block in blocks]
@@ -137,7 +138,7 @@ def for_node(number: int, chapter: list[str]) -> list[str]:
 @pytest.fixture
 def three(walk: Walk) -> Walk:
     """Start the three nodes that the page begins with."""
-    variables, start = chapters("# Operations")
+    variables, start = chapters("# Running a cluster")
     walk.run_all(variables + start)
     return walk
 
@@ -192,8 +193,8 @@ def test_all_nodes_pass_over_a_command_that_stops_them(walk: Walk) -> None:
 
 
 def test_the_crontab_line_makes_a_backup(walk: Walk) -> None:
-    (line,) = re.findall(r"^(?:\S+ ){5}(aioraft backup .*)$", OPERATIONS.read_text(), re.MULTILINE)
-    _, (start, *_) = chapters("# Operations")
+    (line,) = re.findall(r"^(?:\S+ ){5}(aioraft backup .*)$", TEXT, re.MULTILINE)
+    _, (start, *_) = chapters("# Running a cluster")
     alone = start.removesuffix(" 2=127.0.0.1:7402 3=127.0.0.1:7403")
     assert alone != start
     walk.run_all([alone])
@@ -211,7 +212,7 @@ def test_the_crontab_line_makes_a_backup(walk: Walk) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_a_rolling_upgrade_and_a_rollback(three: Walk) -> None:
-    ((_variables, backup, *upgrade),) = chapters("## A state machine", "deploying.md")
+    ((_variables, backup, *upgrade),) = chapters("## A state machine")
     back = [line.replace("upgraded", "operated") for line in upgrade]
     assert back != upgrade
     three.run_all([backup])

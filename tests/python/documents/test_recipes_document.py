@@ -1,4 +1,4 @@
-"""docs/recipes.md: its programs work, also if the node that does the job is killed; the names in its tables exist."""
+"""The recipes for a job that runs once work, also if its node is killed; the calls in the tables for porting exist."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ import pytest
 
 import aioraft
 from aioraft.coordination import Grant
-from aioraft.objects import Dict, List, Queue, Topic
+from aioraft.objects import Dict, List, Queue, Set, Topic
 from aioraft.testing.plugin import RaftCluster
 from beside import beside
-from documents import ROOT, blocks
+from documents import ROOT, blocks, text_of
 from machines import Adder
 from processes import HERE, Processes, three_of_kind
 
-(_,) = blocks("docs/recipes.md", "python")  # recipes_node.py runs it
+# recipes_node.py runs it.
+(_,) = blocks("docs/reference/coordination.md#a-job-that-runs-once-in-the-cluster", "python")
 SCHEDULER = (ROOT / "examples/scheduler.py").read_text(encoding="utf-8")
 
 
@@ -72,13 +73,13 @@ async def test_apscheduler_runs_on_one_node_and_fails_over_to_another(raft_clust
 
 def test_the_calls_in_the_tables_are_valid() -> None:
     """The calls in the tables' aioraft column are valid as written."""
-    text = (ROOT / "docs/recipes.md").read_text(encoding="utf-8")
+    text = text_of("docs/reference/comparison.md") + text_of("docs/guide/redis.md")
     cells = re.findall(r"^\| .+? \| (.*?) ?\| .*\|$", text[text.index("## From ") :], re.MULTILINE)
     expressions = [expression for cell in cells for expression in re.findall(r"`([^`]+)`", cell)]
     assert len(expressions) > 30
     names = {**vars(aioraft), **vars(aioraft.objects), "aioraft": aioraft}
     names |= {"function": print, "members": {1: "127.0.0.1:7401"}, "objects": {"prices": Dict[float]()}}
-    objects = {"prices": Dict, "hits": Dict, "recent": List, "jobs": Queue, "news": Topic}
+    objects = {"prices": Dict, "hits": Dict, "recent": List, "banned": Set, "jobs": Queue, "news": Topic}
     for name, kind in {"node": aioraft.Node, "grant": Grant, **objects}.items():
         names[name] = create_autospec(kind, instance=True)
     for expression in expressions:

@@ -1,4 +1,4 @@
-"""docs/reliability.md: the tests that show the effect of each fault.
+"""docs/reference/guarantees.md#faults-and-their-effects: the tests that show the effect of each fault.
 
 To find a test, run `grep -rn NAME src tests` with the last part of its name. A name with `::` is a Rust test. A name
 after `node:` or `core:` is a program in `tests/python/support`, which a test runs. A final `*` stands for all tests
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 
-from documents import ROOT
+from documents import ROOT, text_of
 
 TESTS: dict[str, tuple[str, ...]] = {
     "the volume runs short of space": (
@@ -335,7 +335,7 @@ DESCRIBED_ELSEWHERE: dict[str, tuple[str, ...]] = {
 
 
 def test_each_fault_on_the_page_has_tests() -> None:
-    text = (ROOT / "docs/reliability.md").read_text(encoding="utf-8")
+    text = text_of("docs/reference/guarantees.md#faults-and-their-effects")
     faults = set(re.findall(r"^\| (.+?) \| ", text, re.MULTILINE)) - {"fault"}
     assert faults == set(TESTS)
     assert not [fault for fault, names in TESTS.items() if all("::" in name for name in names)], "only Rust tests"

@@ -1,4 +1,4 @@
-"""docs/scaling.md: its node has valid arguments."""
+"""docs/operations/scaling.md: its node has valid arguments."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from documents import blocks
 
 
 def test_the_node_can_be_made(monkeypatch: pytest.MonkeyPatch) -> None:
-    (block,) = blocks("docs/scaling.md", "ini")
+    (block,) = blocks("docs/operations/scaling.md", "ini")
     for line in block.splitlines():
         monkeypatch.setenv(*line.split("="))
     settings = read_environment({}).node or {}

@@ -1,4 +1,4 @@
-"""docs/serve.md: its commands and its program work, and three nodes run with its configuration file."""
+"""docs/advanced/serve.md: its commands and its program work, and three nodes run with its configuration file."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from certificates import Authority
 from documents import blocks, commands
 from served import QUICK, Served, serving, three_served
 
-DOCUMENT = "docs/serve.md"
+DOCUMENT = "docs/advanced/serve.md"
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""docs/sharing.md and examples/feeds.py do what they say."""
+"""docs/reference/coordination.md#sharing-work-between-processes and examples/feeds.py do what they say."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from machines import Adder
 from processes import DEADLINE_S
 from waiting import until
 
-DOCUMENT = "docs/sharing.md"
+DOCUMENT = "docs/reference/coordination.md#sharing-work-between-processes"
 SHARDS, PRESENCE = blocks(DOCUMENT, "python")
 
 

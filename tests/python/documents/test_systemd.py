@@ -54,7 +54,7 @@ def test_the_stop_timeout_allows_a_clean_shutdown() -> None:
 
 
 def test_the_document_installs_what_the_unit_needs(tmp_path: pathlib.Path) -> None:
-    [block] = blocks("docs/serve.md", "console")
+    [block] = blocks("docs/advanced/serve.md", "console")
     commands = block.splitlines()
     installing = [command for command in commands if command.startswith("install ")]
     (tmp_path / "etc/systemd/system").mkdir(parents=True)

@@ -1,4 +1,4 @@
-"""docs/transactions.md and its examples do what they say."""
+"""docs/reference/transactions.md and its examples do what they say."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from aioraft.objects import Dict, Objects
 from aioraft.testing.plugin import RaftCluster
 from documents import ROOT, blocks
 
-DOCUMENT = "docs/transactions.md"
+DOCUMENT = "docs/reference/transactions.md"
 FUNCTIONS = blocks(DOCUMENT, "python")
 
 

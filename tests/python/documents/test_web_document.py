@@ -1,4 +1,4 @@
-"""docs/reference/admin.md: its commands work, and the event fields and error statuses are the real ones."""
+"""docs/reference/web.md#the-admin-application: its commands work, and the event fields and error statuses are the real ones."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def test_the_commands() -> None:
         ]
         url, *_ = [await stack.enter_async_context(served_by_aiohttp(node, token=TOKEN)) for node in nodes]
         await nodes[0].ready()
-        for command in commands("docs/reference/admin.md"):
+        for command in commands("docs/reference/web.md#the-admin-application"):
             here = command.replace("http://127.0.0.1:8081/raft/", url).replace("127.0.0.1:7404", fourth)
             process = await asyncio.create_subprocess_shell(
                 here.replace("curl", "curl --silent --show-error --fail-with-body", 1),
@@ -52,7 +52,7 @@ async def test_the_commands() -> None:
 
 
 def test_the_statuses_of_errors() -> None:
-    text = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
+    text = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
     named = re.findall(r"^\| `(\w+)` \| (\d+) \|", text, re.MULTILINE)
     assert len(named) > len(STATUSES)
     for name, status in named:
@@ -69,7 +69,9 @@ def fields(example: Any) -> Any:
 
 @pytest.mark.asyncio
 async def test_the_schema_of_the_events() -> None:
-    (event,) = (block for block in blocks("docs/reference/admin.md", "text") if '"samples"' in block)
+    (event,) = (
+        block for block in blocks("docs/reference/web.md#the-admin-application", "text") if '"samples"' in block
+    )
     shown = json.loads(re.sub(r"//.*", "", event))
     async with alone() as node, node.lock("backup"):
         events = Recorder.of(node).events()

@@ -1,4 +1,4 @@
-"""docs/workers.md and examples/fastapi_flags.py: the same code under several web servers, and on three machines."""
+"""The same code under several web servers, and on three machines as docs/guide/production.md sets them up."""
 
 from __future__ import annotations
 
@@ -24,7 +24,26 @@ pytestmark = pytest.mark.asyncio
 
 LOGGING = "import logging\nlogging.basicConfig(level='INFO')\n"
 FLAGS = (ROOT / "examples/fastapi_flags.py").read_text()
-(FLASK,) = blocks("docs/workers.md", "python")
+FLASK = """
+import flask
+
+import aioraft.flask
+import aioraft.sync
+from aioraft.objects import Counter
+
+OBJECTS = {"hits": Counter()}
+node = aioraft.sync.Node.from_env(objects=OBJECTS)
+hits = node.object(Counter, "hits")
+
+app = flask.Flask(__name__)
+aioraft.flask.answer_errors(app)
+
+
+@app.post("/")
+def hit() -> str:
+    return str(hits.add())
+"""
+VARIABLES, UNIT = blocks("docs/guide/production.md", "ini")
 UVICORN = "uvicorn app:app --port {port}"
 GUNICORN = "gunicorn app:app -b 127.0.0.1:{port}"
 
@@ -135,23 +154,23 @@ async def test_flags_with_four_workers(command: str, tmp_path: pathlib.Path) -> 
 
 @contextlib.contextmanager
 def three_machines(folder: pathlib.Path, code: str, command: str) -> Iterator[list[Server]]:
-    (text,) = blocks("docs/workers.md", "ini")
     authority = Authority(folder)
     with reserved_addresses(3) as addresses, contextlib.ExitStack() as stack:
         servers = []
         for number, address in addresses.items():
             tls = authority.tls(f"app-{number}")
-            own = {"NODE_NAME": f"app-{number}", "NODE_SEEDS": ",".join(addresses.values()), "NODE_DATA_DIR": "data"}
-            own |= {"NODE_ADVERTISE": address, "CONFIG_CLOSE_TIMEOUT": "0.5"}
-            own |= {"TLS_CERT": str(tls.cert), "TLS_KEY": str(tls.key), "TLS_CA": str(tls.ca)}
-            variables = dict(it.split("=") for it in text.split()) | {f"AIORAFT_SERVE_{it}": own[it] for it in own}
+            own = {"NAME": f"app-{number}", "SEEDS": ",".join(addresses.values()), "DATA_DIR": "data"}
+            own |= {"ADVERTISE": address, "LISTEN": address, "CLOSE_TIMEOUT": "0.5"}
+            own |= {"NODE_CERT": str(tls.cert), "NODE_KEY": str(tls.key), "NODE_CA": str(tls.ca)}
+            variables = dict(it.split("=") for it in VARIABLES.split()) | {f"AIORAFT_{it}": own[it] for it in own}
             servers.append(stack.enter_context(serving(folder / str(number), code, command, **variables)))
         yield servers
 
 
 @pytest.mark.slow
 async def test_flags_on_three_machines(tmp_path: pathlib.Path) -> None:
-    with three_machines(tmp_path, FLAGS, UVICORN) as (first, second, third):
+    (options,) = re.findall(r"--workers 2 (.*)", UNIT)
+    with three_machines(tmp_path, FLAGS, f"{UVICORN} {options}") as (first, second, third):
         await first.call("PUT", "/flags/new?on=true")
         assert [await it.call("GET", "/flags/new") for it in (second, third)] == ["true", "true"]
         first.process.terminate()

@@ -325,9 +325,9 @@ async def test_fields_are_checked() -> None:
 async def test_the_documented_commands_make_certificates_that_work(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for command in commands("docs/security.md"):
+    for command in commands("docs/guide/production.md"):
         await asyncio.to_thread(subprocess.run, command, shell=True, cwd=tmp_path, capture_output=True, check=True)
-    (program,) = blocks("docs/security.md", "python")
+    (program,) = blocks("docs/operations/security.md", "python")
     monkeypatch.chdir(tmp_path)
     shown: dict[str, Any] = {}
     exec(program, shown)

@@ -124,8 +124,8 @@ def test_a_node_without_members_refuses_to_become_the_only_voter() -> None:
 def test_the_loop_of_the_documentation_leaves_a_joint_configuration_once() -> None:
     """The loop reports applied entries with `advance` and `advance_apply`. Only one leave entry must be appended."""
     shown: dict[str, Any] = {"__name__": __name__}
-    (program,) = blocks("docs/raw.md", "python")
-    exec(compile(program, "docs/raw.md", "exec", dont_inherit=True), shown)
+    (program,) = blocks("docs/advanced/raw.md", "python")
+    exec(compile(program, "docs/advanced/raw.md", "exec", dont_inherit=True), shown)
     node, storage = shown["node"], shown["storage"]
     change = raw.ConfChangeV2(transition=ConfChangeTransition.IMPLICIT, changes=[single(LEARN, 2)])
     shown["send"] = lambda messages: None

@@ -338,12 +338,13 @@ def test_a_failure_that_is_expected_needs_no_second_process(pytester: pytest.Pyt
     run(pytester, "    import aioraft.testing\n" + test).assert_outcomes(passed=1)
 
 
+SHOWN = blocks("docs/guide/testing.md", "python") + blocks("docs/reference/testing.md", "python")
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(  # test_lessons.py runs the blocks that name their files
-    "place", [at for at, it in enumerate(blocks("docs/testing.md", "python")) if not it.startswith("# ")]
-)
+@pytest.mark.parametrize("place", range(len(SHOWN)))
 def test_the_document_shows_tests_that_pass(pytester: pytest.Pytester, place: int) -> None:
-    shown = blocks("docs/testing.md", "python")[place].replace("seconds=600", "seconds=60")
+    shown = SHOWN[place].replace("seconds=600", "seconds=60")
     pytester.makepyfile(shown)
     pytester.runpytest_subprocess("--asyncio-mode=auto", "--raft-seed=5", *PLAIN).assert_outcomes(
         passed=shown.count("def test_")

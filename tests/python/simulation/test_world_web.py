@@ -106,7 +106,7 @@ def depot(tmp_path):
 @pytest.fixture
 def service(tmp_path, monkeypatch):
     """The tutorial's service, which the test has imported too."""
-    for name, text in files("docs/tutorial.md").items():
+    for name, text in files("docs/guide/tutorial.md").items():
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     with monkeypatch.context() as patch:  # its objects must not join the nodes of later tests

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import pathlib
 import re
 import subprocess
@@ -11,6 +12,24 @@ ROOT = pathlib.Path(__file__).parents[3]
 _PAGES = (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md"))
 DOCUMENTS = sorted(path.relative_to(ROOT).as_posix() for path in _PAGES)
 _FILE_NAME = re.compile(r"# (\w+\.py)\n")
+
+
+@functools.cache
+def sections(page: pathlib.Path) -> dict[str, str]:
+    """Return the text below each heading, with its subsections, by the heading's anchor."""
+    text = page.read_text(encoding="utf-8")
+    headings = [it for it in re.finditer(r"^```(?s:.*?)^```$|^(#+) (.*)", text, re.MULTILINE) if it[1]]
+    found: dict[str, str] = {}
+    for place, heading in enumerate(headings, 1):
+        end = next((it.start() for it in headings[place:] if len(it[1]) <= len(heading[1])), None)
+        found.setdefault(re.sub(r"[^\w -]", "", heading[2].lower()).replace(" ", "-"), text[heading.end() : end])
+    return found
+
+
+def text_of(document: str) -> str:
+    """A document is the path of a page. With `#anchor`, it is only that section."""
+    path, _, anchor = document.partition("#")
+    return sections(ROOT / path)[anchor] if anchor else (ROOT / path).read_text(encoding="utf-8")
 
 
 def blocks(document: str, language: str) -> list[str]:
@@ -24,8 +43,7 @@ def files(document: str) -> dict[str, str]:
 
 
 def _fenced(document: str, language: str) -> list[str]:
-    text = (ROOT / document).read_text(encoding="utf-8")
-    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.MULTILINE | re.DOTALL)
+    return re.findall(rf"^```{language}\n(.*?)^```$", text_of(document), re.MULTILINE | re.DOTALL)
 
 
 def commands(document: str) -> list[str]:

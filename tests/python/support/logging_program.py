@@ -1,4 +1,4 @@
-"""Completes the programs in docs/logging.md, which only configure logging: runs one node, and closes it."""
+"""Completes the programs in docs/operations/monitoring.md#logging, which only configure logging: runs one node, and closes it."""
 
 from __future__ import annotations
 

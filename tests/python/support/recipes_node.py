@@ -1,4 +1,4 @@
-"""A replica that runs the recipes of docs/recipes.md for writing a report once. Tests kill it while it writes."""
+"""A replica that runs the manual's recipes for writing a report once. Tests kill it while it writes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,8 @@ class Writer(Program):
 
     def _run_recipe(self, way: str, write: Callable[[str], Awaitable[None]]) -> Coroutine[Any, Any, None]:
         page: dict[str, Any] = {}
-        exec(compile(blocks("docs/recipes.md", "python")[0], "docs/recipes.md", "exec", dont_inherit=True), page)
+        (program,) = blocks("docs/reference/coordination.md#a-job-that-runs-once-in-the-cluster", "python")
+        exec(compile(program, "recipes", "exec", dont_inherit=True), page)
         page["write"] = write
         node = self._node
         ways: dict[str, Callable[[], Coroutine[Any, Any, None]]] = {

@@ -24,8 +24,9 @@ from aioraft._cli._cluster import _clients, _members
 from aioraft._cli._command import CommandError
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._disk import _data_dir
+from documents import text_of
 
-OPERATIONS = pathlib.Path(__file__).parents[3] / "docs" / "operations.md"
+PAGES = ("docs/operations/running.md", "docs/operations/recovery.md", "docs/reference/cli.md")
 
 
 def command(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -50,7 +51,7 @@ def test_the_aioraft_script_is_installed() -> None:
 
 
 def test_each_help_and_the_documentation_say_what_the_exit_statuses_mean() -> None:
-    documented = OPERATIONS.read_text()
+    documented = "".join(map(text_of, PAGES))
     helps = [help_of(), *(help_of(it.name) for it in _cli.commands())]
     for said in helps:
         for status in Status:
@@ -72,7 +73,7 @@ def test_a_command_is_found_without_loading_the_other_command_modules() -> None:
 
 
 def test_the_reference_has_all_types_of_the_json() -> None:
-    page = OPERATIONS.with_name("reference").joinpath("json.md").read_text()
+    page = text_of("docs/reference/cli.md#json")
     for module in (_clients, _data_dir, _members):
         for name, kind in vars(module).items():
             if is_typeddict(kind) and kind.__module__ == module.__name__:

@@ -287,6 +287,6 @@ async def test_export_names_objects_that_are_not_ready_made(
 
 
 def test_the_lines_in_the_documentation_are_read() -> None:
-    (text,) = blocks("docs/operations.md", "json")
+    (text,) = blocks("docs/reference/cli.md", "json")
     lines = [_Line(number, record) for number, record in records(text.encode())]
     assert [(line.kind, line.decoded["value"]) for line in lines] == [("Dict", 0.25), ("Map", b"hi")]

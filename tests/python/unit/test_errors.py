@@ -106,6 +106,6 @@ def test_the_drawing_at_the_top_of_the_module_is_the_hierarchy() -> None:
 
 
 def test_every_error_has_its_row_in_the_documentation() -> None:
-    rows = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs" / "errors.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs/reference/errors.md").read_text(), re.MULTILINE)
     bases = {"RaftError", "ProposalError"}
     assert sorted(rows) == sorted(one.__name__ for one in ERRORS if one.__name__ not in bases)

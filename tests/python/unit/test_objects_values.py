@@ -26,7 +26,7 @@ from replicas import alone, snapshot
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
 needs_validation_by_name = pytest.mark.skipif(
     tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11),
-    reason="a dict must use the alias, as docs/objects.md says",
+    reason="a dict must use the alias, as docs/reference/objects.md says",
 )
 
 
