@@ -1,6 +1,6 @@
 """A version of `operated.py` with a bug: a huge number, such as 1000000000000000, stops every node with a MemoryError.
 
-docs/operations.md gets the cluster running again.
+docs/operations/recovery.md gets the cluster running again.
 """
 
 from __future__ import annotations

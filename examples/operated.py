@@ -3,7 +3,8 @@
 python examples/operated.py 1 1=127.0.0.1:7401 2=127.0.0.1:7402 3=127.0.0.1:7403    # and 2 and 3, in other terminals
 python examples/operated.py 4 1=127.0.0.1:7401 4=127.0.0.1:7404                     # later: waits until it is added
 
-The examples in docs/operations.md use it. `upgraded.py` is a newer version of this program, for a rolling upgrade.
+The examples in docs/operations/running.md use it. `upgraded.py` is a newer version of this program, for a rolling
+upgrade.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The next version of `operated.py`, which multiplies as well: type `*3`.
 
-docs/deploying.md upgrades a running cluster to it.
+docs/advanced/changing-code.md upgrades a running cluster to it.
 """
 
 from __future__ import annotations

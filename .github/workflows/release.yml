@@ -1,5 +1,5 @@
 # Builds the wheels, the sdist and the manual. A pushed tag such as v1.2.3 publishes them; a manual run only builds and
-# tests. docs/releasing.md has the maintainer's steps.
+# tests. docs/contributing/releasing.md has the maintainer's steps.
 name: Release
 
 on:

@@ -1,4 +1,4 @@
-# Alerts for Prometheus (`rule_files`) and the default `Config`. docs/operations.md has the remedies.
+# Alerts for Prometheus (`rule_files`) and the default `Config`. docs/operations/running.md has the remedies.
 groups:
   - name: aioraft
     rules:
@@ -20,7 +20,7 @@ groups:
         annotations: {summary: "Its event loop is blocked, or apply does not return: the node votes, but answers no calls."}
       - alert: RaftStateDiffers
         expr: max by (cluster) (aioraft_state_differs) == 1
-        annotations: {summary: "Nodes that applied the same log have another state: docs/reliability.md says what to do."}
+        annotations: {summary: "Nodes that applied the same log have another state: docs/operations/recovery.md#when-copies-differ says what to do."}
       - alert: RaftGroupHasNoLeader # min: a node that is cut off misses all leaders
         expr: min by (cluster) (aioraft_groups_leaderless) > 0
         for: 1m
@@ -38,7 +38,7 @@ groups:
         annotations: {summary: "At 1, commands that add data are refused. Delete data, or raise the memory limit or max_state_bytes."}
       - alert: RaftCertificateExpires
         expr: aioraft_certificates_expire_timestamp_seconds - time() < 7 * 86400
-        annotations: {summary: "Write new files in the place of the old ones: docs/security.md."}
+        annotations: {summary: "Write new files in the place of the old ones: docs/operations/security.md."}
       - alert: RaftDiskIsSlow # the limit is half of Config.election_timeout, in seconds
         expr: histogram_quantile(0.99, sum by (cluster, node, le) (rate(aioraft_fsync_duration_seconds_bucket[5m]))) > 0.5
         for: 5m
@@ -61,7 +61,7 @@ groups:
         annotations: {summary: "The event loop was blocked for longer than a lock's ttl, or there was no majority."}
       - alert: RaftLimitIsMet
         expr: sum by (cluster, node, limit) (increase(aioraft_limit_refusals_total[15m])) > 100
-        annotations: {summary: "docs/observability.md says what each limit is for."}
+        annotations: {summary: "docs/reference/guarantees.md#limits says what each limit is for."}
       - alert: RaftBacklogGrows
         expr: >
           deriv((sum by (cluster, group_kind, object) (aioraft_jobs{state="waiting"}))[15m:]) > 0

@@ -268,7 +268,7 @@ class TLS:
     (`aioraft status` and so on) always need the role `admin`.
 
     A running node notices new files within about a second, and uses them for new connections. If the files do not fit
-    together, it logs an error and keeps the old ones. docs/security.md shows how to make them.
+    together, it logs an error and keeps the old ones. docs/guide/production.md shows how to make them.
     """
 
     ca: str | os.PathLike[str]

@@ -187,7 +187,8 @@ class RemovedError(FatalError):
     """This node was removed from its cluster (`remove`, `replace`), and its id is never used again.
 
     The other nodes have refused it, or it has applied its removal. To use the machine again, add a node with a new id
-    and an empty data directory. A node with a `name`, and `voters` or `forget_after`, joins anew (docs/scaling.md).
+    and an empty data directory. A node with a `name`, and `voters` or `forget_after`, joins anew
+    (docs/operations/scaling.md).
     """
 
 

@@ -44,8 +44,8 @@ class StateMachine(abc.ABC, Generic[R]):
     other replicas do not have.
 
     An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
-    snapshot and applies the later entries; docs/changing-code.md says what that means for edited code. A state that is
-    durable by itself continues where it was (`durable_applied`).
+    snapshot and applies the later entries; docs/advanced/changing-code.md says what that means for edited code. A state
+    that is durable by itself continues where it was (`durable_applied`).
     """
 
     __slots__ = ("__weakref__",)
@@ -139,7 +139,7 @@ class StateMachine(abc.ABC, Generic[R]):
 
         The node then calls this instead of `snapshot` before it compacts its log, and keeps no copy of the state. It
         calls `snapshot` only when another node or a backup needs the state. If the state is later lost, or replaced by
-        an older copy, the node refuses to start (docs/state-machines.md).
+        an older copy, the node refuses to start (docs/advanced/state-machines.md).
 
         The node calls this on the event loop, between two calls of `apply`, and then `durable_applied`, which must
         count all applied entries. To wait for the disk without blocking the loop, return a function: the node calls it

@@ -105,7 +105,7 @@ def setup(
     `hand_over(node)` before you stop the server.
 
     If no handler or middleware catches an error of aioraft, the answer is one sentence, with 503 and Retry-After if
-    there is no majority, 504 if it is unknown whether a change was made, and so on (`docs/errors.md`). With
+    there is no majority, 504 if it is unknown whether a change was made, and so on (`docs/reference/errors.md`). With
     `answers_errors=False`, aiohttp answers 500 or 504 without a reason.
     """
     warn_if_milliseconds("linger", linger)

@@ -62,8 +62,8 @@ def lifespan(
 
     If a FastAPI or Starlette application does not handle an error of aioraft, the HTTP response is one sentence. Its
     status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so on
-    (`docs/errors.md`). This does not apply with `answers_errors=False`, or if the application has a handler for every
-    `Exception`.
+    (`docs/reference/errors.md`). This does not apply with `answers_errors=False`, or if the application has a handler
+    for every `Exception`.
     """
     warn_if_milliseconds("linger", linger)
     background = check_tasks(tasks)

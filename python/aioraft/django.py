@@ -16,7 +16,7 @@ def answer_errors(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
     """A middleware that answers an error of aioraft that a view does not catch with one sentence, and logs it.
 
     The status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so
-    on (`docs/errors.md`). Mistakes of the application stay 500. It works under WSGI and ASGI.
+    on (`docs/reference/errors.md`). Mistakes of the application stay 500. It works under WSGI and ASGI.
     """
     base = importlib.import_module("django.utils.deprecation").MiddlewareMixin
     middleware: Callable[[Any], Any] = type("AnswerErrors", (base,), {"process_exception": _answer})(get_response)

@@ -17,7 +17,8 @@ def answer_errors(app: Flask) -> None:
     """Answer an error of aioraft that a view does not catch with one sentence, and log it.
 
     The status is 503 with Retry-After if there is no majority, 504 if it is unknown whether a change was made, and so
-    on (`docs/errors.md`). Mistakes of the application stay 500. Its handlers for subclasses of `RaftError` come first.
+    on (`docs/reference/errors.md`). Mistakes of the application stay 500. Its handlers for subclasses of `RaftError`
+    come first.
     """
     app.register_error_handler(RaftError, _answer)
 

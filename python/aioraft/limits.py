@@ -131,7 +131,7 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
         if may_run_node_here():
             raise ReentrantCallError(
                 "aioraft:// would block the event loop that must answer it: put slowapi's decorator on a plain `def`, "
-                "which may be a dependency of the route (docs/fastapi.md), or use async+aioraft://"
+                "which may be a dependency of the route (docs/guide/fastapi.md), or use async+aioraft://"
             )
         return self._dict
 

@@ -4,7 +4,7 @@
 aioraft.opentelemetry.instrument()
 ```
 
-No key, value or message of an exception enters a span. docs/tracing.md lists what does.
+No key, value or message of an exception enters a span. docs/operations/monitoring.md#tracing lists what does.
 """
 
 from __future__ import annotations

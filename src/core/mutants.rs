@@ -1,4 +1,5 @@
-//! Deliberate bugs that the simulator must find, to show that it would find real ones: see docs/verification.md.
+//! Deliberate bugs that the simulator must find, to show that it would find real ones: see
+//! docs/contributing/verification.md.
 //!
 //! Each bug is in the code where the real mistake would be made, as `mutants::on(Mutant::...)`. Without the feature
 //! `mutants`, that is the constant `false`, and no bug is compiled in. docs/internals.md explains the rules, and what a

@@ -282,7 +282,7 @@ impl World {
     }
 
     /// Whether every other founding member would refuse this machine's node if it ran from a disk copy with this boot
-    /// number, because each has recorded a later boot of the node. docs/reliability.md describes the other cases.
+    /// number, because each has recorded a later boot of the node. docs/reference/guarantees.md has the other cases.
     fn is_known_to_be_old(&self, machine: MachineId, boot: u64) -> bool {
         let id = self.machines[machine].node;
         (0..self.plan.nodes).filter(|other| *other != machine && !self.machines[*other].is_written_off).all(|other| {

@@ -1,4 +1,4 @@
-//! The simulator's command line: see docs/verification.md.
+//! The simulator's command line: see docs/contributing/verification.md.
 
 /// The simulator allocates memory all the time, on one thread: this allocator is fast at that.
 #[global_allocator]

@@ -601,7 +601,7 @@ impl Plan {
         self.spares = rng.usize(1..=3);
         self.has_change_faults = rng.bool();
         // A node detects that a peer runs from an old copy of its disk only if it has met that peer since the copy was
-        // taken. A new node has not, so it could accept such a peer. docs/reliability.md states this limit.
+        // taken. A new node has not, so it could accept such a peer. docs/reference/guarantees.md states this limit.
         self.faults.retain(|it| !matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
         let machines = self.machines();
         for _ in 0..*pick(rng, &[5, 12, 30]) {

@@ -363,7 +363,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
         It takes effect as if it had run alone at one moment during this call. The function runs in this task, and runs
         again if what it has read has changed meanwhile. It is never replayed. If it raises, nothing is written, and
-        this call raises the same exception. docs/transactions.md has the limits.
+        this call raises the same exception. docs/reference/transactions.md has the limits.
 
         `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
         running, for `Config.key_lifetime`. The result must take at most 64 KiB, and have the function's declared type.

@@ -195,7 +195,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
           `members()` return on all nodes. The node publishes these facts at its start, and again whenever another
           node has changed them. With None, only `update_member` changes them. 4 KiB at most.
         - `voters`: the cluster keeps this many voters. Its other members follow, and replace a voter that closes or
-          stays away (docs/scaling.md). The same on all nodes.
+          stays away (docs/operations/scaling.md). The same on all nodes.
         - `zone`: where this node runs. Voters, and the copies of each group, are spread over zones.
         - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes. With
           `voters`, higher priorities get the votes first.
@@ -305,15 +305,15 @@ class Node(ReplicaCalls[R], ChangesMembers):
         state_machine: Callable[[], StateMachine[Any]] | None = None,
         **defaults: Unpack[Defaults],
     ) -> Worker:
-        """Return this process's access to the machine's node, which environment variables describe (docs/workers.md).
+        """Return this process's access to the machine's node, which environment variables describe.
 
         ```python
         node = aioraft.Node.from_env(objects={"flags": flags})
         app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
         ```
 
-        Without variables the node is alone, on loopback, with its data in `aioraft-data/app`. The variables are those
-        of `aioraft serve`, such as AIORAFT_SERVE_NODE_SEEDS. Any number of processes may run this code: see `Worker`.
+        Without variables the node is alone, on loopback, with its data in `aioraft-data/app`. The variables are in
+        docs/reference/settings.md, such as AIORAFT_SEEDS. Any number of processes may run this code: see `Worker`.
 
         - `objects`: as for `Node`. The node gets its own instances, made with the same arguments.
         - `state_machine`: a class, or a function that returns a new state machine.
@@ -376,9 +376,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
         nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
         another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, or if
-        its replay gives another state than the node had (docs/changing-code.md). If it fails or is cancelled, it leaves
-        nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise create
-        a new Node with a new state machine.
+        its replay gives another state than the node had (docs/advanced/changing-code.md). If it fails or is cancelled,
+        it leaves nothing open. Call it again if only the address was not available or the seeds did not answer;
+        otherwise create a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
@@ -453,7 +453,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         await wait_for_copies(self._display_name, has_copies, deadline)
 
     async def wait_stopped(self) -> None:
-        """As `Calls.wait_stopped`. A removed node that joins anew (docs/scaling.md) has not stopped."""
+        """As `Calls.wait_stopped`. A removed node that joins anew (docs/operations/scaling.md) has not stopped."""
         rejoining = self._loops.rejoining
         try:
             if rejoining.failure is None:
@@ -613,7 +613,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
            the call of `aclose` raise `NodeClosedError`. Calls to groups on other nodes have half that time.
            If a majority of the nodes has closed, calls that need it raise at once.
         4. Each state that has changed gets a snapshot, within the same time. So the next start applies no command
-           again, and does not depend on its code (docs/changing-code.md).
+           again, and does not depend on its code (docs/advanced/changing-code.md).
         5. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
 
         With `close_timeout` = 0 it closes at once. Several tasks may call `aclose`: all calls return when the node is

@@ -98,7 +98,8 @@ async def bind(listen: str | socket.socket, *, insecure: bool) -> socket.socket:
         raise ConfigError(
             f"{what}: cannot be bound, because {holders or 'another process'} listens there. Where several processes "
             "serve one application, as the workers of a web server do, one process is the node, and the others connect "
-            "to it with aioraft.connect (docs/clients.md). Otherwise end that process, or name a free address"
+            "to it with aioraft.connect (docs/reference/workers.md#clients). "
+            "Otherwise end that process, or name a free address"
         ) from bind_error
     raise ConfigError(
         f"{what}: cannot be bound ({bind_error}); name an address of this machine, "

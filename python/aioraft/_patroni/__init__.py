@@ -1,8 +1,8 @@
 """`aioraft-patroni` and the like: Patroni's own commands, using aioraft where their configuration says `raft:`.
 
-docs/patroni.md says how to use them. Patroni imports the module `patroni.dcs.raft`; these commands replace it by this
-package's module `raft`, a client of the Raft cluster. This machine's node runs in a process of its own. The module
-`_node` has the node's program, settings and replicated keys, and the code that restarts its process. `_password`
+docs/advanced/patroni.md says how to use them. Patroni imports the module `patroni.dcs.raft`; these commands replace it
+by this package's module `raft`, a client of the Raft cluster. This machine's node runs in a process of its own. The
+module `_node` has the node's program, settings and replicated keys, and the code that restarts its process. `_password`
 derives certificates from the password in the configuration's section `raft:`.
 """
 

@@ -268,7 +268,7 @@ class Metrics:
     disk_free_bytes: int | None = None
     """Free bytes on that volume."""
     limits: dict[str, int] = dataclasses.field(default_factory=dict[str, int])
-    """How often each limit has refused or delayed something; docs/observability.md lists the limits."""
+    """How often each limit has refused or delayed something; docs/reference/guarantees.md#limits lists the limits."""
 
 
 def from_core(figures: dict[str, Any], locks: LockMetrics, tasks: TaskMetrics, counts: TransactionCounts) -> Metrics:

@@ -45,7 +45,7 @@ class CoordinationCalls:
     - Without a majority of the members no lock can be acquired, and held ones are lost when their lease ends.
 
     The methods raise `ConfigError` if an argument is wrong, `ReentrantCallError` inside `apply`, `NodeClosedError` and
-    `FatalError`. `docs/coordination.md` has examples.
+    `FatalError`. `docs/guide/locks.md` has examples.
     """
 
     _log: Log

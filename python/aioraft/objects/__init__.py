@@ -6,7 +6,7 @@ async with aioraft.Node(..., objects={"stock": stock}):
     await stock.put("bolt", 5)
 ```
 
-docs/objects.md has the guarantees, and docs/deploying.md the rules of changes.
+docs/guide/data.md has the guarantees, and docs/guide/deploying.md the rules of changes.
 
 | module | what |
 |---|---|

@@ -1,6 +1,6 @@
 """raft-rs for programs with their own loop, storage and network, for example for simulators or teaching.
 
-Other programs should use `aioraft.Node`, which adds all of these to raft-rs. docs/raw.md shows the loop that a
+Other programs should use `aioraft.Node`, which adds all of these to raft-rs. docs/advanced/raw.md shows the loop that a
 `RawNode` needs, and which names replace those of rraft-py, another Python binding of raft-rs.
 
 Objects that a `RawNode` returns do not change when the node does. Only `RawNode.raft` shows the node's current state.

@@ -165,7 +165,7 @@ class Simulation(Generic[R]):
     The seed decides all events: crashes, power failures, partitions, broken connections, slow and failing
     disks, blocked applications, elections, and the commands with their times. `factory` makes a new state machine for
     each start of a node. `command` returns the next command, and may choose it only with the `random.Random` that it
-    gets; or it is a sequence of commands to choose from. docs/testing.md says what is checked.
+    gets; or it is a sequence of commands to choose from. docs/reference/testing.md says what is checked.
 
     `objects` are replicated objects as for `Cluster`, with commands like `Counter.add.encode("hits", 5)`.
 

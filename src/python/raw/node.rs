@@ -49,7 +49,7 @@ impl FromPyObject<'_, '_> for Change {
 }
 
 /// One node of a Raft cluster, without a clock, a network or a disk. You call `tick`, send its messages, and store its
-/// state. It runs only inside your calls. docs/raw.md shows the loop.
+/// state. It runs only inside your calls. docs/advanced/raw.md shows the loop.
 ///
 /// The constructor raises `ConfigInvalidError`, exceptions of `storage`, and `PanickedError` if raft-rs cannot start
 /// from the stored state. All methods raise exceptions of `storage` unchanged, except the `StorageError`s that raft-rs

@@ -197,7 +197,7 @@ impl EntriesContext {
 /// create another `RawNode` with the same storage.
 ///
 /// The log begins empty, with the members in `conf_state`. Without members, the node must receive a snapshot first: see
-/// docs/raw.md.
+/// docs/advanced/raw.md.
 #[pyclass(frozen, module = "aioraft.raw")]
 pub struct MemStorage(SharedMemory);
 

@@ -592,7 +592,7 @@ class MemStorage:
     create another `RawNode` with the same storage.
 
     The log begins empty, with the members in `conf_state`. Without members, the node must receive a snapshot first: see
-    docs/raw.md.
+    docs/advanced/raw.md.
     """
     def __new__(cls, /, conf_state: ConfState | None = None) -> MemStorage: ...
     def __repr__(self, /) -> str:
@@ -1482,7 +1482,7 @@ class RaftLog:
 class RawNode:
     """
     One node of a Raft cluster, without a clock, a network or a disk. You call `tick`, send its messages, and store its
-    state. It runs only inside your calls. docs/raw.md shows the loop.
+    state. It runs only inside your calls. docs/advanced/raw.md shows the loop.
 
     The constructor raises `ConfigInvalidError`, exceptions of `storage`, and `PanickedError` if raft-rs cannot start
     from the stored state. All methods raise exceptions of `storage` unchanged, except the `StorageError`s that raft-rs

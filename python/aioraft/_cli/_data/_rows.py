@@ -24,7 +24,7 @@ def _page_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", metavar="NAME", help="the object, as `aioraft objects` names it")
     parser.add_argument("--start", metavar="PLACE", default="", help="begin here: each page names the next one's place")
     parser.add_argument("--limit", metavar="COUNT", type=count, default=25, help="rows, up to 100 (default: 25)")
-    parser.add_argument("--json", action="store_true", help="print JSON, whose keys are in docs/reference/json.md")
+    parser.add_argument("--json", action="store_true", help="print JSON, whose keys are in docs/reference/cli.md#json")
     add_group_argument(parser)
     add_client_arguments(parser, timeout=10)
 

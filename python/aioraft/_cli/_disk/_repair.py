@@ -1,5 +1,5 @@
 """Commands for a state that the application's code has damaged or stopped: `aioraft repair` makes the copies of running
-nodes equal, and `aioraft replay` gets a node past the point at which it stops (docs/changing-code.md).
+nodes equal, and `aioraft replay` gets a node past the point at which it stops (docs/advanced/changing-code.md).
 """
 
 from __future__ import annotations

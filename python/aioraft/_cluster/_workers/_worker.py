@@ -68,7 +68,7 @@ class Worker(Client, ChangesMembers):
         closed worker can be started again, in any event loop. Each start uses the variables that are set at that time.
 
         Raises what `Node.start` raises, and `ConfigError` if no node runs and this process must not run it
-        (docs/workers.md). If it fails or is cancelled, it leaves nothing open.
+        (docs/reference/workers.md). If it fails or is cancelled, it leaves nothing open.
         """
         if not self._closing and (self._running is not None or self._keeper is not None):
             raise ConfigError(

@@ -231,7 +231,7 @@ class ReplayCheck:
             f"{what}{where} {problem}",
             f"{cause}. Nothing is lost, and this state is not used. Start the former code once, and close it; or take "
             f"a peer's state: `{command} --from NODE`; or accept the new result: `{command} --accept` "
-            "(docs/changing-code.md)",
+            "(docs/advanced/changing-code.md)",
         )
 
     def _results_since(self, start: int, results: int) -> int:

@@ -60,7 +60,9 @@ class WorldReport:
 
 
 class World:
-    """An application in several processes, with real nodes, but virtual clocks, disks and network (docs/testing.md).
+    """An application in several processes, with real nodes, but virtual clocks, disks and network.
+
+    docs/reference/testing.md has an example.
 
     ```python
     World(1, processes=3, main=shop).run(seconds=600, deploy=[shop_v2, shop], check=no_double_sale)

@@ -169,7 +169,7 @@ impl TlsFiles {
 type ChainAndKey = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
 /// The cryptography comes from the `ring` crate, because building it needs only a C compiler. rustls has deprecated
-/// this provider, because it has no key exchange that resists quantum computers (docs/security.md).
+/// this provider, because it has no key exchange that resists quantum computers (docs/operations/security.md).
 #[allow(deprecated)]
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
