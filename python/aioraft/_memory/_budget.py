@@ -31,11 +31,11 @@ if TYPE_CHECKING:
     from .._core import Core
 
 
-_ROW_OBJECTS_BYTES: Final = 128
+_ROW_OBJECTS_BYTES: Final = 96
 """A table's row, and its place in the index of the keys."""
 
-_ROW_RESIZE_BYTES: Final = 96
-"""Rows that change while a snapshot is written are copied. This much is kept free for each row."""
+_ROW_RESIZE_BYTES: Final = 128
+"""Pages of rows that change while a snapshot is written are copied. This much is kept free for each row."""
 
 ROW_BYTES: Final = _ROW_OBJECTS_BYTES + _ROW_RESIZE_BYTES
 """What a row adds to the size of the state, besides its key and value."""

@@ -4,15 +4,17 @@
 //! and when the garbage collector visits them. These rows do not.
 
 mod blocks;
-mod counts;
 mod digest;
 mod key;
 mod keyed;
 mod listed;
 mod memory;
 mod packed;
+mod page;
+mod pages;
 mod parts;
 mod ready_items;
+mod subjects;
 
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyTypeError, PyValueError};
@@ -23,8 +25,10 @@ use self::key::Key;
 use self::keyed::Keyed;
 use self::listed::Listed;
 use self::memory::{check_room, discard};
+use self::page::Row;
 pub use self::parts::RowParts;
 pub use self::ready_items::ReadyItems;
+pub use self::subjects::drop_from_subjects;
 
 /// Keys, and the value of each.
 type Part<'py> = (Vec<Bound<'py, PyAny>>, Vec<Bound<'py, PyBytes>>);
@@ -67,7 +71,7 @@ impl Rows {
     /// Return whether the key has a value.
     fn has(&self, key: &Bound<'_, PyAny>) -> PyResult<bool> {
         Ok(Key::of(key)?.is_some_and(|key| match &*self.0.lock() {
-            Store::Keyed(keyed) => keyed.contains(&key),
+            Store::Keyed(keyed) => keyed.place(&key).is_some(),
             Store::Listed(listed) => key.as_i64().is_some_and(|position| listed.positions.contains(&position)),
         }))
     }
@@ -88,7 +92,7 @@ impl Rows {
         let value = value.as_bytes();
         check_room(key.size_bytes() + value.len())?;
         match &mut *self.0.lock() {
-            Store::Keyed(keyed) => Ok(keyed.set(key, value.into())),
+            Store::Keyed(keyed) => Ok(keyed.set(&key, &value.into())),
             Store::Listed(listed) => key.as_i64().and_then(|position| listed.set(position, value)).ok_or_else(gap),
         }
     }
@@ -136,8 +140,8 @@ impl Rows {
         match &*self.0.lock() {
             Store::Keyed(keyed) => {
                 for row in keyed.rows_from(cursor).take(limit) {
-                    keys.push(row.key.clone());
-                    next = row.place + 1;
+                    keys.push(row.to_key());
+                    next = row.number() + 1;
                 }
             }
             Store::Listed(listed) => {
@@ -155,7 +159,7 @@ impl Rows {
         let store = self.0.lock();
         RowParts {
             rows: match &*store {
-                Store::Keyed(keyed) => Box::new(keyed.blocks.snapshot().map(|(_, row)| (row.key, row.value))),
+                Store::Keyed(keyed) => Box::new(keyed.snapshot()),
                 Store::Listed(listed) => Box::new(listed.blocks.snapshot().map(|(at, it)| (Key::of_i64(at), it.value))),
             },
             rows_left: store.size().0,
@@ -165,7 +169,7 @@ impl Rows {
     /// Return the sum of the rows' checksums, and the sum of each checksum times its row's number.
     fn digest(&self) -> (i128, i128) {
         let digest = match &mut *self.0.lock() {
-            Store::Keyed(keyed) => keyed.digest,
+            Store::Keyed(keyed) => keyed.summary.digest,
             Store::Listed(listed) => listed.digest(),
         };
         (digest.sum, digest.weighted_sum)
@@ -185,7 +189,7 @@ impl Rows {
 
     /// Return the `count` keys that were added last, the newest first.
     fn newest<'py>(&self, py: Python<'py>, count: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let keys = self.0.lock().keyed()?.newest_first().take(count).map(|row| row.key.clone()).collect();
+        let keys = self.0.lock().keyed()?.rows_from(0).rev().take(count).map(Row::to_key).collect();
         to_python(py, keys)
     }
 
@@ -202,11 +206,11 @@ impl Rows {
     ) -> PyResult<Vec<Bound<'py, PyAny>>> {
         let (py, prefix) = (prefix.py(), Key::of_text(prefix)?);
         let (after, end) = (after.map(to_key).transpose()?, end.map(to_key).transpose()?);
-        let (after, end, store) = (after.as_ref(), end.as_ref(), self.0.lock());
+        let store = self.0.lock();
         let keys = if reverse {
-            store.keyed()?.sorted(&prefix, end, after).rev().take(limit).map(|(key, _)| key.clone()).collect()
+            store.keyed()?.sorted(prefix, end, after).rev().take(limit).map(Row::to_key).collect()
         } else {
-            store.keyed()?.sorted(&prefix, after, end).take(limit).map(|(key, _)| key.clone()).collect()
+            store.keyed()?.sorted(prefix, after, end).take(limit).map(Row::to_key).collect()
         };
         drop(store);
         to_python(py, keys)
@@ -215,10 +219,7 @@ impl Rows {
     /// Return how many keys begin with `prefix`.
     fn count(&self, prefix: &Bound<'_, PyString>) -> PyResult<usize> {
         let prefix = Key::of_text(prefix)?;
-        match &mut *self.0.lock() {
-            Store::Keyed(keyed) => Ok(keyed.count(&prefix)),
-            Store::Listed(_) => Err(not_keyed()),
-        }
+        Ok(self.0.lock().keyed()?.count(&prefix))
     }
 
     /// Return the number by which this row is sorted in the table's order, or None.
@@ -233,9 +234,8 @@ impl Rows {
         if prefix.size_bytes() == 0 {
             return Ok(self.snapshot());
         }
-        let rows: Vec<_> =
-            self.0.lock().keyed()?.under(&prefix).map(|row| (row.key.clone(), row.value.clone())).collect();
-        Ok(RowParts { rows_left: rows.len(), rows: Box::new(rows.into_iter()) })
+        let rows = self.0.lock().keyed()?.under(prefix);
+        Ok(RowParts { rows_left: rows.len(), rows: Box::new(rows) })
     }
 
     /// From now on, keep the rows sorted by their values too, which are times.
@@ -247,20 +247,20 @@ impl Rows {
 
     /// Return the earliest time, or None.
     fn first_time(&self) -> PyResult<Option<f64>> {
-        Ok(self.0.lock().keyed()?.times.as_ref().and_then(|times| times.first()).map(|(time, _)| time.seconds()))
+        Ok(self.0.lock().keyed()?.times().next().map(|(time, _)| time))
     }
 
     /// Return the last of the `count` earliest times that is not after `until`, or None.
     fn last_time(&self, until: f64, count: usize) -> PyResult<Option<f64>> {
         let store = self.0.lock();
-        let times = store.keyed()?.times.iter().flatten().map(|(time, _)| time.seconds());
+        let times = store.keyed()?.times().map(|(time, _)| time);
         Ok(times.take(count).take_while(|time| *time <= until).last())
     }
 
     /// Return the lowest key with the earliest time, or None if that is after `now`.
     fn first_due<'py>(&self, py: Python<'py>, now: f64) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let first = self.0.lock().keyed()?.times.as_ref().and_then(|times| times.first().cloned());
-        first.filter(|(time, _)| time.seconds() <= now).map(|(_, key)| key.to_python(py)).transpose()
+        let first = self.0.lock().keyed()?.times().next().map(|(time, row)| (time, row.to_key()));
+        first.filter(|(time, _)| *time <= now).map(|(_, key)| key.to_python(py)).transpose()
     }
 
     // Only for lists
@@ -287,21 +287,24 @@ impl Rows {
 impl Store {
     fn size(&self) -> (usize, usize) {
         match self {
-            Self::Keyed(keyed) => (keyed.len(), keyed.bytes),
+            Self::Keyed(keyed) => (keyed.summary.rows, keyed.summary.bytes),
             Self::Listed(listed) => (listed.len(), listed.bytes),
         }
     }
 
     fn emptied(&self) -> Self {
-        let Self::Keyed(keyed) = self else { return Self::Listed(Listed::default()) };
-        let mut empty = Keyed::default();
-        if keyed.times.is_some() {
-            empty.index_times();
+        match self {
+            Self::Keyed(keyed) => Self::Keyed(keyed.emptied()),
+            Self::Listed(_) => Self::Listed(Listed::default()),
         }
-        Self::Keyed(empty)
     }
 
     fn keyed(&self) -> PyResult<&Keyed> {
+        let Self::Keyed(keyed) = self else { return Err(not_keyed()) };
+        Ok(keyed)
+    }
+
+    fn keyed_mut(&mut self) -> PyResult<&mut Keyed> {
         let Self::Keyed(keyed) = self else { return Err(not_keyed()) };
         Ok(keyed)
     }

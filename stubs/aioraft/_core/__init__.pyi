@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "end_by_sigterm", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -1091,6 +1091,12 @@ def defer_sigterm(seconds: "int") -> int | None:
     """
     Let SIGTERM end this process only after `seconds`, unless the signal has a handler. Return a descriptor from which
     one byte can be read once it has arrived; None if nothing was changed. Raises OSError. Private.
+    """
+
+def drop_from_subjects(items: Rows, by_subject: Rows, dropped: Rows) -> Any:
+    """
+    Take the oldest of a topic's `items` out of `by_subject`, and make it the newest row of `dropped`. Return its
+    position. Private.
     """
 
 def end_by_sigterm() -> None:

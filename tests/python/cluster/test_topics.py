@@ -186,6 +186,18 @@ async def test_a_node_that_catches_up_by_a_snapshot_skips_nothing():
             assert await take(messages, 30) == [*range(30)]
 
 
+async def test_a_dropped_message_leaves_its_position_under_a_subject_of_any_length():
+    subjects = "", "a" * 31, "a" * 32, "a" * 255, "a" * 256, "\U0001f600" * 256
+    async with topics(keep=1) as (_, topic, _):
+        positions = {}
+        for subject in *subjects, *subjects[::-1]:
+            await topic.publish(0, subject)
+            positions[subject] = await topic.position()
+        await topic.publish(0, "last")
+        assert [*topic._dropped.items()] == [(f"{it}\0", positions[it]) for it in subjects[::-1]]
+        assert [*topic._by_subject] == [f"last\0{await topic.position()}"]
+
+
 async def test_limits_by_bytes_and_age(monkeypatch):
     monkeypatch.setattr(_topic, "_TRIMMED_MAX", 2)
     async with topics(kind=str, max_bytes=1000, max_age=60) as (cluster, topic, _):

@@ -88,6 +88,12 @@ def test_a_stored_value_takes_little_more_than_its_size() -> None:
     assert 1 < kept_bytes(lambda: table.update((str(n), bytes(4096)) for n in range(2000))) / (2000 * 4096) < 1.15
 
 
+@pytest.mark.parametrize("order", [1, -1, 7919])
+def test_a_short_row_takes_little_more_than_its_value_and_twice_its_key(order):
+    table, rows = Table[str, bytes](), ((f"{n * order % 20_000:015}", bytes(64)) for n in range(20_000))
+    assert 96 < kept_bytes(lambda: table.update(rows)) / 20_000 < 140
+
+
 def test_scattered_deletions_free_their_memory() -> None:
     table = Table[int, int]()
     full_bytes = kept_bytes(lambda: table.update((n, n) for n in range(20_000)))

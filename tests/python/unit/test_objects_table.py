@@ -14,6 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from aioraft._codec._values import encoder
 from aioraft._core import Rows
 from aioraft.objects import Table
 from thorough import rounds
@@ -79,12 +80,12 @@ def test_deleting_a_key_during_iteration_raises_with_or_without_a_snapshot(is_re
 
 def test_a_large_table_behaves_like_a_dict_while_it_grows_and_shrinks() -> None:
     table, expected, rng = Table[str, bytes](), dict[str, bytes](), random.Random(1)
-    letters = ("a", "b", "\0", "ß", "\ud800", "\uffff", "\U0001f600", "a" * 14)
+    letters = ("a", "b", "\0", "ß", "\ud800", "\uffff", "\U0001f600", "a" * 14, "b" * 45)
     for added, kept in ((3000, 0.9), (500, 0.3), (0, 0.1), (2000, 0.5), (0, 0)):
         parts, then = table._snapshot(), list(expected.items())
         for _ in range(added):
             key = "".join(rng.choices(letters, k=rng.randrange(7)))
-            table[key] = expected[key] = rng.randbytes(rng.randrange(40))
+            table[key] = expected[key] = rng.randbytes(rng.randrange(rng.choice((40, 110, 300))))
         for key in rng.sample(list(expected), round(len(expected) * (1 - kept))):
             del table[key], expected[key]
         assert list(table.items()) == list(expected.items())
@@ -123,6 +124,26 @@ def test_counts_and_places_stay_right_while_keys_come_and_go() -> None:
             assert rows.count(prefix) == sum(key.startswith(prefix) for key in expected)
         assert sorted(set(expected), key=lambda key: rows.place(key) or 0) == list(expected)
         assert rows.place("d") is None
+
+
+@pytest.mark.parametrize("arrange", [list, reversed, lambda it: random.Random(1).sample(it, len(it))])
+def test_times_and_ranges_cross_the_pages_in_any_order(arrange):
+    rows, times, rng = Rows(), {}, random.Random(1)
+    rows.index_times()
+    keys = [f"{n:04}{'x' * 60 * (n % 97 == 0)}" for n in range(1500)]
+    for key in *arrange(keys), *keys[::3]:
+        times[key] = rng.randrange(-3, 9) / 2
+        rows.put(key, encoder()(times[key]))
+    for left, key in enumerate(sorted(times, key=lambda it: (times[it], it))):
+        assert (rows.first_time(), rows.first_due(99)) == (times.pop(key), key)
+        assert rows.remove(key)
+        if left % 50 == 0:
+            low, high = sorted(rng.sample(keys, 2))
+            between = sorted(it for it in times if low < it < high)
+            assert rows.sorted_keys("", low, 9999, high) == between
+            assert rows.sorted_keys("", high, 9999, low, reverse=True) == between[::-1]
+            assert (rows.page(0, 9999)[0], rows.newest(200)) == ([*times], [*times][::-1][:200])
+    assert (rows.first_time(), rows.size(), rows.digest()) == (None, (0, 0), (0, 0))
 
 
 def test_keys_are_found_as_in_a_dict() -> None:

@@ -14,13 +14,16 @@ from typing import Final, Generic, NamedTuple, TypeAlias
 
 from ..._core import Entry
 from ..._errors import ConfigError, safe_repr
-from ..._wire._entries import epoch_of
 from .._collections._value_signature import V
 
 END: Final = "\0"
 
 ORIGIN: Final = "0" * 28
 """The position of a topic before its first message."""
+
+_EPOCH: Final = slice(4)
+SALT: Final = slice(20, None)
+"""Parts of a position."""
 
 _POSITION: Final = re.compile("[0-9a-f]{28}")
 _SUBJECT_CHARS_MAX: Final = 256
@@ -56,18 +59,14 @@ class Page(NamedTuple, Generic[V]):
 
 def position_after(last: str, entry: Entry) -> str:
     """Return the position of the next message, which is in `entry`."""
-    index = int(last[:16], 16)
-    if index == entry.index:
-        return f"{index:016x}{int(last[16:20], 16) + 1:04x}{salt_of(last)}"
-    if index and epoch_of(index) == epoch_of(entry.index):
-        return f"{entry.index:016x}0000{salt_of(last)}"
+    index = entry.index.to_bytes(8).hex()
+    if last[:16] == index:
+        return f"{index}{int(last[16:20], 16) + 1:04x}{last[SALT]}"
+    if last[_EPOCH] == index[_EPOCH] and last != ORIGIN:
+        return f"{index}0000{last[SALT]}"
     # With the times, two restores of one backup get different salts, and so do two clusters.
     salt = zlib.crc32(b"%d %d %d" % (entry.index, entry.timestamp_ns, int((entry.wall_time or 0) * 1e3)))
-    return f"{entry.index:016x}0000{salt:08x}"
-
-
-def salt_of(position: str) -> str:
-    return position[20:]
+    return f"{index}0000{salt:08x}"
 
 
 def check_position(after: object) -> None:
@@ -79,7 +78,12 @@ def check_position(after: object) -> None:
 
 
 def check_subject(subject: object) -> str:
-    if not isinstance(subject, str) or len(subject) > _SUBJECT_CHARS_MAX or not _is_text(subject):
+    if (
+        not isinstance(subject, str)
+        or len(subject) > _SUBJECT_CHARS_MAX
+        or END in subject
+        or (not subject.isascii() and re.search("[\ud800-\udfff]", subject))
+    ):
         raise ConfigError(f"a subject is a text of at most {_SUBJECT_CHARS_MAX} characters, without NUL")
     return subject
 
@@ -87,7 +91,3 @@ def check_subject(subject: object) -> str:
 def check_context(context: object) -> None:
     if not isinstance(context, str) or len(context) > _CONTEXT_CHARS_MAX:
         raise ConfigError(f"a context is a text of at most {_CONTEXT_CHARS_MAX} characters")
-
-
-def _is_text(subject: str) -> bool:
-    return END not in subject and (subject.isascii() or not re.search("[\ud800-\udfff]", subject))

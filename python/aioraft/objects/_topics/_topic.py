@@ -8,8 +8,10 @@ from collections.abc import Awaitable, Sequence
 from itertools import islice
 from typing import Any, ClassVar, Final, Unpack, cast
 
+from ..._codec._lineage import NIL
 from ..._codec._values import encoder
 from ..._config import Duration, as_seconds
+from ..._core import drop_from_subjects
 from ..._errors import ConfigError, RaftError, safe_repr
 from ..._runtime._tracing import trace_context
 from ..._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
@@ -24,7 +26,7 @@ from .._tables._table import Table
 from .._watching._waiting import wait_at
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox
-from ._messages import END, ORIGIN, Heads, Page, check_context, check_position, check_subject, position_after, salt_of
+from ._messages import END, ORIGIN, SALT, Heads, Page, check_context, check_position, check_subject, position_after
 from ._subscription import Subscription
 
 # The state depends on these numbers, so all replicas and all later releases must use the same.
@@ -60,7 +62,8 @@ class Topic(Collection[V]):
     _items: Table[str, tuple[tuple[str, str, float], V]]
     """The subject, context and time of each message, and its value, by its position."""
     _by_subject: Table[str, None]
-    """Has a key for each message: its subject, `END`, and its position."""
+    """Has a key for each message: its subject, `END`, and its position. No transaction or watched key depends on this
+    table or the next, so they are changed without the journal."""
     _dropped: Table[str, str]
     """The position of the last dropped message of each subject, by its pattern. The oldest is first."""
     _horizon: str = ORIGIN
@@ -100,11 +103,11 @@ class Topic(Collection[V]):
             return
         entry, last = self._home.entry, self._newest
         position = position_after(last, entry)
-        if salt_of(position) != salt_of(last) and last != ORIGIN:
-            self._ended[salt_of(last)] = last
+        if position[SALT] != last[SALT] and last != ORIGIN:
+            self._ended[last[SALT]] = last
         self._newest = position
         self._items[position] = (subject, context, entry.timestamp), value
-        self._by_subject[subject + END + position] = None
+        self._by_subject._rows.put(subject + END + position, NIL)
         self._audience.note(subject, position)
         self._trim()
 
@@ -210,8 +213,8 @@ class Topic(Collection[V]):
 
     def _is_foreign(self, position: str) -> bool:
         """Whether a position is from another topic, a removed group, or entries that a recovery has lost (rule N1)."""
-        salt = salt_of(position)
-        return position > (self._newest if salt == salt_of(self._newest) else self._ended.get(salt, ORIGIN))
+        salt = position[SALT]
+        return position > (self._newest if salt == self._newest[SALT] else self._ended.get(salt, ORIGIN))
 
     def _has_dropped(self, pattern: str, after: str) -> bool:
         if after in self._items:
@@ -239,15 +242,9 @@ class Topic(Collection[V]):
         return published_at + self._cache_limits.max_age_ms / 1000
 
     def _drop_oldest(self) -> None:
-        items, dropped = self._items, self._dropped
-        [position], _ = items._rows.page(0, 1)
-        (subject, _, _), _ = items[position]
-        del items[position], self._by_subject[(pattern := subject + END) + position]
-        if dropped._rows.has(pattern):
-            del dropped[pattern]  # so that it becomes the last
-        dropped[pattern] = position
-        if len(dropped._rows) > _DROPPED_SUBJECTS_MAX:
-            _, self._horizon = dropped.popitem()
+        del self._items[drop_from_subjects(self._items._rows, self._by_subject._rows, self._dropped._rows)]
+        if len(self._dropped._rows) > _DROPPED_SUBJECTS_MAX:
+            _, self._horizon = self._dropped.popitem()
 
     def wake(self) -> None:
         """Drop the messages that are too old, or beyond a limit that has become narrower."""

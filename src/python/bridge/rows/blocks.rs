@@ -8,7 +8,7 @@ pub const BLOCK_ITEMS_MAX: usize = 256;
 
 /// Consecutive items. A snapshot shares them until they change.
 #[derive(Clone)]
-pub struct Block<T, Cache = ()> {
+pub struct Block<T, Cache> {
     /// No item of this block has a lower place, and all items of earlier blocks have.
     pub start: i64,
     pub items: Arc<Vec<T>>,
@@ -29,7 +29,7 @@ impl<T: Clone, Cache: Default> Block<T, Cache> {
 
 /// Items with ascending *places*. No block is empty.
 #[derive(Clone)]
-pub struct Blocks<T, Cache = ()>(pub VecDeque<Block<T, Cache>>);
+pub struct Blocks<T, Cache>(pub VecDeque<Block<T, Cache>>);
 
 impl<T, Cache> Default for Blocks<T, Cache> {
     fn default() -> Self {

@@ -57,6 +57,16 @@ impl Key {
         Self(bytes[..].into())
     }
 
+    /// Reverses [`Self::packed`].
+    pub fn of_stored(packed: Packed) -> Self {
+        Self(packed)
+    }
+
+    #[inline]
+    pub fn packed(&self) -> &Packed {
+        &self.0
+    }
+
     pub fn as_i64(&self) -> Option<i64> {
         let [WITHIN_I64, bytes @ ..] = &self.0[..] else { return None };
         Some(i64::from_be_bytes(bytes.try_into().ok()?) ^ i64::MIN)
@@ -80,12 +90,16 @@ impl Key {
 
     /// The lowest key.
     pub fn empty() -> Self {
-        Self(b""[..].into())
+        Self(Packed::EMPTY)
+    }
+
+    pub fn followed_by(&self, bytes: &[u8]) -> Self {
+        Self([&self.0[..], bytes].concat()[..].into())
     }
 
     /// A bound just above the keys that begin with this text. Numbers begin with the empty text.
     pub fn end_of_prefix(&self) -> Self {
-        Self([&self.0[..], &[u8::MAX; 2][..]].concat()[..].into())
+        self.followed_by(&[u8::MAX; 2])
     }
 
     pub fn size_bytes(&self) -> usize {

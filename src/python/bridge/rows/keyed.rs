@@ -1,185 +1,155 @@
 //! `Keyed`: rows in the order of their insertion, with a sorted index of their keys.
 
-use std::collections::btree_map::{Entry, Range};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::sync::Arc;
 
-use super::blocks::Blocks;
-use super::counts::{Counts, RUN_KEYS};
 use super::digest::{checksum, Digest};
 use super::key::Key;
 use super::packed::Packed;
-
-#[derive(Clone)]
-pub struct Row {
-    /// How many rows were added before this one.
-    pub place: i64,
-    pub key: Key,
-    pub value: Packed,
-}
+use super::page::{Page, Row};
+use super::pages::Pages;
 
 #[derive(Clone, Default)]
 pub struct Keyed {
-    pub blocks: Blocks<Row>,
-    /// A tree, because a hash table has no order, and moves all its keys when it grows.
-    places: BTreeMap<Key, i64>,
+    /// The number of a row is its *place*: how many rows were added before it.
+    rows: Pages<i64>,
+    /// The same without the values.
+    places: Pages<Key>,
     next_place: i64,
-    /// Kept from the first large count on.
-    counts: Option<Box<Counts>>,
-    /// For `Deadlines`: the rows whose values are floats, by these.
-    pub times: Option<BTreeSet<(Time, Key)>>,
-    pub digest: Digest,
+    pub summary: Summary,
+}
+
+/// What follows from the rows.
+#[derive(Clone, Default)]
+pub struct Summary {
+    pub rows: usize,
     /// Bytes of the keys, as text, and of the values.
     pub bytes: usize,
+    pub digest: Digest,
+    /// For `Deadlines`: the keys whose values are floats, with these as their numbers.
+    times: Option<Pages<(i64, Key)>>,
 }
 
 impl Keyed {
-    pub fn len(&self) -> usize {
-        self.places.len()
+    pub fn emptied(&self) -> Self {
+        let times = self.summary.times.as_ref().map(|_| Pages::default());
+        Self { summary: Summary { times, ..Summary::default() }, ..Self::default() }
     }
 
-    pub fn contains(&self, key: &Key) -> bool {
-        self.places.contains_key(key)
+    pub fn place(&self, key: &Key) -> Option<i64> {
+        self.places.get(key).map(Row::number)
     }
 
-    pub fn get(&self, key: &Key) -> Option<&Packed> {
-        Some(&self.row_at(*self.places.get(key)?).value)
+    pub fn get(&self, key: &Key) -> Option<&[u8]> {
+        self.rows.get(&self.place(key)?).map(Row::value)
     }
 
     /// Returns whether the key is new.
-    pub fn set(&mut self, key: Key, value: Packed) -> bool {
-        let before = match self.places.entry(key.clone()) {
-            Entry::Occupied(entry) => {
-                let place = *entry.get();
-                let (block, offset) = self.locate(place);
-                Some(std::mem::replace(&mut self.blocks.0[block].items_mut()[offset].value, value.clone()))
-            }
-            Entry::Vacant(entry) => {
-                let place = *entry.insert(self.next_place);
-                self.next_place += 1;
-                self.blocks.push(place, Row { place, key: key.clone(), value: value.clone() });
-                if let Some(counts) = &mut self.counts {
-                    counts.add(&self.places, &key);
-                }
-                None
-            }
+    pub fn set(&mut self, key: &Key, value: &Packed) -> bool {
+        let Some(place) = self.places.add(key, self.next_place, key, &Packed::EMPTY) else {
+            self.rows.add(&self.next_place, self.next_place, key, value);
+            self.next_place += 1;
+            self.summary.change(key, None, Some(value));
+            return true;
         };
-        self.record(&key, before.as_deref(), Some(&value));
-        before.is_none()
+        if let Some((page, offset)) = self.rows.find_mut(&place) {
+            self.summary.change(key, Some(page.row(offset).value()), Some(value));
+            page.set_value(offset, value);
+        }
+        false
     }
 
     /// Returns whether the key was there.
     pub fn remove(&mut self, key: &Key) -> bool {
-        let Some(place) = self.places.remove(key) else { return false };
-        let (block, offset) = self.locate(place);
-        let row = self.blocks.0[block].items_mut().remove(offset);
-        self.blocks.compact(block);
-        if let Some(counts) = &mut self.counts {
-            counts.remove(&self.places, key);
-        }
-        self.record(key, Some(&row.value), None);
+        let Some(place) = self.places.remove(key, |row| row.number()) else { return false };
+        self.rows.remove(&place, |row| self.summary.change(key, Some(row.value()), None));
         true
     }
 
-    pub fn newest_first(&self) -> impl Iterator<Item = &Row> {
-        self.blocks.0.iter().rev().flat_map(|block| block.items.iter().rev())
-    }
-
     /// The rows from `place` on, the oldest first.
-    pub fn rows_from(&self, place: i64) -> impl Iterator<Item = &Row> {
-        let (block, offset) = self.locate(place);
-        self.blocks.0.range(block..).flat_map(|block| block.items.iter()).skip(offset)
+    pub fn rows_from(&self, place: i64) -> impl DoubleEndedIterator<Item = Row<'_>> {
+        self.rows.between(place, i64::MAX)
     }
 
     /// The keys that begin with `prefix` and lie strictly between the bounds, sorted, with their places.
-    pub fn sorted(&self, prefix: &Key, above: Option<&Key>, below: Option<&Key>) -> Range<'_, Key, i64> {
-        let (above, end_of_prefix) = (above.filter(|above| *above >= prefix), prefix.end_of_prefix());
-        let end = below.filter(|below| **below < end_of_prefix).unwrap_or(&end_of_prefix);
-        if above.unwrap_or(prefix) >= end {
-            return Range::default();
-        }
-        self.places.range::<Key, _>((above.map_or(Bound::Included(prefix), Bound::Excluded), Bound::Excluded(end)))
+    pub fn sorted(
+        &self,
+        prefix: Key,
+        above: Option<Key>,
+        below: Option<Key>,
+    ) -> impl DoubleEndedIterator<Item = Row<'_>> {
+        let end = below.into_iter().fold(prefix.end_of_prefix(), Key::min);
+        self.places.between(above.iter().map(|key| key.followed_by(b"\0")).fold(prefix, Key::max), end)
     }
 
     /// How many keys begin with `prefix`.
-    pub fn count(&mut self, prefix: &Key) -> usize {
-        if prefix.size_bytes() == 0 {
-            return self.len();
-        }
-        match self.sorted(prefix, None, None).take(RUN_KEYS).count() {
-            RUN_KEYS => {
-                self.counts.get_or_insert_with(|| Box::new(Counts::of(&self.places))).under(&self.places, prefix)
-            }
-            few => few,
+    pub fn count(&self, prefix: &Key) -> usize {
+        match prefix.size_bytes() {
+            0 => self.summary.rows,
+            _ => self.places.count(prefix, &prefix.end_of_prefix()),
         }
     }
 
-    pub fn place(&self, key: &Key) -> Option<i64> {
-        self.places.get(key).copied()
+    /// The present rows, the oldest first. Each page is released once it has been read.
+    pub fn snapshot(&self) -> impl Iterator<Item = (Key, Packed)> + use<> {
+        let shared: Vec<_> = self.rows.pages().cloned().collect();
+        shared.into_iter().flat_map(|page| (0..page.len()).map(move |offset| copy_row(&page, offset)))
     }
 
-    /// The rows whose keys begin with `prefix`, the oldest first.
-    pub fn under(&self, prefix: &Key) -> impl Iterator<Item = &Row> {
-        let mut places: Vec<i64> = self.sorted(prefix, None, None).map(|(_, place)| *place).collect();
+    /// The same for the keys that begin with `prefix`.
+    pub fn under(&self, prefix: Key) -> impl ExactSizeIterator<Item = (Key, Packed)> + use<> {
+        let mut places: Vec<i64> = self.sorted(prefix, None, None).map(Row::number).collect();
         places.sort_unstable();
-        places.into_iter().map(|place| self.row_at(place))
+        let found = places.iter().filter_map(|place| self.rows.find(place));
+        let shared: Vec<_> = found.map(|(page, offset)| (Arc::clone(page), offset)).collect();
+        shared.into_iter().map(|(page, offset)| copy_row(&page, offset))
     }
 
     /// Keeps [`Self::times`] from now on.
     pub fn index_times(&mut self) {
-        if self.times.is_none() {
-            let times = self.rows_from(0).filter_map(|row| Some((Time::of(&row.value)?, row.key.clone())));
-            self.times = Some(times.collect());
+        if self.summary.times.is_none() {
+            let times = self.summary.times.insert(Pages::default());
+            self.rows.rows().for_each(|row| add_time(times, &row.to_key(), row.value()));
         }
     }
 
-    fn row_at(&self, place: i64) -> &Row {
-        let (block, offset) = self.locate(place);
-        &self.blocks.0[block].items[offset]
+    /// The values that are floats, each with a row that has its key. The earliest is first.
+    pub fn times(&self) -> impl Iterator<Item = (f64, Row<'_>)> {
+        let rows = self.summary.times.iter().flat_map(Pages::rows);
+        rows.map(|row| (f64::from_bits(mirror_negative(row.number()) as u64), row))
     }
+}
 
-    /// The block of `place`, and how many rows precede it there.
-    fn locate(&self, place: i64) -> (usize, usize) {
-        let index = self.blocks.index_of(place);
-        let Some(block) = self.blocks.0.get(index) else { return (0, 0) };
-        let offset_without_gaps = place.wrapping_sub(block.start) as usize;
-        match block.items.get(offset_without_gaps) {
-            Some(row) if row.place == place => (index, offset_without_gaps),
-            _ => (index, block.items.partition_point(|row| row.place < place)),
-        }
-    }
-
-    /// Updates the digest, the size and the times for a changed row.
-    fn record(&mut self, key: &Key, before: Option<&[u8]>, after: Option<&[u8]>) {
+impl Summary {
+    fn change(&mut self, key: &Key, before: Option<&[u8]>, after: Option<&[u8]>) {
         let (number, key_bytes) = key.row_number();
         let checksum = |value: Option<&[u8]>| value.map_or(number, |value| checksum(number, value));
         self.digest.change(number, checksum(before), checksum(after));
         let bytes = |value: Option<&[u8]>| value.map_or(0, |value| key_bytes + value.len());
         self.bytes = self.bytes + bytes(after) - bytes(before);
+        self.rows = self.rows + usize::from(after.is_some()) - usize::from(before.is_some());
         if let Some(times) = &mut self.times {
             // A renewed row keeps its first copy of a long key.
-            let former = before.and_then(Time::of).and_then(|time| times.take(&(time, key.clone())));
-            if let Some(time) = after.and_then(Time::of) {
-                times.insert((time, former.map_or_else(|| key.clone(), |(_, key)| key)));
-            }
+            let former =
+                before.and_then(time_in).and_then(|time| times.remove(&(time, key.clone()), |row| row.to_key()));
+            add_time(times, former.as_ref().unwrap_or(key), after.unwrap_or_default());
         }
     }
 }
 
-/// A float as an integer with the same order.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Time(i64);
+fn copy_row(page: &Page, offset: usize) -> (Key, Packed) {
+    (page.row(offset).to_key(), page.row(offset).to_value())
+}
 
-impl Time {
-    /// `None` unless `value` is a float in MessagePack.
-    fn of(value: &[u8]) -> Option<Self> {
-        let [0xCB, bits @ ..] = value else { return None };
-        Some(Self(mirror_negative(i64::from_be_bytes(bits.try_into().ok()?))))
+fn add_time(times: &mut Pages<(i64, Key)>, key: &Key, value: &[u8]) {
+    if let Some(time) = time_in(value) {
+        times.add(&(time, key.clone()), time, key, &Packed::EMPTY);
     }
+}
 
-    pub fn seconds(self) -> f64 {
-        f64::from_bits(mirror_negative(self.0) as u64)
-    }
+/// A float in MessagePack, as an integer with the same order. `None` for any other value.
+fn time_in(value: &[u8]) -> Option<i64> {
+    let [0xCB, bits @ ..] = value else { return None };
+    Some(mirror_negative(i64::from_be_bytes(bits.try_into().ok()?)))
 }
 
 /// The bits of negative floats grow with their magnitude. This reverses their order, and is its own inverse.

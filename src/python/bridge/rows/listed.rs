@@ -37,7 +37,7 @@ impl Listed {
         (self.positions.end - self.positions.start) as usize
     }
 
-    pub fn get(&self, position: i64) -> Option<&Packed> {
+    pub fn get(&self, position: i64) -> Option<&[u8]> {
         let (block, offset) = self.locate(position)?;
         Some(&self.blocks.0[block].items[offset].value)
     }

@@ -37,6 +37,8 @@ impl Deref for Packed {
 }
 
 impl Packed {
+    pub const EMPTY: Self = Self::Short(0, [0; SHORT_BYTES_MAX]);
+
     /// The first bytes as a number, which decides most comparisons without a call of `memcmp`.
     #[inline]
     fn head(&self) -> u128 {
