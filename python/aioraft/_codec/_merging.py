@@ -7,6 +7,7 @@ later releases must give the same results.
 from __future__ import annotations
 
 import dataclasses
+import functools
 from collections import Counter, defaultdict
 from collections.abc import Sequence, Set
 from typing import Any, TypeAlias
@@ -85,6 +86,27 @@ def _continues(old: Shape, new: Shape, rivals: Rivals) -> bool:
     return old.kind == new.kind and len(old.parts) == len(new.parts) > 0
 
 
+def _may_keep(old: Shape, new: Shape, rivals: Rivals) -> bool:
+    """False if `Merging.merge` returns the written value for all values of these shapes."""
+    pairs = [(old, new)]
+    for one, other in pairs:
+        if "union" in (one.kind, other.kind):
+            parts = [(it, counterpart(one, it, other)) for it in one.members]
+        elif one.version > other.version:
+            return True
+        elif not _continues(one, other, rivals):
+            continue
+        elif other.is_record:
+            keys = matching_keys(one, other)
+            if one.parts.keys() - keys or "is_partial" in other.traits or one.traits.get("unknown") == "kept":
+                return True
+            parts = [(one.parts[stored], other.parts[key]) for stored, key in keys.items()]
+        else:
+            parts = [*zip(one.parts.values(), other.parts.values(), strict=True)]
+        pairs.extend((it, found) for it, found in parts if found is not None and (it, found) not in pairs)
+    return False
+
+
 class Merging:
     """Its methods take a stored and a written value as builtin types, each with its shape. They return the written
     value itself if nothing has to stay.
@@ -96,10 +118,13 @@ class Merging:
         self._strict = Merging(rivals, removed) if keeps_defaults else self
         """Keeps only the fields whose loss refuses a write."""
         self._views: dict[tuple[Shape, Shape], Translation] = {}
+        self._may_keep = functools.cache(functools.partial(_may_keep, rivals=rivals))
         self._last_kept = ""
 
     def merge(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
         """Raises `Misfit` if it is not clear where a stored part belongs."""
+        if not self._may_keep(old, new):
+            return written
         if "union" in (old.kind, new.kind):
             (before, stored), (after, bare) = member_of(old, stored), member_of(new, written)
             if before is None or after is None or counterpart(old, before, new) is not after:

@@ -4,6 +4,7 @@ import datetime
 import decimal
 import enum
 from typing import Any, Literal, NamedTuple
+from unittest import mock
 
 import msgspec
 import pydantic
@@ -32,8 +33,15 @@ class Builds:
 
     def put(self, build, value):
         written = self.encode(build, value)
-        self.stored = written if self.stored is None else self.lineage.over(self.stored, written)
+        self.stored = written if self.stored is None else self.over(written)
         return self
+
+    def over(self, written):
+        """Former releases visit all parts of both values, and their replicas must store the same bytes."""
+        merged = self.lineage.over(self.stored, written)
+        with mock.patch("aioraft._codec._merging._may_keep", return_value=True):
+            assert Lineage(self.lineage.links).over(self.stored, written) == merged
+        return merged
 
     def get(self, build):
         (tag, data), hint = split(self.stored), self.hints[build]
