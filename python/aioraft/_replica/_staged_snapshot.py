@@ -28,6 +28,7 @@ from ._transactions._ledger import SavedLedger
 _STEP_S: Final = 0.002
 
 _ROWS_AT_ONCE: Final = 100
+_ENCODED_ROWS_AT_ONCE: Final = 500
 """Rows between two readings of the clock. Converting a row of a changed type takes tens of microseconds."""
 
 
@@ -125,8 +126,9 @@ class StagedSnapshot:
                     self._reader(name).read_fields(name, changed)
                     yield
                 case ["rows", name, table, keys, values]:
-                    for start in range(0, max(len(keys), len(values)), _ROWS_AT_ONCE):
-                        some = slice(start, start + _ROWS_AT_ONCE)
+                    at_once = _ENCODED_ROWS_AT_ONCE if name in self.held else _ROWS_AT_ONCE
+                    for start in range(0, max(len(keys), len(values)), at_once):
+                        some = slice(start, start + at_once)
                         self._reader(name).read_rows(name, table, keys[some], values[some])
                         yield
                 case ["originals", name, table, keys, values]:

@@ -49,9 +49,6 @@ from .._transactions._ledger import Ledger, Step
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""
 
-_OF_COMMIT: Final[Any] = tuple[Commit]
-_OF_GUARDED: Final[Any] = tuple[Guarded]
-
 
 class Admission:
     def __init__(self, ledger: Ledger, lookup: Lookup, agreement: Agreement) -> None:
@@ -59,17 +56,21 @@ class Admission:
         self._lifting: asyncio.Future[Any] | None = None
         self._lookup = lookup
         self._agreement, self._gate = agreement, agreement.gate
+        self._decoders = decoder_of(tuple[Guarded]), decoder_of(tuple[Commit])
 
     def check_record(self, record: Commit | Guarded) -> int | str:
         """Return the bytes that an entry counts for while it is in flight, or why it has to wait. Raises
         `MemoryLimitError`.
         """
-        steps = [(self._method(data), data) for data in steps_of(record)]
+        return self._check_record(record, [(self._method(data), data) for data in steps_of(record)])
+
+    def _check_record(self, record: Commit | Guarded, steps: list[tuple[Method, bytes]]) -> int | str:
         for method, data in steps:
             if (delay := self._agreement.delay(method, data)) is not None:
                 return delay[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
-            if name != RECEIPTS and (lacking := self._agreement.lacking_object(self._lookup.target(name))):
+            is_everywhere = name in self._ledger.host.catalog.held or name == RECEIPTS
+            if not is_everywhere and (lacking := self._agreement.lacking_object(self._lookup.target(name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
         size_bytes = self._gate.check(what, steps, 0 if record.key is None else self._check_key(record))
@@ -160,41 +161,27 @@ class Admission:
         """
         head, body = split_header(data)
         check_decodable(body, "a transaction")
-        record: Commit | Guarded = decoder_of(_OF_COMMIT if head == COMMIT else _OF_GUARDED)(body)[0]
+        record: Commit | Guarded = self._decoders[head == COMMIT](body)[0]
         if isinstance(record, Commit) and (len(record.steps) > STEPS_MAX or len(record.reads) > READS_MAX + 1):
             raise ProposalTooLargeError(f"a transaction has at most {STEPS_MAX} commands and {READS_MAX} reads")
-        if isinstance(verdict := self.check_record(record), str):
+        steps = [(self._method(step), step) for step in steps_of(record)]
+        if isinstance(verdict := self._check_record(record, steps), str):
             return verdict
-        decode = self.check_step if isinstance(record, Commit) else self._decode
-        for step in steps_of(record):
-            method = self._method(step)
+        for method, step in steps:
             if not method.in_catalog or self._lookup.is_outdated(method):
                 self._lookup.check_generation(method.target._name, method.generation)
-            _, arguments = decode(step)
+            arguments = _decode(method, step, is_tried=head == COMMIT)
             if is_unchecked and not method.in_catalog and (doubt := _doubt(method, step, arguments)):
                 return doubt
         self._gate.budget.promise([data], [verdict])
         return None
 
-    def check_step(self, data: bytes) -> Step:
-        """Decode a step that is not in the log yet. Raises `ConfigError` or TypeError."""
-        method, _ = step = self._decode(data)
-        if method.command not in ready_made_methods(method.target.__class__):
-            raise own_command_error(method.signature.what)
-        return step
-
     def check_trial(self, data: bytes) -> Step:
-        """As `check_step`, before it runs on a draft. Its client may have agreed on it before the last upgrade."""
-        method, _ = step = self.check_step(data)
+        """Decode a step before it runs on a draft. Its client may have agreed on it before the last upgrade."""
+        arguments = _decode(method := self._method(data), data, is_tried=True)
         if self._agreement.registrar.request_mends(method):
             raise NoSuchStateError  # the transaction runs again
-        return step
-
-    def _decode(self, data: bytes) -> Step:
-        method = self._method(data)
-        arguments = data[len(method.head) :]
-        check_decodable(arguments, method.signature.what, method.signature.surplus)
-        return method, method.signature.read_arguments(arguments)
+        return method, arguments
 
     def _method(self, data: bytes) -> Method:
         head = data[: data[0] + 1]
@@ -204,6 +191,16 @@ class Admission:
                 "classes, and upgrade nodes before their clients"
             )
         return method
+
+
+def _decode(method: Method, data: bytes, *, is_tried: bool) -> Sequence[Any]:
+    """Return the arguments of a step that is not in the log yet. Raises `ConfigError` or TypeError."""
+    signature, encoded = method.signature, data[len(method.head) :]
+    check_decodable(encoded, signature.what, signature.surplus)
+    arguments = signature.read_arguments(encoded)
+    if is_tried and method.command not in ready_made_methods(method.target.__class__):
+        raise own_command_error(signature.what)
+    return arguments
 
 
 def known_versions(lookup: Lookup, question: AdmitCall | TryCall) -> list[tuple[Method, bytes]]:

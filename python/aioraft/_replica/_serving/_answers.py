@@ -60,9 +60,11 @@ class Answers:
             raise to_client(error) from None
 
     def _answer(self, question: ObjectQuestion, agreement: Agreement | None) -> Any:
-        match question:
+        match question:  # the most frequent come first
             case RunQuery():
                 return self.run_query(*question)
+            case ReadTogether() if agreement is not None:
+                return self.read_together(question)
             case AdmitCall() | TryCall():
                 if agreement is None:
                     known_versions(self.lookup, question)  # for its errors
@@ -84,14 +86,12 @@ class Answers:
             case AdmitEntries(entries) | TryEntries(entries):
                 is_trial = isinstance(question, TryEntries)
                 return agreement is not None and self.admission.admits_all(entries, is_trial=is_trial)
-            case _ if agreement is None:
-                raise NodeClosedError("a transaction: the node of this object is not started yet")
-            case AdmitRecord(entry):
+            case AdmitRecord(entry) if agreement is not None:
                 return self.admission.admit_record(entry)
-            case WasApplied():
+            case WasApplied() if agreement is not None:
                 return self.reader.was_applied(*question)
-            case ReadTogether():
-                return self.read_together(question)
+            case AdmitRecord() | WasApplied() | ReadTogether():
+                raise NodeClosedError("a transaction: the node of this object is not started yet")
 
     def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
         found, signature = self.find_query(name, query, arguments, generation)

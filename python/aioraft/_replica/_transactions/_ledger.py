@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final, Protocol, TypeAlias
@@ -51,6 +52,8 @@ Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 
 _WORKERS_WAIT_MAX_S: Final = 0.5
 """A favoured read of a whole queue holds up the calls about one job for this long at most. Verdicts depend on it."""
+
+_NAME: Final = operator.itemgetter(0)
 
 _APPLIED: Final[Decision] = Verdict.APPLIED, None, None
 
@@ -138,7 +141,7 @@ class Ledger:
     def _tracked_reads(self, commit: Commit, entry: Entry) -> list[Read] | None:
         """Return the reads to check; None if the replicas' histories may differ about one (rule X2)."""
         untracked: set[str] = set()
-        for name, _, _ in commit.reads:
+        for name in dict.fromkeys(map(_NAME, commit.reads)):
             if name != RECEIPTS:
                 history = self.journal.history(self.host.logged_target(name))
                 if history.replicated_at is None:
@@ -152,7 +155,7 @@ class Ledger:
         return [read for read in commit.reads if read[0] not in untracked] if is_next else None
 
     def _apply_steps(self, commit: Commit, entry: Entry) -> Decision:
-        steps = [self.host.decode_step(data) for data in commit.steps]
+        steps = [*map(self.host.decode_step, commit.steps)]
         try:
             if commit.key is not None:
                 self.receipts.make_room(entry.timestamp)

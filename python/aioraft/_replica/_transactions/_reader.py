@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import Any, Final
+from itertools import repeat
+from typing import Any, Final, TypeAlias
 
 from ..._codec._values import encoder
 from ..._core import Entry
@@ -28,6 +29,7 @@ from ..._wire._transactions import (
     reads_objects,
 )
 from ...objects._classes._growth import check_decodable
+from ...objects._classes._replicated import Replicated
 from ...objects._classes._signature import Signature
 from ...objects._tables._listing import Listing
 from .._contents._lookup import Lookup
@@ -37,6 +39,9 @@ from ._ledger import Ledger, Step
 
 _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""
+
+_Call: TypeAlias = tuple[Replicated, str, Signature, Sequence[Any], int]
+"""An object; a method, by its name and its signature; the arguments; and the caller's generation."""
 
 
 class Reader:
@@ -58,14 +63,14 @@ class Reader:
         self._ledger.journal.note_read(index)
         try:
             if not any(map(has_draft, asks)):
-                answers = _while_they_fit(self._answer(ask, None) for ask in asks)
+                answers = _while_they_fit(map(self._answer, asks))
                 if index == now or (asks and is_unchanged([it[0] for it in answers if it[0] is not None], index)):
                     return index, answers
                 if reads is not None and index < now and is_unchanged(reads, index):
                     return now, answers
                 if reads is None or not asks:
                     return None
-            return index, _while_they_fit(self._answer_at(index, ask) for ask in asks)
+            return index, _while_they_fit(map(self._answer_at, repeat(index), asks))
         except NoSuchStateError:
             return None
 
@@ -85,12 +90,12 @@ class Reader:
             return self._answer(ask, moment)
         if has_draft(ask):
             raise _no_draft_error()
-        read, _, _ = answer = self._answer(ask, None)
+        read, _, _ = answer = self._answer(ask)
         if read is not None and not self._ledger.is_unchanged([read], index):
             raise NoSuchStateError
         return answer
 
-    def _answer(self, ask: Ask, moment: Moment | None) -> Answer:
+    def _answer(self, ask: Ask, moment: Moment | None = None) -> Answer:
         name, generation, query, data, steps = ask
         if name == RECEIPTS:
             receipt = self._ledger.receipts.find(
@@ -108,27 +113,33 @@ class Reader:
             signature = signature.unfiltered or signature  # a state must not change with this node's clock
             check_decodable(data, signature.what, signature.surplus)
             arguments = signature.read_arguments(data)
-        knows_ranges = generation >= STAMP_MIN and self._host.catalog.is_in_use
-
-        def run(state: Any, earlier: Earlier | None, new_steps: Sequence[bytes]) -> Answer:
-            if earlier is not None and (error := self._run_steps(state, earlier, new_steps)) is not None:
-                return (target._name, WHOLE, None), b"", error
-            read = read_of(target, called, arguments, earlier)
-            if read is not None and read[1] == PREFIX and knows_ranges:
-                read = narrowed(read, state, called, arguments, earlier)
-            return _run(signature, state, arguments, read)
-
+        call = target, called, signature, arguments, generation
         if moment is None and query is not None and not steps:
-            return run(target, None, ())
+            return self._run(call, target, None, ())
         if moment is None or not has_draft(ask):
             with self._ledger.draft(target).at(self._following(), moment) as state:
-                return run(state, Earlier(), steps)
+                return self._run(call, state, Earlier(), steps)
         state, earlier = self._take_draft(moment, steps[0])
-        if (answer := run(state, earlier, steps[1:]))[2] is None:
+        if (answer := self._run(call, state, earlier, steps[1:]))[2] is None:
             if query is None:
                 earlier.add(called, arguments)
             moment.drafts[draft_after(steps[0], steps[1:] if query else (*steps[1:], data))] = state, earlier
         return answer
+
+    def _run(self, call: _Call, state: Any, earlier: Earlier | None, new_steps: Sequence[bytes]) -> Answer:
+        """An exception is a result too: it tells the transaction something about the state."""
+        target, called, signature, arguments, generation = call
+        if earlier is not None and (failure := self._run_steps(state, earlier, new_steps)) is not None:
+            return (target._name, WHOLE, None), b"", failure
+        read = read_of(target, called, arguments, earlier)
+        if read is not None and read[1] == PREFIX and generation >= STAMP_MIN and self._host.catalog.is_in_use:
+            read = narrowed(read, state, called, arguments, earlier)
+        try:
+            if type(result := signature.function(state, *arguments)) is Listing:
+                return read, result.written_by(signature.write).encoded(copies=_COPIES), None
+            return read, signature.write(result), None
+        except Exception as error:
+            return read, b"", error
 
     def _run_steps(self, state: Any, earlier: Earlier, steps: Sequence[bytes]) -> Exception | None:
         for method, arguments in map(self._check_step, steps):
@@ -168,13 +179,3 @@ def _while_they_fit(answers: Iterable[Answer]) -> list[Answer]:
 def _no_draft_error() -> ConfigError:
     """Former releases answer any draft with this class too."""
     return ConfigError("this node does not have the transaction's draft: send all its steps")
-
-
-def _run(signature: Signature, target: object, arguments: Sequence[Any], read: Read | None) -> Answer:
-    """An exception is a result too: it tells the transaction something about the state."""
-    try:
-        if type(result := signature.function(target, *arguments)) is Listing:
-            return read, result.written_by(signature.write).encoded(copies=_COPIES), None
-        return read, signature.write(result), None
-    except Exception as error:
-        return read, b"", error

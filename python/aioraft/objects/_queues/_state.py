@@ -197,8 +197,8 @@ class QueueState(Collection[V]):
         return record.id or f"{UNNAMED}{number}{self._salt_of_job(number)}"
 
     def _salt_of_job(self, number: int) -> str:
-        begun = self._job_salts._sorted_keys("", number + 1, 1, reverse=True)
-        return self._job_salts[begun[0]] if begun else ""
+        begun = self._job_salts._key_below(number + 1)
+        return "" if begun is None else self._job_salts[begun]
 
     def _state_of_job(self, number: int, record: JobRecord) -> JobState:
         if record.ending is not None or number in self._failed:
@@ -295,8 +295,8 @@ class QueueState(Collection[V]):
         if index <= self._last_number or is_used:
             number = self._last_number = max(index, self._last_number) + 1
         if self._home._has_mends:
-            last = self._job_salts._sorted_keys("", None, 1, reverse=True)
-            if not last or epoch_of(last[0]) != epoch_of(number):
+            last = self._job_salts._key_below(None)
+            if last is None or epoch_of(last) != epoch_of(number):
                 self._job_salts[number] = f":{self._home._draw_salt()}"
         return number
 

@@ -119,7 +119,7 @@ class Table(MutableMapping[K, V]):
     def __setitem__(self, key: K, value: V) -> None:
         if type(key) is not str and type(key) is not int:
             raise TypeError(f"a key of a Table is a str or an int, not {type(key).__name__}")
-        data = self._encode(value) if self._has_floats else self._write(value)
+        data = self._encode(value) if self._has_floats and type(value) is not float else self._write(value)
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
         if self._deriver is not None:
@@ -249,8 +249,13 @@ class Table(MutableMapping[K, V]):
         self, prefix: str, after: Any = None, limit: int | None = None, end: Any = None, *, reverse: bool = False
     ) -> list[K]:
         """Return the first `limit` keys between `after` and `end` that begin with `prefix`. It visits no other keys."""
-        most = len(self) if limit is None else max(0, min(limit, len(self)))
+        most = len(self._rows) if limit is None else max(0, min(limit, len(self._rows)))
         return self._rows.sorted_keys(prefix, after, most, end, reverse)
+
+    def _key_below(self, bound: K | None) -> K | None:
+        """Return the highest key below `bound`, or of all."""
+        keys: list[K] = self._rows.sorted_keys("", bound, 1, None, True)
+        return keys[0] if keys else None
 
     def _under(self, prefix: str) -> Iterator[tuple[K, V]]:
         """Return the present items whose keys begin with `prefix`, in the table's order. It visits no other keys."""
