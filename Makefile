@@ -54,7 +54,7 @@ SEEDS ?= 1000
 WORKERS ?= 3
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Start
 
@@ -249,6 +249,9 @@ bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node
 	@$(BIN)/python benches/criterion_results.py
 	@$(BIN)/python benches/end_to_end.py $(ARGS)
 
+bench-redis: $(BENCH_TOOLS) optimised ## Compare speed, CPU time and memory with one Redis (ARGS=--publish, or ARGS="--only transfer memory")
+	@$(BIN)/python benches/beside_redis.py $(ARGS)
+
 bench-service: $(BENCH_TOOLS) optimised ## Compare an aiohttp service with two workers on aioraft and on Redis (ARGS=--publish)
 	@$(BIN)/python benches/service.py $(ARGS)
 
@@ -264,8 +267,9 @@ bench-growth: optimised ## Measure time and memory with ten times the keys, wait
 bench-long: optimised ## Measure memory over 5 million proposals, and the time to open and replay a million entries
 	@$(BIN)/python benches/long_run.py $(ARGS)
 
-instructions: $(BUILD_TOOLS) ## Count the instructions of the hot paths, and compare with the saved counts (ARGS=--write saves new ones)
+instructions: venv build ## Count the instructions and Python calls of the hot paths, and compare with the saved counts (ARGS=--write saves new ones)
 	@cargo bench --quiet --package aioraft-benches --bench instructions -- $(ARGS)
+	@$(BIN)/python benches/python_calls.py $(ARGS)
 
 bench-peers: $(BENCH_TOOLS) optimised ## Compare aioraft with etcd and PySyncObj, in alternating runs on one disk (ARGS="--rounds 5 --seconds 4 --publish")
 	cargo build --quiet --release --package aioraft-benches --bin without_python

@@ -13,17 +13,15 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from contenders import Contender, aioraft, aioraft_client, aioraft_worker, etcd, glide, pysyncobj, redis
+from contenders import Contender, aioraft, aioraft_client, aioraft_worker, etcd, pysyncobj, redis
 from load import Load
-from report import PAGE, README, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
+from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
 from rounds import Plan, run_rounds
 
 NAME = "applications"
 CALLS = {
     "put": "put",
     "get": "get",
-    "put_model": "put a model",
-    "get_model": "get a model",
     "add": "`Counter.add`",
     "queue": "job",
     "lock": "lock, release",
@@ -31,22 +29,13 @@ CALLS = {
     "hot": "hot key",
 }
 HOT_TASKS = 64
-NODE, WORKER = "aioraft, `Node`", aioraft_worker(0, runs_node=True).name
-RATIOS = {
-    "the node's process to valkey-glide": (WORKER, glide(0).name),
-    "another worker to valkey-glide": (aioraft_worker(0, runs_node=False).name, glide(0).name),
-    "the node's process to `Node`": (WORKER, NODE),
-    "a client to redis-py": (aioraft_client(0).name, redis(0).name),
-}
 
 
 def contenders(keys: int) -> list[Contender]:
     return [
-        dataclasses.replace(aioraft(keys=keys), name=NODE),
+        dataclasses.replace(aioraft(keys=keys), name="aioraft, `Node`"),
         aioraft_worker(keys, runs_node=True),
-        aioraft_worker(keys, runs_node=False),
         aioraft_client(keys),
-        glide(keys),
         redis(keys),
         etcd(connections=1, keys=keys),
         pysyncobj(batch=False, keys=keys),
@@ -68,27 +57,14 @@ def plan(systems: Sequence[Contender], options: argparse.Namespace) -> Plan:
 
 
 def tables(cells: Sequence[Cell]) -> str:
-    """Return the median latencies for one call in flight. For more, return the rates, their ratios and their costs."""
+    """Return the median latencies for one call in flight, and the rates for more."""
     parts, hot = list[str](), [cell for cell in cells if cell.load.what == "hot"]
     others = [cell for cell in cells if cell.load.what != "hot"]
     for in_flight in sorted({cell.load.in_flight for cell in others}, reverse=True):
         found = {(cell.who, cell.load.what): cell.found for cell in others if cell.load.in_flight == in_flight}
-        if in_flight == 1:
-            parts.append(
-                by_call("median ms, 1 in flight", {at: it.get("p50_ms", "failed") for at, it in found.items()})
-            )
-            continue
-        rates = {at: it["rate"] for at, it in found.items() if "rate" in it}
-        ratios = {
-            (title, what): rates[ours, what] / rates[theirs, what]
-            for title, (ours, theirs) in RATIOS.items()
-            for what in CALLS
-            if (ours, what) in rates and (theirs, what) in rates
-        }
-        costs = {at: "{caller_cpu_us:.0f} of {cpu_us:.0f}".format_map(found[at]) for at in rates}
-        parts.append(by_call(f"per second, {in_flight} in flight", dict.fromkeys(found, "failed") | rates))
-        parts += [by_call("ratio of these rates", ratios)] if ratios else []
-        parts.append(by_call("CPU us each: the caller's, of all", costs))
+        title, figure = ("median ms", "p50_ms") if in_flight == 1 else ("per second", "rate")
+        shown = {at: it.get(figure, "failed") for at, it in found.items()}
+        parts.append(by_call(f"{title}, {in_flight} in flight", shown))
     if hot:
         figures = [(cell.who, *(cell.found.get(it, "failed") for it in ("rate", "slowest_ms"))) for cell in hot]
         parts.append(table((f"one hot key, {HOT_TASKS} in flight", "per second", "slowest, ms"), figures))
@@ -100,19 +76,6 @@ def by_call(title: str, figures: Mapping[tuple[str, str], Any]) -> str:
     calls = [what for what in CALLS if any(what == measured for _, measured in figures)]
     rows = [(row, *(figures.get((row, what)) for what in calls)) for row in dict.fromkeys(row for row, _ in figures)]
     return table((title, *(CALLS[what] for what in calls)), rows)
-
-
-def headline(cells: Sequence[Cell]) -> str | None:
-    """Return the README's sentence, if its calls were measured."""
-    rates = {(it.who, it.load.what): it.found.get("rate") for it in cells if it.load.in_flight == 256}
-    found = [rates.get((who, what)) for who in (WORKER, glide(0).name) for what in ("put_model", "get_model")]
-    if None in found:
-        return None
-    return (
-        "Through `from_env`, with three durable nodes and 256 calls in flight, the leader's process stores {:,.0f} "
-        "pydantic models a second, and reads {:,.0f}.\nOne durable Redis through valkey-glide stores {:,.0f}, and "
-        "reads {:,.0f}. With one write at a time, Redis is faster.\n"
-    ).format(*(round(it, -2) for it in found if it))
 
 
 async def main(options: argparse.Namespace) -> None:
@@ -128,9 +91,10 @@ async def main(options: argparse.Namespace) -> None:
     result = {"machine": machine, "left_out": left_out, "medians": median_cells, "rounds": cells}
     print(f"written: {write_json(NAME, result, options.out)}", file=sys.stderr)
     if options.publish:
-        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{tables(median_cells)}", PAGE)
-        if (sentence := headline(median_cells)) is not None:
-            publish(NAME, sentence, README)
+        run = describe_run(
+            machine, options.rounds, options.seconds, "redis-server", "redis", "hiredis", "etcd", "aetcd", "pysyncobj"
+        )
+        publish(NAME, f"{run}\n\n{tables(median_cells)}", PAGE)
 
 
 if __name__ == "__main__":

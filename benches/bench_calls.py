@@ -8,37 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import deque
 from typing import Any
 
 import aioraft
-from aioraft.objects import Counter, Dict, Queue
-from load import Call, acquire_and_release, run_loads, send, transaction_calls
-
-MANY = 256  # values in each call of `propose_many`, and concurrent handlers of jobs
-
-
-class Jobs:
-    """A producer and a consumer in one process."""
-
-    def __init__(self, queue: Queue[bytes]) -> None:
-        self._queue, self._loop = queue, asyncio.get_running_loop()
-        self._waiting = deque[asyncio.Future[None]]()
-        self._consumer: asyncio.Task[None] | None = None
-
-    async def run_one(self, value: bytes) -> None:
-        """Put an item, and wait until the handler has got one."""
-        self._consumer = self._consumer or asyncio.create_task(self._queue.consume(self._handle, concurrency=MANY))
-        self._waiting.append(handled := self._loop.create_future())
-        await self._queue.put(value)
-        await handled
-
-    async def _handle(self, _: bytes) -> None:
-        self._waiting.popleft().set_result(None)
+from aioraft.objects import Counter, Dict, Queue, Topic
+from load import MANY, Call, Jobs, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
-    from orders import Order  # pydantic would count in the memory of nodes without objects
+    from key_values import MESSAGES_KEPT  # pydantic would count in the memory of nodes without objects
+    from orders import Order
 
     return {
         "dict": Dict[bytes](),
@@ -46,6 +25,8 @@ def new_objects() -> dict[str, aioraft.Replicated]:
         "counter": Counter(),
         "queue": Queue[bytes](),
         "accounts": Dict[int](),
+        "events": Topic[bytes](keep=MESSAGES_KEPT),
+        "history": Topic[bytes](keep=0),
     }
 
 
@@ -59,7 +40,7 @@ async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[C
     }
     if not keys:
         return calls
-    from key_values import Store, store_calls
+    from key_values import SUBJECTS, TTL_S, Store, many_items, new_keys, store_calls
     from orders import Order
 
     dictionary, counter = Dict[bytes].on(cluster, "dict"), Counter.on(cluster, "counter")
@@ -73,7 +54,21 @@ async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[C
             await t.on(accounts).put(key, (await t.on(accounts).get(key) or 0) + amount)
 
     calls |= transaction_calls(lambda amounts: cluster.transact(add, amounts), keys)
-    return calls | {"add": [lambda _: counter.add(1)], "queue": [Jobs(queue).run_one]}
+    events, history = Topic[bytes].on(cluster, "events"), Topic[bytes].on(cluster, "history")
+    jobs, unused = Jobs(lambda handler, at_once: queue.consume(handler, concurrency=at_once)), new_keys()
+    return calls | {
+        "add": [lambda _: counter.add(1)],
+        "queue": [jobs.added_by(queue.put)],
+        "submit": [jobs.added_by(queue.submit)],
+        "publish": [put_to_keys(lambda subject, value: events.publish(value, subject), SUBJECTS)],
+        "locks": [put_to_keys(lambda name, _: acquire_and_release(cluster.lock(name)), keys)],
+        "add_key": [lambda value: dictionary.put(next(unused), value)],
+        "add_keys": [lambda _: dictionary.update(many_items(unused))],
+        "add_expiring": [lambda value: dictionary.put(next(unused), value, ttl=TTL_S)],
+        "add_job": [queue.put],
+        "add_submitted": [queue.submit],
+        "add_message": [put_to_keys(lambda subject, value: history.publish(value, subject), SUBJECTS)],
+    }
 
 
 async def main(address: str, keys: int) -> None:

@@ -4,6 +4,7 @@ It reads commands from standard input, each a line of JSON:
 
 - `{"load": {...}}`: measure calls. The value is a `Load` of load.py; bench_calls.py lists the calls for `Load.what`.
 - `{"repeat": {"calls": ..., "in_flight": ...}}`: propose without measuring.
+- `{"snapshot": true}`: take a snapshot, and answer with the same key.
 - `{"steady": in_flight}`: propose until the process ends.
 
 It writes to standard output: `{"leader": ..., "term": ...}` after each change, `{"ready": true}`, the results of a load
@@ -20,11 +21,11 @@ import contextlib
 import json
 import time
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any
 
 import aioraft
 from bench_calls import make_calls, new_objects
-from load import commands, percentile_ms, run_load, send
+from load import commands, percentile_ms, repeat, run_load, send
 
 
 class TermMachine(aioraft.StateMachine[int]):
@@ -82,17 +83,6 @@ async def propose_forever(node: aioraft.Calls[int], in_flight: int) -> None:
     await asyncio.gather(*(client() for _ in range(in_flight)))
 
 
-async def repeat(node: aioraft.Calls[int], *, calls: int, in_flight: int) -> None:
-    remaining = iter(range(calls))
-
-    async def client() -> None:
-        for _ in remaining:
-            await node.propose(bytes(64))
-
-    await asyncio.gather(*(client() for _ in range(in_flight)))
-    send({"repeated": calls})
-
-
 async def report_leader(node: aioraft.Calls[int]) -> None:
     async for leadership in node.leadership():
         send({"leader": leadership.leader, "term": leadership.term})
@@ -112,7 +102,8 @@ def make_node(options: argparse.Namespace) -> aioraft.Node[int] | aioraft.Worker
     return aioraft.Node(state_machine=SnapshottingTermMachine() if options.snapshots else TermMachine(), **place)
 
 
-async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
+async def main(options: argparse.Namespace) -> None:
+    loop = asyncio.get_running_loop()
     async with make_node(options) as node, asyncio.TaskGroup() as tasks:
         background = [tasks.create_task(report_leader(node))]
         await node.ready()
@@ -120,9 +111,13 @@ async def main(loop: TimedLoop, options: argparse.Namespace) -> None:
         send({"ready": True})
         async for command in commands():
             if "load" in command:
-                await run_load(command, calls, loop.drain_ms)
+                await run_load(command, calls, loop.drain_ms if isinstance(loop, TimedLoop) else dict)
             elif "repeat" in command:
-                await repeat(node, **command["repeat"])
+                await repeat(node.propose, **command["repeat"])
+                send({"repeated": command["repeat"]["calls"]})
+            elif "snapshot" in command:
+                await node.read_barrier(timeout=None)
+                send({"snapshot": await node.snapshot()})
             else:
                 background.append(tasks.create_task(propose_forever(node, command["steady"])))
         for task in background:
@@ -138,5 +133,6 @@ if __name__ == "__main__":
     parser.add_argument("--keys", type=int, default=0, help="have objects, and so many keys in the Dict")
     parser.add_argument("--from-env", action="store_true", help="be a worker; the first one runs the node")
     parser.add_argument("--socket", help="where clients on this machine connect")
-    with asyncio.Runner(loop_factory=TimedLoop) as runner:
-        runner.run(main(cast("TimedLoop", runner.get_loop()), parser.parse_args()))
+    arguments = parser.parse_args()
+    with asyncio.Runner(loop_factory=None if arguments.keys else TimedLoop) as runner:
+        runner.run(main(arguments))

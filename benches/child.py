@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import pathlib
+import time
 from collections.abc import Iterable
 from typing import Any, Self
 
 TIMEOUT_S = 60
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
 class Child:
@@ -47,6 +46,10 @@ class Child:
         with contextlib.suppress(ProcessLookupError):
             self.process.kill()
         await self.process.wait()
+
+    def cpu_s(self) -> float:
+        """CPU time since its start. /proc counts in ticks of 10 ms, which is too coarse for a light load."""
+        return time.clock_gettime(~self.process.pid << 3 | 2)  # clock_getcpuclockid(3), which Python lacks
 
     async def _read(self) -> None:
         assert self.process.stdout is not None
@@ -100,7 +103,8 @@ class Usage:
     """The use of CPU and memory by some processes, from now on."""
 
     def __init__(self, children: Iterable[Child]) -> None:
-        self._folders = [pathlib.Path(f"/proc/{child.process.pid}") for child in children]
+        self._children = list(children)
+        self._folders = [pathlib.Path(f"/proc/{child.process.pid}") for child in self._children]
         for folder in self._folders:
             (folder / "clear_refs").write_text("5")  # resets the peak
         self._before_s = self._cpu_s()
@@ -122,5 +126,4 @@ class Usage:
         return sum(int(line.split()[1]) * 1024 for line in lines if line.startswith(name))
 
     def _cpu_s(self) -> float:
-        fields = [(folder / "stat").read_text().rpartition(")")[2].split() for folder in self._folders]
-        return sum(int(stat[11]) + int(stat[12]) for stat in fields) / TICKS_PER_S
+        return sum(child.cpu_s() for child in self._children)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import importlib.util
 import json
 import os
@@ -13,7 +14,7 @@ import shlex
 import shutil
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 
 from child import Child, agreed_leader
@@ -28,7 +29,17 @@ TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", HERE.parent / "target")
 FSYNCED = "fsynced by a majority"
 TRANSACTIONS = ("transfer", "hot")
 PUTS_AND_GETS = ("put", "get", "put_model", "get_model")
+FIRST_CALL = sys.executable, str(HERE / "first_call.py")
 ALL_CALLS = (*PUTS_AND_GETS, "add", "queue", "lock", *TRANSACTIONS)
+
+
+@dataclasses.dataclass(frozen=True)
+class Start:
+    """A restart, up to the first answer. In aioraft, the replica and the application are one process."""
+
+    keys: int
+    replica_cpu_s: float
+    application_cpu_s: float
 
 
 @dataclasses.dataclass(frozen=True)
@@ -39,6 +50,10 @@ class Cluster:
     """The processes that make the calls: a replica, or separate clients."""
     children: Sequence[Child]
     """All processes, including the callers."""
+    replica: Child | None = None
+    """A process that has the data, and makes no calls."""
+    restart: Callable[[int], Awaitable[list[Start]]] | None = None
+    """Lets `replica` take a snapshot, then kills and starts it so many times. It stays down afterwards."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -130,10 +145,24 @@ def aioraft_worker(keys: int, *, runs_node: bool) -> Contender:
             if not runs_node:
                 caller = await stack.enter_async_context(Child(*caller.command, log=folder / "worker.log"))
                 await caller.expect("ready")
-            yield Cluster([caller], [*{*nodes.children.values(), caller}])
+            follower = leader % 3 + 1
+            restart = functools.partial(_restart_node, nodes, follower, folder)
+            yield Cluster([caller], [*{*nodes.children.values(), caller}], nodes.children[follower], restart)
 
     name = "`from_env`, the node's process" if runs_node else "`from_env`, another worker"
     return Contender(f"aioraft, {name}", FSYNCED, start, kinds=(*PUTS_AND_GETS, "queue", "transfer"))
+
+
+async def _restart_node(nodes: Nodes, number: int, folder: pathlib.Path, times: int) -> list[Start]:
+    node, starts = nodes.children[number], []
+    node.send(snapshot=True)
+    await node.expect("snapshot")
+    await node.kill()
+    place = str(number), json.dumps(nodes.addresses), str(folder / str(number))
+    for _ in range(times):
+        async with Child(*FIRST_CALL, *place, log=folder / "restart.log") as again:
+            starts.append(Start(await again.expect("keys"), again.cpu_s(), again.cpu_s()))
+    return starts
 
 
 def _kinds(keys: int) -> Sequence[str]:
@@ -254,18 +283,42 @@ def etcd_missing() -> str | None:
 
 @contextlib.asynccontextmanager
 async def redis_server(folder: pathlib.Path) -> AsyncIterator[tuple[Child, str]]:
-    """Run one durable server without replicas. Yields it with its address, once it listens."""
+    """Run one durable server without replicas. Yields it with its address, once it has loaded its data."""
     with reserved_addresses(1) as members:
         host, port = members[1].rsplit(":", 1)
         durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
         command = ("redis-server", "--bind", host, "--port", port, "--dir", str(folder), *durable)
         async with Child(*command, log=folder / "1.log") as server:
-            while server.process.returncode is None:
-                with contextlib.suppress(ConnectionError):
-                    (await asyncio.open_connection(host, port))[1].close()
-                    break
-                await asyncio.sleep(0.01)
+            await _wait_for_redis(server, members[1], "loading:0")
             yield server, members[1]
+
+
+async def _ask_redis(address: str, command: str) -> list[str]:
+    """Return the lines of the answer."""
+    reader, writer = await asyncio.open_connection(*address.rsplit(":", 1))
+    with contextlib.closing(writer):
+        writer.write(f"{command}\r\nQUIT\r\n".encode())
+        return (await reader.read()).decode().splitlines()
+
+
+async def _wait_for_redis(server: Child, address: str, state: str) -> None:
+    while server.process.returncode is None:
+        with contextlib.suppress(ConnectionError):
+            if state in await _ask_redis(address, "INFO persistence"):
+                return
+        await asyncio.sleep(0.05)
+
+
+async def _restart_redis(server: Child, address: str, folder: pathlib.Path, times: int) -> list[Start]:
+    for command in "CONFIG SET auto-aof-rewrite-percentage 0", "BGREWRITEAOF":  # an earlier rewrite may still run
+        await _ask_redis(address, command)
+        await _wait_for_redis(server, address, "aof_rewrite_in_progress:0")
+    await server.kill()
+    starts = []
+    for _ in range(times):
+        async with redis_server(folder) as (again, at), Child(*FIRST_CALL, at, log=folder / "restart.log") as client:
+            starts.append(Start(await client.expect("keys"), again.cpu_s(), client.cpu_s()))
+    return starts
 
 
 def redis(keys: int) -> Contender:
@@ -276,6 +329,10 @@ def glide(keys: int) -> Contender:
     return _redis_with("valkey-glide", "glide", keys, (*PUTS_AND_GETS, "queue"))
 
 
+def saq() -> Contender:
+    return _redis_with("SAQ", "saq", 0, ("submit", "add_submitted"))
+
+
 def _redis_with(library: str, module: str, keys: int, kinds: Sequence[str]) -> Contender:
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
@@ -283,7 +340,8 @@ def _redis_with(library: str, module: str, keys: int, kinds: Sequence[str]) -> C
             command = (sys.executable, str(HERE / f"{module}_client.py"), address, str(keys))
             async with Child(*command, log=folder / "client.log") as client:
                 await client.expect("ready")
-                yield Cluster([client], [server, client])
+                restart = functools.partial(_restart_redis, server, address, folder)
+                yield Cluster([client], [server, client], server, restart)
 
     missing_dependency = _dependency_check(module=module, program="redis-server", package="redis-server")
     return Contender(f"one Redis + {library}", "fsynced on one disk", start, missing_dependency, kinds)

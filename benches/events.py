@@ -187,7 +187,8 @@ def main() -> None:
     pathlib.Path(options.dir).mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=options.dir) as folder:
         rates = asyncio.run(run_rounds(pathlib.Path(folder), options.rounds, options.seconds))
-    print(text := f"{report.describe_run(machine, options.rounds, options.seconds)}\n\n{tables(rates)}")
+    run = report.describe_run(machine, options.rounds, options.seconds, "redis-server", "valkey-glide")
+    print(text := f"{run}\n\n{tables(rates)}")
     report.write_json("events", {"machine": machine, "rates": rates})
     if options.publish:
         report.publish("events", text, report.PAGE)

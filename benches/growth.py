@@ -1,9 +1,9 @@
 """Measures how time and memory grow with ten times the keys, waiters, watchers and clients. Needs Linux.
 
-    python benches/growth.py             # prints the table
-    python benches/growth.py --publish   # also writes it into docs/performance.md
+    python benches/growth.py             # prints the tables
+    python benches/growth.py --publish   # also writes them into docs/performance.md
     python benches/growth.py --only date # only the subjects with this text in their names
-    python benches/growth.py --bursts    # only those of `bursts.py` and `excesses.py`
+    python benches/growth.py --bursts    # only those of `bursts.py` and `excesses.py`, also with --publish
 
 Each subject and size gets a new process, with its nodes on disk and its clients.
 """
@@ -34,6 +34,8 @@ from report import publish, table
 from strain import Figures, stall_ms
 
 Subject: TypeAlias = Callable[[Cluster[Any], int], Awaitable[Figures]]
+Result: TypeAlias = tuple[str, int, Figures, Figures]
+"""A name, n, and the figures with n and with 10 n."""
 
 PAGE = pathlib.Path(__file__).parents[1] / "docs" / "performance.md"
 VALUE = "x" * 64
@@ -178,30 +180,50 @@ def measure(case: Case, count: int, parent: str | None) -> Figures:
         return asyncio.run(case(folder, count))
 
 
+def shown(figure: float) -> str:
+    return f"{figure:,.{1 if figure < 100 else 0}f}"
+
+
+def by_figure(results: list[Result]) -> str:
+    rows = [
+        (f"{name}: {what}", f"{count:,}", shown(it), shown(large[what]), f"{large[what] / it:.1f}" if it > 0 else "")
+        for name, count, small, large in results
+        for what, it in small.items()
+    ]
+    return table(["what", "n", "with n", "with 10 n", "ratio"], rows)
+
+
+def by_case(results: list[Result]) -> str:
+    figures = dict.fromkeys(what for _, _, small, _ in results for what in small)
+    rows = [
+        (name, f"{count:,}", *(f"{shown(small[it])} → {shown(large[it])}" if it in small else "" for it in figures))
+        for name, count, small, large in results
+    ]
+    return table(["with n → with 10 n", "n", *figures], rows)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
     parser.add_argument("--dir", help="where the data directories go")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--only", default="", help="only the subjects with this text in their names")
-    choice.add_argument("--bursts", action="store_true", help="only the cases in which much work comes at once")
-    choice.add_argument("--publish", action="store_true", help="write the table into docs/performance.md")
+    parser.add_argument("--bursts", action="store_true", help="only the cases in which much work comes at once")
+    choice.add_argument("--publish", action="store_true", help="write the tables into docs/performance.md")
     arguments = parser.parse_args()
-    steady = [(size, name, functools.partial(on_one_node, subject)) for size, name, subject in SUBJECTS]
-    cases: list[tuple[int, str, Case]] = [*([] if arguments.bursts else steady), *CASES, *EXCESSES]
-    rows: list[list[str]] = []
+    steady: list[tuple[int, str, Case]] = [(n, name, functools.partial(on_one_node, it)) for n, name, it in SUBJECTS]
+    sections = ("growth", [] if arguments.bursts else steady, by_figure), ("bursts", [*CASES, *EXCESSES], by_case)
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), max_tasks_per_child=1) as pool:
-        for size, name, case in (it for it in cases if arguments.only in it[1]):
-            count = max(1, round(size * arguments.scale))
-            small, large = (pool.submit(measure, case, n, arguments.dir).result() for n in (count, 10 * count))
-            for what in small:
-                cells = [f"{it:,.{1 if it < 100 else 0}f}" for it in (small[what], large[what])]
-                ratio = f"{large[what] / small[what]:.1f}" if small[what] > 0 else ""
-                rows.append([f"{name}: {what}", f"{count:,}", *cells, ratio])
-    text = table(["what", "n", "with n", "with 10 n", "ratio"], rows)
-    print(text)
-    if arguments.publish:
-        publish("growth", f"{text.rstrip()}\n", PAGE)
+        for section, cases, tabulate in sections:
+            results = list[Result]()
+            for size, name, case in (it for it in cases if arguments.only in it[1]):
+                count = max(1, round(size * arguments.scale))
+                small, large = (pool.submit(measure, case, n, arguments.dir).result() for n in (count, 10 * count))
+                results.append((name, count, small, large))
+            if results:
+                print(text := tabulate(results))
+                if arguments.publish:
+                    publish(section, text, PAGE)
 
 
 if __name__ == "__main__":

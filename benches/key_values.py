@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import os
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Generic, NamedTuple, TypeVar
 
 from load import Call, put_to_keys
@@ -14,6 +14,8 @@ from orders import ORDER, Order
 
 READ_KEYS = [f"key-{key}" for key in range(500)]
 """Gets go to these, which are written before each measurement."""
+KEYS_IN_A_CALL, TTL_S = 500, 3600
+SUBJECTS, MESSAGES_KEPT = 100, 200
 T = TypeVar("T")
 
 
@@ -40,6 +42,15 @@ async def store_calls(plain: Store[bytes], orders: Store[Order], keys: int) -> d
         "put_model": [put_to_keys(lambda key, _: orders.put(key, ORDER), keys)],
         "get_model": [await _reading(orders, ORDER)],
     }
+
+
+def new_keys() -> Iterator[str]:
+    """Return different keys of 15 bytes, in no order."""
+    return (f"user/{number * 2654435761 % 2**32:010}" for number in itertools.count())
+
+
+def many_items(keys: Iterator[str]) -> dict[str, bytes]:
+    return {key: random.randbytes(64) for key in itertools.islice(keys, KEYS_IN_A_CALL)}
 
 
 async def _reading(store: Store[T], value: T) -> Call:

@@ -11,13 +11,15 @@ import os
 import random
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 # The calls use many different values, so that a log gains nothing from compression.
 VALUES_MAX, VALUES_BYTES_MAX = 1024, 32 << 20
 LAG_PERIOD_S = 0.002
+MANY = 256  # calls in flight at full load, values in a `propose_many`, and concurrent handlers of jobs
 
 Call = Callable[[bytes], Awaitable[object]]
 
@@ -31,6 +33,10 @@ class Load:
     seconds: float = 3.0
     warm_up_s: float = 0.5
     what: str = "propose"
+    per_s: int = 0
+    """If given, calls begin at this rate, however many are in flight. They are only counted."""
+    calls: int = 0
+    """If given, so many calls are made, however long they take. They are only counted."""
 
     @classmethod
     def lasting(cls, seconds: float, *, in_flight: int, what: str) -> Load:
@@ -44,6 +50,11 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
 
     The result "calls" counts all calls, including those of the warm-up.
     """
+    if load.per_s:
+        return {"calls": await pace(calls[0], load.per_s, load.seconds)}
+    if load.calls:
+        await repeat(calls[0], load.calls, load.in_flight)
+        return {"calls": load.calls}
     value_count = min(VALUES_MAX, VALUES_BYTES_MAX // load.value_bytes)
     values = itertools.cycle([os.urandom(load.value_bytes) for _ in range(value_count)])
     latencies_s = array.array("d")
@@ -68,6 +79,25 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
             clients.create_task(client(call))
     found = summarize(latencies_s, load.seconds) | {"calls": done, "lag_p99_ms": percentile_ms(await lag, 0.99)}
     return found | {"slowest_ms": 1000 * max(slowest_s, *latencies_s)}
+
+
+async def pace(call: Call, per_s: int, seconds: float) -> int:
+    """Begin calls at a steady rate, and return their number."""
+    began, value, begun = time.monotonic(), os.urandom(64), []
+    for number in range(round(per_s * seconds)):
+        await asyncio.sleep(began + number / per_s - time.monotonic())
+        begun.append(asyncio.ensure_future(call(value)))
+    return len(await asyncio.gather(*begun))
+
+
+async def repeat(call: Call, calls: int, in_flight: int) -> None:
+    remaining = iter(range(calls))
+
+    async def client() -> None:
+        for _ in remaining:
+            await call(random.randbytes(64))
+
+    await asyncio.gather(*(client() for _ in range(in_flight)))
 
 
 async def loop_lag(begin: float, end: float) -> list[float]:
@@ -125,6 +155,29 @@ def transaction_calls(add: Callable[[dict[str, int]], Awaitable[object]], keys: 
         return add({f"account-{payer}": -1, f"account-{(payer + random.randrange(1, keys)) % keys}": 1})
 
     return {"transfer": [transfer], "hot": [lambda _: add({"hot": 1})]}
+
+
+class Jobs:
+    """A producer and a consumer in one process. `consume` gets the handler and its concurrency, at the first job."""
+
+    def __init__(self, consume: Callable[[Call, int], Coroutine[object, None, None]]) -> None:
+        self._consume, self._loop = consume, asyncio.get_running_loop()
+        self._waiting = deque[asyncio.Future[None]]()
+        self._consumer: asyncio.Task[None] | None = None
+
+    def added_by(self, add: Call) -> Call:
+        """Return a call that adds an item, and waits until the handler has got one."""
+
+        async def run_one(value: bytes) -> None:
+            self._consumer = self._consumer or asyncio.create_task(self._consume(self._handle, MANY))
+            self._waiting.append(handled := self._loop.create_future())
+            await add(value)
+            await handled
+
+        return run_one
+
+    async def _handle(self, _: bytes) -> None:
+        self._waiting.popleft().set_result(None)
 
 
 async def acquire_and_release(lock: AbstractAsyncContextManager[object]) -> None:

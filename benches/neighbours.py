@@ -169,7 +169,7 @@ def main() -> None:
     if (missing := contenders.glide(0).missing_dependency()) is not None:
         print(f"{REDIS} is left out: {missing}", file=sys.stderr)
     pathlib.Path(options.dir).mkdir(parents=True, exist_ok=True)
-    run = report.describe_run(report.machine_info(), options.rounds, options.seconds)
+    run = report.describe_run(report.machine_info(), options.rounds, options.seconds, "redis-server", "valkey-glide")
     systems = [THREAD, SHARED] if missing else [THREAD, SHARED, REDIS]
     print(text := f"{run}\n\n{asyncio.run(measure(systems, options.dir, options.rounds, options.seconds))}")
     if options.publish:

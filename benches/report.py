@@ -159,7 +159,7 @@ def table(titles: Sequence[str], rows: Iterable[Sequence[object]]) -> str:
     texts = [titles, *([_format_value(cell) for cell in row] for row in rows)]
     widths = [max(len(row[column]) for row in texts) for column in range(len(titles))]
     is_number = [
-        all(re.match(r"([\d.,-]*x?|\d+ of \d+|failed)$", row[column]) for row in texts[1:])
+        all(re.match(r"([\d.,-]*x?|[\d.,]+ → [\d.,]+|failed)$", row[column]) for row in texts[1:])
         for column in range(len(titles))
     ]
     lines = [
@@ -185,7 +185,7 @@ def _format_value(value: object) -> str:
 def machine_info() -> dict[str, Any]:
     """Return the hardware and the versions of the software."""
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide"
+    packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide", "saq"
     versions = {package: _version(package) for package in packages}
     return {
         "cpu": model[1] if model else platform.machine(),
@@ -199,10 +199,10 @@ def machine_info() -> dict[str, Any]:
     }
 
 
-def describe_run(machine: dict[str, Any], rounds: int, seconds: float) -> str:
-    """Return the sentence above published tables. `machine` is the result of `machine_info`."""
+def describe_run(machine: dict[str, Any], rounds: int, seconds: float, *used: str) -> str:
+    """Return the sentence that goes with published tables, with the versions of `used`, from `machine_info`."""
     setup = f"{machine['cpu']}, {machine['cores']} cores, Linux {machine['kernel']}, Python {machine['python']}"
-    setup += "".join(f", {name} {version}" for name, version in machine["versions"].items() if version)
+    setup += "".join(f", {name} {version}" for name in ("aioraft", *used) if (version := machine["versions"][name]))
     return f"Medians of {rounds} rounds of {seconds:g} s; {setup}."
 
 

@@ -81,7 +81,10 @@ async def main(options: argparse.Namespace) -> None:
     print(text := results(medians(cells)))
     write_json(NAME, {"machine": machine, "medians": medians(cells), "rounds": cells}, options.out)
     if options.publish:
-        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{text}", PAGE)
+        run = describe_run(
+            machine, options.rounds, options.seconds, "redis-server", "redis", "hiredis", "valkey-glide", "pydantic"
+        )
+        publish(NAME, f"{run}\n\n{text}", PAGE)
 
 
 if __name__ == "__main__":

@@ -92,7 +92,8 @@ async def main(options: argparse.Namespace) -> None:
     print(f"written: {path}, {svg}", file=sys.stderr)
     if options.publish:
         publish_medians(NAME, machine, median_cells)
-        publish(NAME, f"{describe_run(machine, options.rounds, options.seconds)}\n\n{comparison(median_cells)}", PAGE)
+        run = describe_run(machine, options.rounds, options.seconds, "etcd", "aetcd", "pysyncobj")
+        publish(NAME, f"{run}\n\n{comparison(median_cells)}", PAGE)
         shutil.copy(svg, PAGE.with_name(svg.name))
         publish(NAME, f"![Proposals a second and failover, side by side](docs/{svg.name})\n", README)
 

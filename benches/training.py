@@ -39,7 +39,8 @@ async def main(folder: str) -> None:
         callers = [*cluster.nodes, client, *[await groups.open(name) for name in "ab"]]
         for caller, in_flight in itertools.product(callers, (1, 64)):
             calls = await make_calls(caller, KEYS)
-            del calls["queue"]  # the consumer of one caller would take the items of the next
+            del calls["add_keys"]  # it would add millions
+            del calls["queue"], calls["submit"]  # the consumer of one caller would take the items of the next
             for [call] in calls.values():
                 await asyncio.gather(*(repeat(call, time.monotonic() + SECONDS) for _ in range(in_flight)))
 

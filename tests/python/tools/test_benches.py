@@ -10,7 +10,9 @@ from xml.etree import ElementTree
 
 import pytest
 
+import beside_redis
 import chart
+import python_calls
 import report
 from load import Load
 from report import Cell
@@ -60,7 +62,9 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
 def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:
     command = [sys.executable, str(BENCHES / "growth.py"), "--scale", "0.02", "--dir", str(tmp_path)]
     printed = subprocess.run(command, capture_output=True, text=True, timeout=110, check=True).stdout
-    assert all(f"| {subject}" in printed for subject in ("keys", "items", "consumers", "watchers", "clients"))
+    assert all(
+        f"| {subject}" in printed for subject in ("keys", "items", "consumers", "watchers", "clients", "delayed")
+    )
 
 
 def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
@@ -72,11 +76,47 @@ def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
 def test_objects_are_measured_on_a_node_in_workers_and_through_a_client(tmp_path: pathlib.Path, in_flight: int) -> None:
     short = ("--in-flight", str(in_flight), "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
     printed = run("applications.py", "--only", "aioraft", *short)
-    assert ("lock, release" if in_flight == 1 else "the node's process to `Node`") in printed
+    assert ("lock, release" if in_flight == 1 else "per second, 8 in flight") in printed
     found = cells_of(tmp_path / "out" / "applications.json")
-    for who in ("`Node`", "`from_env`, the node's process", "`from_env`, another worker", "a client through TCP"):
-        for what in ("put", "get", "put_model", "get_model", "transfer"):
+    for who in ("`Node`", "`from_env`, the node's process", "a client through TCP"):
+        for what in ("put", "get", "queue", "transfer"):
             assert found[f"aioraft, {who}", what, in_flight, 64]["rate"] > 0
+
+
+@pytest.mark.parametrize("rows", [("transfer", "steady", "flight: submitted"), ("message", "restart")])
+def test_chosen_rows_are_measured_beside_redis(tmp_path: pathlib.Path, rows: tuple[str, ...]) -> None:
+    if missing := beside_redis.GLIDE.missing_dependency() or beside_redis.SAQ.missing_dependency():
+        pytest.skip(missing)
+    printed = run("beside_redis.py", "--only", *rows, "--scale", "0.05", "--dir", str(tmp_path), "--out", str(tmp_path))
+    lines = [line.replace(",", "").split("|") for line in printed.strip().splitlines()[2:] if "**" not in line]
+    assert len(lines) == (2 if "restart" in rows else 7)
+    for *_, ours, theirs, ratio, _ in lines:
+        assert float(ratio) == pytest.approx(float(ours) / float(theirs), rel=0.05, abs=0.01)
+
+
+def test_the_comparison_with_redis_shows_failures_and_where_redis_wins() -> None:
+    rows = list(beside_redis.all_rows(1, 1))
+    ours, theirs = {"rate": 3000.0, "p50_ms": 2.0, "bytes": 1.0}, {"rate": 2000.0, "p50_ms": 1.0, "bytes": 2.0}
+    found = {beside_redis.HOST: {"failed": "it hung"}, beside_redis.WORKER: ours}
+    cells = report.medians(Cell(it.name, row.load, found.get(it, theirs)) for row in rows for it in row.systems)
+    text = " ".join(beside_redis.comparison(rows, cells).split())
+    assert "| put a model | 3,000 | 2,000 | 1.50 |" in text
+    assert "| put a model, in the node's process | failed | 2,000 | |" in text
+    assert beside_redis.headline(rows, cells).endswith("has 2.0 times the latency of a write.\n")
+
+
+def test_python_calls_may_grow_only_within_the_margin(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match=r"than saved: job\."):
+        python_calls.compare({"put": 102.0, "get": 50.0, "job": 104.0}, {"put": 100.0, "get": 100.0, "job": 100.0})
+    python_calls.compare({"job": 104.0}, {})
+    assert "no saved counts" in capsys.readouterr().out
+
+
+def test_python_calls_cover_the_caller_and_each_replica_but_not_the_simulator() -> None:
+    functions = python_calls.count_all()["put, 1 at a time"]
+    assert [calls for name, calls in functions.items() if name.startswith("Dict.put (")] == [3]
+    assert any("(_session/" in name for name in functions)
+    assert not any("(testing/" in name for name in functions)
 
 
 def test_a_whole_service_is_measured(tmp_path: pathlib.Path) -> None:
