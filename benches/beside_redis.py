@@ -132,8 +132,10 @@ def comparison(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
 def headline(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
     """Return the README's sentences."""
     rates = {row.load.what: row.figures(cells) for row in rows if row.figure == "rate" and row.ours is WORKER}
-    spots = ((WEAK_SPOTS.get((row.load.what, row.figure)), *row.figures(cells)) for row in rows)
-    lost = [f"{ours / theirs:.1f} times {it}" for it, ours, theirs in spots if it and ours and theirs and ours > theirs]
+    spots = ((WEAK_SPOTS.get((row.load.what, row.figure)), row.figures(cells)) for row in rows)
+    lost = [
+        f"{ours / theirs:.1f} times {it}" for it, (ours, theirs) in spots if it and ours and theirs and ours > theirs
+    ]
     wins = f"Redis wins elsewhere. Beside it, aioraft has {', '.join(lost)}.\n" if lost else ""
     return (
         f"Through `from_env`, with three durable nodes and {MANY} calls in flight, a worker "
