@@ -123,7 +123,7 @@ def decoding(held: Held, query: Signature) -> Signature:
             for name, values in held.tables.items():
                 table = getattr(target, name)
                 table._read = functools.partial(read_row, values.read)
-                undo.callback(table._keep, values)
+                undo.callback(table._set_encoded, values)
             return query.function(target, *args)
 
     decoded = copy.copy(query)
