@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-import difflib
 import os
 import re
-import tomllib
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
@@ -77,6 +75,8 @@ def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any
         if not long.startswith(VARIABLE_PREFIX) or _KUBERNETES_VARIABLE.fullmatch(variable):
             continue
         if section not in ALL_SECTIONS or not key or (section in SECTIONS and key not in SECTIONS[section]):
+            import difflib
+
             known = [
                 f"{VARIABLE_PREFIX}{section_name}_{key}".upper()
                 for section_name, keys in SECTIONS.items()
@@ -147,6 +147,8 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     if (section, key) == ("node", "data_dir"):
         return _read_data_dir(variable, typed.strip())
     if section == "config" or key in ("id", "bootstrap_expect", "insecure", "voters", "priority", "forget_after"):
+        import tomllib
+
         is_flag = text.lower() in ("true", "false")
         try:
             return tomllib.loads(f"value = {text.lower() if is_flag else text}")["value"]

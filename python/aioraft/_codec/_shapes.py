@@ -201,8 +201,10 @@ class Shape:
         while stack:
             shape = stack.pop()
             yield shape
-            stack += [part for part in dict.fromkeys(shape.parts.values()) if part not in seen]
-            seen.update(shape.parts.values())
+            for part in shape.parts.values():
+                if part not in seen:
+                    seen.add(part)
+                    stack.append(part)
 
     @functools.cached_property
     def is_native(self) -> bool:

@@ -24,7 +24,7 @@ from .._memory import Budget
 from .._transactions._keys import converter_of
 from .._transactions._scopes import keyed_table
 from .._wire._transactions import KEY_CHARS_MAX
-from ..objects._classes._replicated import Replicated, Schema, schema_of
+from ..objects._classes._replicated import Attributes, Replicated, attributes_of
 from ..objects._declarations import ready_made_base
 from ..objects._tables._history import History
 from ..objects._tables._table import How, Record, Table
@@ -53,9 +53,9 @@ class State(Protocol):
     def targets(self) -> Mapping[str, Replicated]: ...
 
 
-def base_schema(target: Replicated) -> Schema:
+def base_schema(target: Replicated) -> Attributes:
     """Return the tables and fields whose changes are recorded: those of an object's ready-made class."""
-    return schema_of(ready_made_base(target.__class__) or Replicated)
+    return attributes_of(ready_made_base(target.__class__) or Replicated)
 
 
 class Trail:
@@ -129,7 +129,7 @@ class Journal:
 
         return record
 
-    def _record_assignment(self, base: Schema, target: Replicated, name: str, value: object) -> object:
+    def _record_assignment(self, base: Attributes, target: Replicated, name: str, value: object) -> object:
         checked = target._schema().checked(target, name, value)
         if name in base.fields:  # all are immutable
             self._add((self.host.entry.index, target, name, "set", None, getattr(target, name), _CHANGE_BYTES))

@@ -88,7 +88,7 @@ def is_plain(schema: Schema) -> bool:
     """Whether entries do to a class what they do to a ready-made one. Queries and the callers' methods do not count."""
     if (base := ready_made_base(schema.cls)) is None or not is_holdable(shape_of(key_hint(schema))):
         return False
-    own = schema_of(base)
+    own = schema if schema.cls is base else schema_of(base)
     return (
         (schema.state, schema.commands.keys()) == (own.state, own.commands.keys())
         and schema.queries.keys() >= own.queries.keys()

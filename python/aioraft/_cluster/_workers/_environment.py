@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import difflib
 import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -147,6 +146,8 @@ def _refuse_near_misses(variables: Mapping[str, str]) -> None:
         short = variable.removeprefix(_PREFIX)
         if variable.startswith(VARIABLE_PREFIX) or variable in (CONNECT, *LONG_NAMES) or short in _OF_COMMAND_LINE:
             continue
+        import difflib
+
         if near := difflib.get_close_matches(short.upper(), meant, 1, 0.85):
             name = meant[near[0]]
             hint = name if short.startswith("SERV") else SHORT_NAMES.get(name, name)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Never
 
 from ..._errors import FatalError
-from ._replicated import Replicated, schema_of
+from ._replicated import Replicated, attributes_of
 
 
 class _FieldOnNodes:
@@ -44,9 +44,9 @@ def _override(target: object, subclass_of: Callable[[type], type]) -> None:
     object.__setattr__(target, "__class__", subclass_of(type(target)))
 
 
-@functools.cache  # one subclass per class, not per object, because `schema_of` never frees a class
+@functools.cache  # one subclass per class, not per object, because `attributes_of` never frees a class
 def _without_state(kind: type) -> type:
-    fields = {name: _FieldOnNodes(f"{kind.__name__}.{name}") for name in schema_of(kind).state}
+    fields = {name: _FieldOnNodes(f"{kind.__name__}.{name}") for name in attributes_of(kind).state}
     names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "__doc__": kind.__doc__}
     return type(kind.__name__, (kind,), {**names, **fields})
 

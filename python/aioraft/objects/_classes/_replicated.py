@@ -239,12 +239,13 @@ class Replicated:
         object.__setattr__(self, "_made_with", made_with)
         object.__setattr__(self, "_is_remade", is_remade)
         object.__setattr__(self, "_known_schema", None)
-        object.__setattr__(self, "_checked", self._schema().checked)
+        attributes = attributes_of(cast(Any, getattr(self, "__orig_class__", None) or type(self)))
+        object.__setattr__(self, "_checked", attributes.checked)
         self._alarm = None
         self._quiet_until = 0.0
         self._home = UNATTACHED
         self._name = ""
-        self._schema().begin(self)
+        attributes.begin(self)
 
     @overload
     @classmethod
@@ -369,8 +370,9 @@ def _with_bound_methods(kind: Any) -> Any:
 def members_of(cls: type) -> dict[str, Any]:
     """Return the attributes of a class, but no mock in the place of a command or query: our caches outlive a test."""
     return {
-        name: it if is_declared(it) else vars(base).get("_declared_methods", {}).get(name, it)
+        name: declared[name] if declared.get(name, it) is not it and not is_declared(it) else it
         for base in reversed(cls.__mro__)
+        for declared in [vars(base).get("_declared_methods", {})]
         for name, it in vars(base).items()
     }
 
@@ -504,8 +506,8 @@ def _warn_of_replaced_table(table: str) -> None:
     )
 
 
-class Schema:
-    """What a class declares: its state, by the annotations in its body, and its commands and queries."""
+class Attributes:
+    """The state that a class declares, by the annotations in its body."""
 
     def __init__(self, kind: Any) -> None:
         """`kind` is the class, perhaps with type parameters. Raises `ConfigError` if it cannot be replicated."""
@@ -549,27 +551,7 @@ class Schema:
                 self.fields[name], self.writers[name], self.hints[name] = decoder(hint), writer(hint), hint
                 if float in plain_types(hint) and int not in plain_types(hint):
                     self._floats.add(name)
-        self.commands: dict[str, dict[int, Signature]] = {}
-        self.queries: dict[str, Signature] = {}
         self.members = members_of(cls)
-        for name, member in self.members.items():
-            what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
-            if not isinstance(value, Declared):
-                continue
-            if name in _RESERVED_NAMES:
-                raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
-            newest_first = {
-                version: cls._signature_of(function, known, what, value.raises, is_command=value._is_command)
-                for version, function in sorted(value._functions.items(), reverse=True)
-            }
-            if value._is_command:
-                self.commands[name] = newest_first
-            else:
-                [self.queries[name]] = newest_first.values()
-        own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
-        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
-        """The commands that a note lists."""
-        self.first_puts = FirstPuts(kind, self.commands)
 
     def is_method(self, name: str) -> bool:
         """Whether this is a public method, which a test may replace on one object."""
@@ -646,6 +628,34 @@ class Schema:
                 raise ConfigError(f"{kind}.{name} has rows already: a Table begins empty; fill it by a command")
 
 
+class Schema(Attributes):
+    """All that a class declares: its state, its commands and its queries."""
+
+    def __init__(self, kind: Any) -> None:
+        super().__init__(kind)
+        cls, known = self.cls, parameters(kind)
+        self.commands: dict[str, dict[int, Signature]] = {}
+        self.queries: dict[str, Signature] = {}
+        for name, member in self.members.items():
+            what, value = f"{cls.__name__}.{name}", getattr(member, "made_by", None)
+            if not isinstance(value, Declared):
+                continue
+            if name in _RESERVED_NAMES:
+                raise ConfigError(f"{what}: every replicated object has a {name} already: rename the method")
+            newest_first = {
+                version: cls._signature_of(function, known, what, value.raises, is_command=value._is_command)
+                for version, function in sorted(value._functions.items(), reverse=True)
+            }
+            if value._is_command:
+                self.commands[name] = newest_first
+            else:
+                [self.queries[name]] = newest_first.values()
+        own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
+        self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
+        """The commands that a note lists."""
+        self.first_puts = FirstPuts(kind, self.commands)
+
+
 def _has_default(cls: type, name: str) -> bool:
     """A later release may add a method with the name of a subclass's field, such as `count`."""
     return hasattr(cls, name) and not inspect.isfunction(getattr(cls, name))
@@ -654,6 +664,12 @@ def _has_default(cls: type, name: str) -> bool:
 @functools.cache
 def schema_of(kind: Any) -> Schema:
     return Schema(kind)
+
+
+@functools.cache
+def attributes_of(kind: Any) -> Attributes:
+    """`Dict[int]()` begins as a bare `Dict`, whose methods need neither codecs nor a check."""
+    return Attributes(kind) if kind.__module__.startswith("aioraft.objects.") else schema_of(kind)
 
 
 def tables_of(target: Replicated) -> dict[str, Table[Any, Any]]:
