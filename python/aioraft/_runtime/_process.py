@@ -24,7 +24,7 @@ from ._frozen import running_loop, unfrozen
 T = TypeVar("T")
 
 _open_files: Final[dict[int, int]] = {}
-"""The files of `open_file`, each with the process that has opened it."""
+"""The files of `own_file`, each with the process that has opened it."""
 
 
 class Runtime(threading.local):
@@ -80,7 +80,10 @@ class Runtime(threading.local):
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
         """Open a file whose lock ends with this process."""
-        file = os.open(path, flags, mode)
+        return self.own_file(os.open(path, flags, mode))
+
+    def own_file(self, file: int) -> int:
+        """Have forked children close their copies of a descriptor."""
         _open_files[file] = os.getpid()
         return file
 

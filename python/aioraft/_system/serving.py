@@ -14,6 +14,8 @@ LOOKS_S = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 
 RELAY_SUFFIX = ".web"
 """Ends the path of the socket on which workers pass requests for the admin application to each other."""
+BELL_SUFFIX = ".bell"
+"""The same for the socket on which they wait for their turn to run the node."""
 
 if sys.platform == "win32":
     from .windows import parent_of
@@ -48,7 +50,7 @@ else:
                 found = socket.socket(type=socket.SOCK_STREAM | _KEEP_MODE, fileno=descriptor)
                 stack.callback(found.detach)
                 (timeout_s,) = struct.unpack_from("l", found.getsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, 16))
-                is_own = timeout_s > _MARKED_S or str(found.getsockname()).endswith(RELAY_SUFFIX)
+                is_own = timeout_s > _MARKED_S or str(found.getsockname()).endswith((RELAY_SUFFIX, BELL_SUFFIX))
                 return not is_own and _accepts(found)
         return False
 

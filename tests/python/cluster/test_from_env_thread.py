@@ -5,6 +5,7 @@ import dataclasses
 import errno
 import os
 import pathlib
+import sys
 import tempfile
 import threading
 import time
@@ -15,7 +16,7 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
-from aioraft._cluster._workers import _worker
+from aioraft._cluster._workers import _bell, _keeper, _worker
 from aioraft.objects import Counter, Dict
 from certificates import Authority
 from machines import Kept
@@ -55,6 +56,20 @@ async def test_a_loop_that_ends_without_aclose_closes_the_node():
     await until(lambda: not node_threads(), "the end of the thread")
     async with from_env(objects={"hits": (hits := Counter())}):
         assert await hits.add() == 1
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="its workers poll")
+@pytest.mark.parametrize("has_bell", [True, False])
+async def test_a_waiting_worker_polls_only_if_the_holder_has_no_bell(monkeypatch, has_bell):
+    monkeypatch.setattr(_keeper, "_REVIEW_S", 3600)
+    if not has_bell:
+        monkeypatch.setattr(_bell.Bell, "hold", lambda _: None)
+    async with from_env() as first, from_env() as second:
+        assert second._node is None
+        if has_bell:
+            await until(lambda: second._keeper._bell._connection, "the wait for the bell")
+        await first.aclose()
+        await until(lambda: second._node, "the takeover")
 
 
 async def test_the_applications_code_runs_on_its_own_loop():

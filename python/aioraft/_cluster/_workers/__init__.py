@@ -11,6 +11,7 @@ a read sends only its barrier through the socket (`RemoteRoute.log_here`).
 | `_declaration`, `_digest` | what the calls of `from_env` in a process give the node; whether two have the same code |
 | `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |
 | `_choice`, `_seat` | the rule that says which of them runs it; how they agree on that through files |
+| `_bell` | wakes the others when that one leaves |
 | `_keeper`, `_hosting` | waits for the turn of this process, and tries again after failures; one run of the node |
 | `_obstacles` | which failures of a start may pass |
 | `_machine_run` | what outlasts takeovers: a drain, and that the member is new |

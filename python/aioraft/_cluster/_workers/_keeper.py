@@ -20,6 +20,7 @@ from ..._session._session import Session
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
 from .._policy import Standing
+from ._bell import Bell
 from ._choice import Card, chosen
 from ._declaration import Build
 from ._directory import is_log_locked, prepare_directory
@@ -31,7 +32,7 @@ from ._seat import Seat
 from ._socket import prepare_socket
 
 _POLL_S: Final = 0.05
-"""The pause between two looks at the lock. A thread that waited for it could not be cancelled."""
+"""The pause between two looks at the lock, while no `Bell` can be awaited."""
 _REVIEW_S: Final = 1.0
 """The pause between two looks at the other workers, while the node runs."""
 _VACANT_S: Final = 1.0
@@ -75,6 +76,7 @@ class Keeper:
             self._seat = Seat(data_dir, card)
         except OSError as error:
             raise ConfigError(f"data_dir = {data_dir!r} cannot be used ({error}): name a writable directory") from error
+        self._bell = Bell(settings["client_socket"])
         self._session = session
         self._obstacles = Obstacles(settings, build.code.get("state machine")) if self._has_peers else None
         self._loop = self._callers_loop = asyncio.get_running_loop()
@@ -147,6 +149,7 @@ class Keeper:
         self._looks_at = [self._loop.time() + it for it in LOOKS_S]
         while await self._wait_for_turn():
             began = self._loop.time()
+            self._bell.hold()
             try:
                 self._hosting = Hosting(
                     self._build,
@@ -165,6 +168,7 @@ class Keeper:
                     await self._end_process(error)
                 self._report(error)
             self._hosting = self._session.log_here = None
+            self._bell.close()
             self._seat.leave()
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
 
@@ -211,7 +215,10 @@ class Keeper:
                     self._review(next((it for it in others if it.has_node), None), fit)
                 elif (own in fit or is_overdue) and self._seat.take():
                     return True
-            await asyncio.sleep(_POLL_S)
+            if not is_free and self._is_settled and await self._bell.wait(_REVIEW_S + _POLL_S):
+                taken_at = self._loop.time()
+            else:
+                await asyncio.sleep(_POLL_S)
 
     def _review(self, holder: Card | None, fit: list[Card]) -> None:
         """Ask for the node if it runs in the wrong process."""
@@ -310,6 +317,7 @@ class Keeper:
 
     def _on_end(self, task: asyncio.Task[None]) -> None:
         self._hosting = self._session.log_here = None
+        self._bell.close()
         self._seat.close()
         self._run.close()
         error = failure_of(task)  # as when no thread can be started
