@@ -10,13 +10,14 @@ import asyncio
 import contextlib
 import logging
 import sys
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import acted_for
+from .._runtime._timeouts import Timeouts
 from .._wire._metrics import TaskMetrics, TransactionCounts
 from .._wire._moved import CopyMovedError
 from ._rejoining import Rejoining
@@ -51,14 +52,18 @@ def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
 
 
 class LoopTask:
-    """One task of a loop. When the loop is stopped, the task is cancelled at once, unless it is `working`."""
+    """One task of a loop. When the loop is stopped, the task is cancelled at once, unless it has `work`."""
 
-    def __init__(self, loops: Loops, what: str, group: int, step: Callable[[LoopTask], Awaitable[object]]) -> None:
+    def __init__(
+        self, loops: Loops, timeouts: Timeouts, what: str, group: int, step: Callable[[LoopTask], Awaitable[object]]
+    ) -> None:
         self._loops = loops
+        self.timeouts = timeouts
         self.what = what
         self.group = group
         self.is_stopping = False
         self.work: object = None
+        """Set by a step during work that may finish when the loop is stopped. The step must return after it."""
         self.is_cancelled = self._is_on_thread = False
         self._pauses = 0
         self._resumed_at = 0.0
@@ -87,21 +92,12 @@ class LoopTask:
 
     def prepare(self, handler: Handler, is_lost: Callable[[], bool]) -> HandlerCall:
         self._is_on_thread = handler.is_on_thread
-        return HandlerCall(self._loops.handlers, self.what, handler, is_lost)
+        return HandlerCall(self._loops.handlers, self.timeouts, self.what, handler, is_lost)
 
     @property
     def may_still_finish(self) -> bool:
         """Whether its work goes on after a cancellation, because that cannot interrupt a thread."""
         return self.work is not None and self._is_on_thread
-
-    @contextlib.contextmanager
-    def working(self, work: object = "a call") -> Generator[None, None, None]:
-        """Mark work that may finish when the loop is stopped. The step must return after it."""
-        self.work = work
-        try:
-            yield
-        finally:
-            self.work = None
 
     async def pause(self) -> None:
         """Wait before another attempt. The pauses grow while they follow each other closely."""
@@ -153,7 +149,8 @@ class Loops:
         """
         if self.is_closing:
             raise NodeClosedError(f"{what} was not started: its node or client is closed", False)
-        workers = [LoopTask(self, what, group, step) for _ in range(concurrency)]
+        timeouts = Timeouts(asyncio.get_running_loop())
+        workers = [LoopTask(self, timeouts, what, group, step) for _ in range(concurrency)]
         tasks = [worker.task for worker in workers]
         self.workers.update(dict.fromkeys(workers))
         try:

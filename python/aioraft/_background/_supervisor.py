@@ -22,6 +22,7 @@ from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
 from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
+from .._runtime._timeouts import Timeouts
 from .._runtime._tracing import Delivery, tracing
 from ._databases import has_databases, own_connections
 
@@ -108,15 +109,18 @@ class HandlerCounts:
 
 
 class HandlerCall:
-    def __init__(self, counts: HandlerCounts, what: str, handler: Handler, is_lost: Callable[[], bool]) -> None:
+    def __init__(
+        self, counts: HandlerCounts, timeouts: Timeouts, what: str, handler: Handler, is_lost: Callable[[], bool]
+    ) -> None:
         """`is_lost` says whether another process may have the work by now."""
         self._counts, self._what, self._handler, self._is_lost = counts, what, handler, is_lost
-        self._loop = asyncio.get_running_loop()
+        self._timeouts, self._loop = timeouts, timeouts.loop
+        self._ended: asyncio.Future[None] = self._loop.create_future()
         self._body: Body | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._stopped_at: float | None = None
         self._repeats = 0
-        self._hangs = self._is_late = False
+        self._hangs = self._is_late = self._is_interrupted = False
         self.error: BaseException | None = None
         """What the handler has raised."""
         self.result: object = None
@@ -128,31 +132,39 @@ class HandlerCall:
 
         If this call is cancelled, so is the handler. Should that return all the same, its work counts as done.
         """
-        task = self._loop.create_task(self._guard(argument, asyncio.current_task()), name=f"handler of {self._what}")
+        guarded = self._guard(argument, asyncio.current_task(self._loop))
+        task = self._loop.create_task(guarded, name=f"handler of {self._what}")
+        task.add_done_callback(self._on_end)
         if self._handler.hangs_after is not None:
-            self._timer = self._loop.call_later(self._handler.hangs_after, self._on_overdue)
+            self._timeouts.start(self._handler.hangs_after, self._on_overdue)
         cancelled: asyncio.CancelledError | None = None
         try:
             while not task.done():
                 try:
-                    await asyncio.wait([task])
+                    await self._ended
                 except asyncio.CancelledError as error:
-                    cancelled = error
+                    cancelled, self._ended = error, self._loop.create_future()
                     # One without a reason is not aioraft's. An ending event loop cancels the handler itself.
                     self._stop(str(error), is_cancelled=not error.args and task.cancelling() > 0)
         finally:
+            self._timeouts.cancel(self._on_overdue)
             if self._timer is not None:
                 self._timer.cancel()
             self._counts.lost.pop(self, None)
         self.error = asyncio.CancelledError() if task.cancelled() or task.exception() else task.result()
         return self.error is None or self._fail(self.error, cancelled)
 
+    def interrupt(self, reason: str) -> None:
+        """Cancel the handler, but not `run`. That is no failure."""
+        self._is_interrupted = True
+        self._stop(reason)
+
     async def _guard(self, argument: object, supervisor: asyncio.Task[Any] | None) -> BaseException | None:
         """Return what the handler has raised. A SystemExit that left this task would end the event loop."""
         if self._stopped_at is not None:
             return asyncio.CancelledError()
-        act_for([supervisor])
-        self._body = Body("a handler", _CLEAN_GRACE_S)
+        act_for([supervisor], self._loop)
+        self._body = Body("a handler", _CLEAN_GRACE_S, self._loop)
         try:
             span = tracing.tracer.handler(self._what, self.delivery, is_endless=self._handler.hangs_after is None)
             with span, own_connections() if has_databases() else contextlib.nullcontext():
@@ -161,7 +173,8 @@ class HandlerCall:
                     result = await result
                 while inspect.iscoroutine(result):  # an `await` is missing after `return`
                     result = await result
-            refuse_unrun(result)
+            if result is not None:
+                refuse_unrun(result)
             self.result = result
         except BaseException as error:
             if _ends_the_process(error):
@@ -170,12 +183,18 @@ class HandlerCall:
             return error
         finally:
             self._body.leave(None)
+        self._body.task.remove_done_callback(self._on_end)  # it would take another turn of the event loop
+        self._on_end()
         return None
+
+    def _on_end(self, _: object = None) -> None:
+        if not self._ended.done():
+            self._ended.set_result(None)
 
     def _fail(self, error: BaseException, cancelled: asyncio.CancelledError | None) -> bool:
         if isinstance(error, HandlerError):
             raise error
-        if cancelled is None or not isinstance(error, asyncio.CancelledError):
+        if not (isinstance(error, asyncio.CancelledError) and (cancelled or self._is_interrupted)):
             self._counts.failures += 1
             self._report(logging.ERROR, "has failed", error)
         if cancelled is not None:
@@ -193,8 +212,7 @@ class HandlerCall:
     def _stop(self, reason: str, *, is_cancelled: bool = False) -> None:
         if self._stopped_at is None:
             self._stopped_at = self._loop.time()
-            if self._timer is not None:
-                self._timer.cancel()
+            self._timeouts.cancel(self._on_overdue)
             if self._body is not None:
                 if not is_cancelled:
                     self._body.cancel(reason)

@@ -32,7 +32,7 @@ import math
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeGuard
 
 from .._config import as_seconds, is_whole
 from .._core import ClaimNumbers, Core, lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due
@@ -51,6 +51,7 @@ from .._errors import (
 )
 from .._runtime import runtime
 from .._runtime._pacing import Body, JobQueue
+from .._runtime._timeouts import Timeouts
 from .._wire._metrics import LockMetrics
 from .._wire._moved import CopyMovedError
 from .._wire._status import NO_LEADER
@@ -227,18 +228,26 @@ class Claim:
 
         Cancelling stops the waiting, not the release.
         """
-        seconds_left = 0.0 if self.is_lost else self.seconds_left()
+        seconds_left = self.seconds_left()
         releasing = self.claims.drop(self)
-        if releasing is not None and seconds_left > 0:
-            with contextlib.suppress(TimeoutError, RaftError):
-                async with asyncio.timeout(seconds_left):
-                    await releasing
+        if releasing is not None and seconds_left > 0 and not self._is_lost:
+            self.claims.timeouts.start(seconds_left, self._stop_waiting)
+            try:
+                await releasing
+            except (TimeoutError, RaftError):
+                pass
+            finally:
+                self.claims.timeouts.cancel(self._stop_waiting)
+
+    def _stop_waiting(self) -> None:
+        if self.releasing is not None and not self.releasing.done():
+            self.releasing.set_exception(TimeoutError())
 
     def mark_released(self) -> None:
         """Mark the claim as released: later losses do not count."""
         if self.is_lost and not self._is_lost:  # it was lost while the event loop was blocked
             self._count_lost()
-        self.is_active = False
+        self.is_active, self.on_lost = False, None  # a cycle with its holder would be left to the garbage collector
         if self._watching is not None:
             self._watching.cancel()
 
@@ -321,6 +330,7 @@ class Claims:
         self._answer_timeout = answer_timeout
         self._session_ttl = session_ttl
         self.loop = asyncio.get_running_loop()
+        self.timeouts = Timeouts(self.loop)
         self._slices = JobQueue(self.loop)
         self._losses = JobQueue(self.loop)  # separate, so that losses never wait for other work (rule L1)
         self._numbers = ClaimNumbers() if leftovers is None else leftovers.use(table)
@@ -365,18 +375,19 @@ class Claims:
         If the call fails or is cancelled, no claim is left. `what` names the lock in messages, `note` its holder.
         `current` returns the `Claims` at which to wait again. Raises `LockTimeoutError`.
         """
-        limit = asyncio.timeout(self._answer_timeout if timeout == 0 else timeout)
+        limit = None if timeout is None else asyncio.timeout(self._answer_timeout if timeout == 0 else timeout)
         claim = self._new_claim(what, ttl, note)
         try:
-            async with limit:
+            async with limit or contextlib.nullcontext():
                 while not claim.claims._is_closing:
                     # The claim may expire while it waits, if this loop is blocked, and its copy may move away. Then
                     # wait again, at the end of the line.
-                    with contextlib.suppress(*CLAIM_ENDED):
+                    try:
                         return await claim.claims._acquire(claim, name, permits, may_wait=timeout != 0)
-                    claim = (self if current is None else current())._new_claim(what, ttl, note)
+                    except CLAIM_ENDED:
+                        claim = (self if current is None else current())._new_claim(what, ttl, note)
         except TimeoutError as error:
-            if timeout == 0 and limit.expired():
+            if timeout == 0 and limit and limit.expired():
                 raise LockTimeoutError(
                     f"{what} was not acquired: the cluster has not answered within {self._answer_timeout:g} s"
                 ) from error
@@ -781,10 +792,16 @@ leader."""
 _NAME_BYTES_MAX = 1000
 
 
+def _is_short_text(value: object) -> TypeGuard[str]:
+    try:
+        return isinstance(value, str) and len(value.encode()) <= _NAME_BYTES_MAX
+    except UnicodeEncodeError:  # half of a surrogate pair
+        return False
+
+
 def check_name(name: Any) -> str:
-    with contextlib.suppress(UnicodeEncodeError):  # half of a surrogate pair
-        if isinstance(name, str) and 1 <= len(name.encode()) <= _NAME_BYTES_MAX:
-            return name
+    if _is_short_text(name) and name:
+        return name
     raise ConfigError(f"name = {safe_repr(name)}: it must be 1 to {_NAME_BYTES_MAX} bytes of text in UTF-8")
 
 
@@ -792,9 +809,8 @@ def check_note(note: Any) -> str:
     """Return `note`, or the default if it is None."""
     if note is None:
         return default_note()
-    with contextlib.suppress(UnicodeEncodeError):
-        if isinstance(note, str) and len(note.encode()) <= _NAME_BYTES_MAX:
-            return note
+    if _is_short_text(note):
+        return note
     raise ConfigError(f"note = {safe_repr(note)}: it must be at most {_NAME_BYTES_MAX} bytes of text in UTF-8")
 
 

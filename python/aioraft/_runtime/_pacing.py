@@ -33,11 +33,11 @@ _log: Final = logging.getLogger("aioraft.locks")
 _acting: ContextVar[tuple[object, Collection[object]]] = ContextVar("aioraft: acting for", default=(None, ()))
 
 
-def act_for(tasks: Collection[object]) -> None:
+def act_for(tasks: Collection[object], loop: asyncio.AbstractEventLoop | None = None) -> None:
     """Let the current task stand for `tasks`, which hold locks on its behalf. If it closes their node, that must not
     wait for them.
     """
-    _acting.set((weakref.ref(cast("object", asyncio.current_task())), tasks))
+    _acting.set((weakref.ref(cast("object", asyncio.current_task(loop))), tasks))
 
 
 def acted_for() -> Collection[object]:
@@ -66,12 +66,15 @@ class Body:
     goes on cleaning up. So it has some time; then it is cancelled again, and calls raise that in place of their errors.
     """
 
-    def __init__(self, what: str, own_grace_s: float | None = None) -> None:
+    def __init__(
+        self, what: str, own_grace_s: float | None = None, loop: asyncio.AbstractEventLoop | None = None
+    ) -> None:
         """Begin in the current task. `what` names the body in errors: "a lock can only be entered inside a task".
 
         With `own_grace_s`, the bodies around it do not count: its supervisor passes their cancellations on.
+        Giving the running `loop` saves a system call.
         """
-        task = asyncio.current_task()
+        task = asyncio.current_task(loop)
         if task is None:
             raise RuntimeError(f"{what} can only be entered inside a task")
         self._what = what
@@ -355,7 +358,10 @@ class Deadline:
 
     def seconds(self) -> float | None:
         """Return how many seconds are left; None without a limit."""
-        return None if self.timeout is None else max(0.0, self.timeout - (self.loop.time() - self._began))
+        if self.timeout is None:
+            return None
+        left_s = self.timeout - (self.loop.time() - self._began)
+        return left_s if left_s > 0.0 else 0.0
 
 
 def failure_of(done: asyncio.Future[Any]) -> BaseException | None:

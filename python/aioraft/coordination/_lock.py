@@ -126,7 +126,7 @@ class Lock:
                 self._timeout,
                 self._note,
             )
-        grant = self._grant(self._name, claim, Body(claim.what))
+        grant = self._grant(self._name, claim, Body(claim.what, loop=claim.claims.loop))
         self._grants.append(grant)
         return grant
 
@@ -142,12 +142,11 @@ class Lock:
         """Release the lock. Return whether the body was cancelled by `Election.resign`."""
         # Usually the grant of the current task. But an exit stack may be closed by another task than the one that
         # filled it.
-        grant = next((grant for grant in reversed(self._grants) if grant._body.is_current_task), self._grants[-1])
-        self._grants.remove(grant)
-        was_lost = grant._claim.is_lost
+        own = [it for it in self._grants if it._body.is_current_task] if len(self._grants) > 1 else None
+        self._grants.remove(grant := (own or self._grants)[-1])
         was_cancelled = grant._body.leave(kind)
         await grant._claim.release()
-        if was_lost and (was_cancelled or kind is None):
+        if grant._claim.is_lost and (was_cancelled or kind is None):
             raise self._lost_error(
                 f"the {self._kind} {self._name!r} was lost before the body under it had ended{grant._claim.cause}"
             ) from error

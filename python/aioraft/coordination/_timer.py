@@ -176,9 +176,12 @@ class Timer(AsyncIterator[Tick]):
             if (tick := await anext(self, None)) is None:
                 raise NodeClosedError(f"the node of the timer {self._name!r} is closed")
             call = worker.prepare(checked, lambda: tick._claim.is_lost)
-            with worker.working():
+            worker.work = "a call"
+            try:
                 async with tick:
                     await call.run(tick)
+            finally:
+                worker.work = None
             if call.error is not None:  # the fault may be this process's, so the next one in line gets the timer
                 self._release_idle()
 

@@ -109,7 +109,7 @@ async def _activity(follower: Timer | Consumer, timers: list[Timer]) -> _Activit
 async def _of_consumer(consumer: Consumer) -> _Activity:
     intake = consumer.intake
     has_job = await consumer.queue._has_ready_without(intake.avoided)
-    handled = [job.is_handled for job in intake.jobs.values()]
+    handled = [job.call is not None for job in intake.jobs.values()]
     will_take = has_job and len(handled) < consumer.concurrency
     return _Activity(will_take or not all(handled), any(handled), consumer.taken)
 

@@ -16,7 +16,6 @@ from ..._config import Duration
 from ..._errors import ConfigError, RaftError, safe_repr
 from ..._log._claims import check_seconds
 from ..._runtime import runtime
-from ..._runtime._pacing import Body
 from ..._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
 from ._calls import QueueCalls
@@ -103,10 +102,11 @@ class Consumer:
             if (job := await self.intake.next()) is None:
                 return
             self.taken += 1
+            worker.work = job
             try:
-                with worker.working(job):
-                    rest_s = await self._conclude(worker, job, await self._handle(worker, job))
+                rest_s = await self._conclude(worker, job, await self._handle(worker, job))
             finally:
+                worker.work = None
                 self.intake.release(job)
             if rest_s and not worker.is_stopping:
                 await asyncio.sleep(rest_s)
@@ -161,34 +161,32 @@ class Consumer:
 
     async def _handle(self, worker: LoopTask, job: HeldJob) -> HandlerCall | None:
         """Run the handler while the lease lasts. Return None if that has ended before."""
-        body, call = Body("a job"), worker.prepare(self._handler, lambda: job.is_lost)
-        keeping: asyncio.Task[None] | asyncio.TimerHandle | None = None
+        call = worker.prepare(self._handler, lambda: job.is_lost)
+        keeping: asyncio.Task[None] | None = None
 
         def keep() -> None:
             nonlocal keeping
             keeping = self.loop.create_task(self._renew(job))
 
         try:
-            while runtime.steady() > job.asked_at + 2 * self._renewal_s:  # the lease may have begun that long ago
-                job.asked_at = runtime.steady()
+            while (now := runtime.steady()) > job.asked_at + 2 * self._renewal_s:  # the lease may be that old
+                job.asked_at = now
                 if not await self.queue.renew(job.lease, self.intake.lease_s, timeout=None):
                     return None
-            keeping = self.loop.call_later(min(_SHORT_S, job.asked_at + self._renewal_s - runtime.steady()), keep)
-            job.interrupt, job.is_handled = body.cancel, True
+            worker.timeouts.start(min(_SHORT_S, job.asked_at + self._renewal_s - now), keep)
+            job.call = call
             HELD_JOB.set(job)
             if tracing.is_on and job.terms is not None:
                 call.delivery = Delivery(self.queue._name, job.terms.id, job.terms.attempt, job.terms.context)
             await call.run(job.item)
-        except (asyncio.CancelledError, HandlerError) as error:
-            if body.leave(type(error)):
-                return call
+        except (asyncio.CancelledError, HandlerError):
             job.give_back_later()
             raise
         finally:
-            job.is_handled = False
+            job.call = None
+            worker.timeouts.cancel(keep)
             if keeping is not None:
                 keeping.cancel()
-        body.leave(None)
         return call
 
     async def _renew(self, job: HeldJob) -> None:

@@ -39,7 +39,7 @@ class Intake:
     """
 
     def __init__(self, queue: QueueCalls, lease_s: float) -> None:
-        self._queue = queue
+        self._queue, self._loop = queue, asyncio.get_running_loop()
         self._finishing = Finishing(queue)
         self.lease_s = lease_s
         self.jobs: dict[int, HeldJob] = {}
@@ -88,7 +88,7 @@ class Intake:
             self._serve(None)
 
     async def _be_served(self) -> HeldJob | None:
-        served: asyncio.Future[HeldJob | None] = asyncio.get_running_loop().create_future()
+        served: asyncio.Future[HeldJob | None] = self._loop.create_future()
         self._idle[served] = None
         try:
             return await served
@@ -134,7 +134,7 @@ class Intake:
             self._waiting.end()
 
         if mark not in self._pauses:
-            self._pauses[mark] = asyncio.get_running_loop().call_later(seconds, end)
+            self._pauses[mark] = self._loop.call_later(seconds, end)
 
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)

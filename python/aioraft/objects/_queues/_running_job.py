@@ -13,6 +13,7 @@ from contextvars import ContextVar
 from typing import Any, Final, TypeAlias, cast
 
 from ..._background._loops import is_passing, retry_delay_s
+from ..._background._supervisor import HandlerCall
 from ..._codec._lineage import NIL
 from ..._codec._results import STAMP_BYTES, Stamped, bare, stamped
 from ..._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
@@ -121,13 +122,18 @@ class HeldJob:
         self.asked_at = asked_at
         """By `steady`. The lease has not begun before."""
         self.in_catalog = in_catalog
-        self.is_handled = self.is_cancelled = self.is_lost = self.is_finished = False
-        self.interrupt: Callable[[str], None] = lambda reason: None
+        self.is_cancelled = self.is_lost = self.is_finished = False
+        self.call: HandlerCall | None = None
+        """Set while its handler runs."""
         self.is_wanted_back = self.has_asked_to_end = False
         """For a handler on a thread, as those of a `Claim`."""
 
     def __str__(self) -> str:
         return "a job" if self.terms is None else f"the job {self.terms.id!r}"
+
+    def interrupt(self, reason: str) -> None:
+        if self.call is not None:
+            self.call.interrupt(reason)
 
     async def encode_result(self, result: object, send: Send) -> bytes | None:
         """Return None for a result that is not kept. The job is done all the same."""
