@@ -335,7 +335,7 @@ def check_timeout(timeout: Duration | None, *, warns: bool = True) -> float | No
     """Return `timeout` in seconds, or None to wait for ever; raises `ConfigError` for anything else."""
     if timeout is None:
         return None
-    seconds = _to_float(timeout)
+    seconds = timeout if type(timeout) is float else _to_float(timeout)
     if math.isnan(seconds) or seconds < 0:
         raise ConfigError(
             f"timeout = {safe_repr(timeout)}: it must be a number of seconds, 0 or more, or None to wait for ever"

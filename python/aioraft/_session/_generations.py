@@ -50,15 +50,15 @@ class Generations:
         key = target._name, target._schema()
         if self._doubted:
             self._review_if_due()
-        if key not in self._known:
+        if (known := self._known.get(key)) is None:
             if (own := _introduction(*key)) is not None:
                 self._unconfirmed[key] = own
                 if has_defaults(own.declaration.values):
                     self.unjudged.add(key)
-            self._known[key] = (
+            known = self._known[key] = (
                 types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
             )
-        return self._known[key]
+        return known
 
     def must_wait(self, target: Replicated) -> bool:
         """Whether a command has to wait in `queued`, for the introduction of its object or behind other commands."""

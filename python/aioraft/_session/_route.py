@@ -45,7 +45,7 @@ from .._wire._catalog import Plan
 from .._wire._contents import Page
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
-from .._wire._outcomes import DeclinedError, await_query, encode_result, error_of
+from .._wire._outcomes import DeclinedError, await_query, encode_result
 from .._wire._questions import (
     AdmitRecord,
     Browse,
@@ -60,6 +60,7 @@ from .._wire._questions import (
     WasApplied,
     encode_query,
     encode_question,
+    encode_reads,
 )
 from .._wire._transactions import (
     Ask,
@@ -85,6 +86,10 @@ from ._negotiation import Negotiation
 
 _DECISION: Final[Any] = Decision | bool
 _RECEIPT: Final[Any] = Receipt | str
+
+# `decoder_of` would hash these long types at each call.
+_decision_decoder: Final = functools.cache(lambda: decoder_of(_DECISION))
+_reading_decoder: Final[Callable[[], Callable[[bytes], Reading]]] = functools.cache(lambda: decoder_of(Reading))
 
 
 class RemoteRoute(Route):
@@ -115,19 +120,13 @@ class RemoteRoute(Route):
         local: bool = False,
     ) -> Any:
         """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
+        core, data = self.started_core(), encode_question(question)
         try:
-            core, data = self.started_core(), encode_question(question)
-            _, answer = await await_query(
+            _, answer = await (
                 core.query_local(data, stale, seconds) if local else core.query_in_task(data, OBJECT, stale, seconds)
             )
-        except NotCommittedError as error:
-            raise from_node(error) from None
-        except ConfigError as error:
-            if says_no_transactions(error):
-                raise NotCommittedError(
-                    "this call needs a newer release of aioraft than the connected node runs: upgrade every member"
-                ) from None
-            raise
+        except ApplyError as error:
+            raise _refusal_in(error) from None
         return decoder_of(hint)(answer)
 
     # The steps of `Log.send`
@@ -234,7 +233,7 @@ class RemoteRoute(Route):
                 message = f"{version.signature.what} returned a type that this client's class does not declare"
                 raise ApplyError(f"{message}, and was applied", result[0]) from error
         if isinstance(request, Compound):
-            return decoder_of(_DECISION if isinstance(request.content, Commit) else _RECEIPT)(result[1])
+            return (_decision_decoder() if isinstance(request.content, Commit) else decoder_of(_RECEIPT))(result[1])
         return result
 
     def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
@@ -270,11 +269,11 @@ class RemoteRoute(Route):
                 generation, left = self._generations.of(target), Deadline(seconds, began).seconds()
             question = encode_query(target._name, name, arguments, generation)
             try:
-                _, encoded = await await_query(core.query_in_task(question, OBJECT, stale, left))
-            except RemoteError as error:
-                raise revive(error, signature.raises) from None
-            except ConfigError as error:
-                await self.follow_generation(target, generation, error, Deadline(seconds, began))
+                _, encoded = await core.query_in_task(question, OBJECT, stale, left)
+            except ApplyError as error:
+                if not isinstance(cause := error.__cause__ or error, ConfigError):
+                    raise revive(cause, signature.raises) from None
+                await self.follow_generation(target, generation, cause, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
                 break
@@ -388,19 +387,20 @@ class RemoteRoute(Route):
         deadline: Deadline,
         targets: Sequence[Replicated] = (),
     ) -> Reading:
-        question = ReadTogether(index, None if reads is None else [*reads], [*asks])
-        answers = None
+        core, listed = self.started_core(), None if reads is None else [*reads]
         if self.log_here is not None:
-            core = self.running_core()
+            self.running_core()
             least = await core.read_barrier_in_task(deadline.seconds()) if index is None else index
-            answers = self._answers_here(core, least)
-        if answers is not None:
-            reading = answers.read_together(question)
-        else:
-            for target in targets if self._generations.unjudged else ():
-                await self._generations.show_defaults(target, deadline.seconds())
-            reading = await self.ask(question, Reading, deadline.seconds(), stale=index is not None)
-        return reading and (reading[0], [(read, data, error and error_of(error)) for read, data, error in reading[1]])
+            if (answers := self._answers_here(core, least)) is not None:
+                return answers.read_together(ReadTogether(index, listed, [*asks]))
+        for target in targets if self._generations.unjudged else ():
+            await self._generations.show_defaults(target, deadline.seconds())
+        question = encode_reads(index, listed, asks)
+        try:
+            _, answer = await core.query_in_task(question, OBJECT, index is not None, deadline.seconds())
+        except ApplyError as error:
+            raise _refusal_in(error) from None
+        return _reading_decoder()(answer)
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         verdict: bool | None = await self.ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)
@@ -418,3 +418,13 @@ class RemoteRoute(Route):
             Convert(target._name, exported), Converted, self.config.read_timeout, stale=True
         )
         return converted
+
+
+def _refusal_in(error: ApplyError) -> BaseException:
+    """Return what the host has raised for a question."""
+    cause = error.__cause__ or error
+    if isinstance(cause, ConfigError) and says_no_transactions(cause):
+        return NotCommittedError(
+            "this call needs a newer release of aioraft than the connected node runs: upgrade every member"
+        )
+    return from_node(cause) if isinstance(cause, NotCommittedError) else cause

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections import deque
+import functools
 from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, cast
 
 from .._errors import (
     ConfigError,
@@ -23,7 +23,7 @@ from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
-from .._wire._outcomes import SHORT_ANSWER_BYTES
+from .._wire._outcomes import SHORT_ANSWER_BYTES, error_of
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
     AS_PARCEL,
@@ -68,7 +68,8 @@ _FEW_READS: Final = 16
 """So many reads are sent with each further one, which may save a round trip."""
 
 
-class Wanted(NamedTuple):
+@dataclasses.dataclass(slots=True, eq=False, repr=False)
+class Wanted:
     """A call whose result a transaction reads."""
 
     target: Replicated
@@ -94,7 +95,7 @@ class Attempt:
         self.route.check_transactions()
         self._deadline = deadline
         self._task_id = id(asyncio.current_task(deadline.loop))
-        self._expected = deque(expected)
+        self._expected = [*expected]
         """Calls that will probably follow. The next question asks for them too."""
         self._fetched: dict[tuple[Any, ...], Answer] = {}
         self.asked: list[Wanted] = []
@@ -114,7 +115,8 @@ class Attempt:
         self.step_bytes = 0
         self.calls = 0
         """How many calls were made, and have not ended."""
-        self._order = asyncio.Lock()
+        self._line: list[asyncio.Future[None] | None] = []
+        """Concurrent calls, as from `gather`, take effect one after the other. None is one that has not had to wait."""
         self.has_conflict = False
         self.has_ended = False
         self.outer = DIRECT_CALLS.get()
@@ -140,7 +142,7 @@ class Attempt:
         return self._call(target, method, wants_result, args, kwargs)
 
     def forget_fetched(self) -> None:
-        self._expected, self._fetched = deque[Wanted](), {}
+        self._expected, self._fetched = list[Wanted](), {}
 
     def reads_so_far(self) -> Iterator[tuple[Read, Any]]:
         """Also those that are under way."""
@@ -154,33 +156,34 @@ class Attempt:
     async def _call(
         self, target: Replicated, method: str, wants_result: bool, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Any:
+        line = self._line
+        line.append(turn := self._deadline.loop.create_future() if line else None)
         try:
-            await self._order.acquire()  # concurrent calls, as from `gather`, take effect one after the other
-            try:
-                if self.has_conflict:
-                    raise Conflict
-                if self.has_ended:
-                    raise ConfigError("this transaction has ended: use it only inside of its function")
-                signature = target._schema().queries.get(method)
-                if signature is None:
-                    signature = next(iter(target._schema().commands[method].values()))
-                    if signature.steps is None:
-                        return await self._command(target, method, wants_result, args, kwargs)
-                    caller = _Caller(self, target, method, signature)
-                    result = await signature.steps(caller, signature, signature.bind(args, kwargs))
-                    return result if wants_result else None
+            if turn is not None:
+                await turn
+            if self.has_conflict:
+                raise Conflict
+            if self.has_ended:
+                raise ConfigError("this transaction has ended: use it only inside of its function")
+            schema = target._schema()
+            if (signature := schema.queries.get(method)) is not None:
                 if _is_get_many(target, method):
                     return await self._get_many(target, signature, args, kwargs)
-                return await self._query(target, method, args, kwargs)
-            finally:
-                self._order.release()
+                subject = subject_of(signature, args, kwargs)
+                return await self._result(
+                    Wanted(target, method, subject, signature.encode(args, kwargs), True), signature
+                )
+            signature = next(iter(schema.commands[method].values()))
+            if signature.steps is None:
+                return await self._command(target, method, wants_result, args, kwargs)
+            caller = _Caller(self, target, method, signature)
+            result = await signature.steps(caller, signature, signature.bind(args, kwargs))
+            return result if wants_result else None
         finally:
             self.calls -= 1
-
-    def _query(self, target: Replicated, query: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
-        signature = target._schema().queries[query]
-        subject = subject_of(signature, args, kwargs)
-        return self._result(Wanted(target, query, subject, signature.encode(args, kwargs), True), signature)
+            line.remove(turn)
+            if line and line[0] is not None and not line[0].done():
+                line[0].set_result(None)
 
     async def _get_many(self, target: Replicated, signature: Signature, args: Any, kwargs: Any) -> dict[Any, Any]:
         found, calls = dict[Any, Any](), _as_wanted(target, "get_many", args, kwargs)
@@ -218,9 +221,9 @@ class Attempt:
                 raise
         self.steps.append(data)
         self.methods.append(method)
-        if target._name not in self.steps_of:
-            self.steps_of[target._name] = OwnSteps(target)
-        self.steps_of[target._name].add(command, subject, data)
+        if (steps := self.steps_of.get(target._name)) is None:
+            steps = self.steps_of[target._name] = OwnSteps(target)
+        steps.add(command, subject, data)
         self.step_bytes += len(data)
         return result
 
@@ -233,16 +236,21 @@ class Attempt:
             raise
 
     async def _result(self, call: Wanted, signature: Signature) -> Any:
-        if (reason := self._why_unreadable(call)) is not None:
-            raise ConfigError(f"{signature.what} {reason}")
-        if not (key := self._key_of(call))[-1] and call.method != "_scan_page":  # its pages need not fit into memory
+        step_count = 0
+        if (steps := self.steps_of.get(call.target._name)) is not None:
+            if (reason := steps.why_unreadable(call.method)) is not None:
+                raise ConfigError(f"{signature.what} {reason}")
+            step_count = steps.count_for(call.method, call.subject)
+        if not step_count and call.method != "_scan_page":  # its pages need not fit into memory
             self.asked.append(call)
-        read, result, error = self._fetched.get(key) or await self._fetch(call)
+        fetched = self._fetched.get(self._key_of(call)) if self._fetched else None
+        read, result, error = fetched or await self._fetch(call, step_count)
         self._note_read(read, call.subject)
         if read is not None and read[1] in (PREFIX, RANGE, KEYS):
             self.ranges_digest += hash(result)
         if error is not None:
-            raise revive(error, signature.raises) if call.is_query and not key[-1] else self.failed_step_error(error)
+            error = error_of(error) if type(error) is bytes else error
+            raise revive(error, signature.raises) if call.is_query and not step_count else self.failed_step_error(error)
         if len(result) > SHORT_ANSWER_BYTES:
             signature.check_answer(result)
         try:
@@ -252,21 +260,6 @@ class Attempt:
             raise
         except ValueError as wrong:
             raise TypeError(f"{signature.what} returned a type that this class does not declare: {wrong}") from None
-
-    def _why_unreadable(self, call: Wanted) -> str | None:
-        """A call sees the transaction's own writes, or is refused."""
-        if (steps := self.steps_of.get(call.target._name)) is None:
-            return None
-        if call.method not in ready_made_methods(call.target.__class__):
-            return (
-                "is a query of your own, which cannot see this transaction's writes to its object: call it before them"
-            )
-        if steps.has_published:
-            return (
-                "cannot see this transaction's messages, which get their positions at the commit: call it, and read "
-                "the state that belongs to it, before the writes"
-            )
-        return None
 
     def _key_of(self, call: Wanted) -> tuple[Any, ...]:
         """Equal keys have equal answers. The last part counts the steps on which the answer depends."""
@@ -279,16 +272,20 @@ class Attempt:
                 raise self._too_large_error(f"more than {READS_MAX} reads", "read many keys at once, by their prefix")
             self.reads[read] = subject
 
-    async def _fetch(self, call: Wanted) -> Answer:
+    async def _fetch(self, call: Wanted, step_count: int) -> Answer:
         """Ask for a call, and in the same question for those that are expected."""
         self.unanswered = call
         if self.route.is_remote and id(asyncio.current_task(self._deadline.loop)) != self._task_id:
             await asyncio.sleep(0)  # tasks that were gathered with this one make their calls
-        others = self._take_expected(call) if call.is_query or call.target._name not in self.steps_of else {}
+        may_share = (self._expected or self.calls > 1) and (call.is_query or call.target._name not in self.steps_of)
+        others = self._take_expected(call) if may_share else {}
         while True:
-            asks = [*map(self._ask_for, (call, *others.values()))]
+            asks, targets = [self._ask_for(call, step_count)], [call.target]
+            for key, other in others.items():
+                asks.append(self._ask_for(other, key[-1]))
+                targets.append(other.target)
             try:
-                answer, *more = await self.read(asks, [it.target for it in (call, *others.values())])
+                answers = await self.read(asks, targets)
             except (ConfigError, TypeError) as refusal:
                 self._forget_drafts()
                 if others:  # the fault may be theirs
@@ -303,8 +300,8 @@ class Attempt:
             else:
                 self.unanswered = None
                 if others:
-                    self._fetched.update(zip(others, more, strict=True))
-                return answer
+                    self._fetched.update(zip(others, answers[1:], strict=True))
+                return answers[0]
 
     def _take_expected(self, first: Wanted) -> dict[tuple[Any, ...], Wanted]:
         """Return as many as fit into a question beside `first`."""
@@ -314,20 +311,25 @@ class Attempt:
                     self._expected += _as_wanted(target, method, args, kwargs)
             self._gathered = len(self._unfinished)
         found: dict[tuple[Any, ...], Wanted] = {}
-        room_bytes = self.log.config.max_entry_bytes
-        while self._expected and (room_bytes := room_bytes - _ASK_BYTES - len(self._expected[0].data)) > 0:
-            key = self._key_of(call := self._expected.popleft())
+        room_bytes, count = self.log.config.max_entry_bytes, 0
+        for call in self._expected:
+            if (room_bytes := room_bytes - _ASK_BYTES - len(call.data)) <= 0:
+                break
+            key, count = self._key_of(call), count + 1
             is_cheap = not key[-1] or (call.is_query and self._may_draft)
-            if is_cheap and not self._why_unreadable(call) and key not in self._fetched and key != self._key_of(first):
+            is_refused = (steps := self.steps_of.get(call.target._name)) and steps.why_unreadable(call.method)
+            if is_cheap and not is_refused and key not in self._fetched and key != self._key_of(first):
                 found[key] = call
+        del self._expected[:count]
         return found
 
-    def _ask_for(self, call: Wanted) -> Ask:
-        target, method, subject, data, is_query = call
+    def _ask_for(self, call: Wanted, step_count: int) -> Ask:
+        name, query = call.target._name, call.method if call.is_query else None
         earlier: tuple[bytes, ...] = ()
-        if (steps := self.steps_of.get(target._name)) is not None:
-            earlier = steps.earlier(method, subject, None if is_query else data, may_draft=self._may_draft)
-        return Ask(target._name, self.route.generation(target), method if is_query else None, data, earlier)
+        if step_count:
+            step = None if call.is_query else call.data
+            earlier = self.steps_of[name].earlier(step_count, call.subject, step, may_draft=self._may_draft)
+        return Ask(name, self.route.generation(call.target), query, call.data, earlier)
 
     def _forget_drafts(self) -> None:
         for steps in self.steps_of.values():
@@ -363,13 +365,13 @@ class Attempt:
     ) -> Reading:
         left_s = self._deadline.seconds()
         try:
-            return await self.log.on_route(lambda route: self._read_from(route, reads, asks, targets))
+            return await self.log.on_route(functools.partial(self._read_from, reads, asks, targets))
         except ReadTimeoutError as error:
             self._raise_if_late(left_s)
             raise not_sent_error("the transaction", str(error)) from error
 
     def _read_from(
-        self, route: Route, reads: Collection[Read] | None, asks: list[Ask], targets: Sequence[Replicated]
+        self, reads: Collection[Read] | None, asks: list[Ask], targets: Sequence[Replicated], route: Route
     ) -> Awaitable[Reading]:
         if route is not self.route and self.index is not None:
             self.has_conflict = True
@@ -462,7 +464,8 @@ class _Caller:
         return self.attempt.route.generation(self.target) >= STAMP_MIN
 
     def query(self, name: str, *args: Any) -> Awaitable[Any]:
-        return self.attempt._query(self.target, name, args, {})
+        [call] = _as_wanted(self.target, name, args, {})
+        return self.attempt._result(call, self.target._schema().queries[name])
 
     def command(self, name: str, *args: Any) -> Awaitable[Any]:
         return self.attempt._command(self.target, name, False, args, {})

@@ -11,7 +11,7 @@ from ..objects._collections._dict import Dict
 from ..objects._collections._ready_made import Set
 from ..objects._declarations import ready_made_base
 from ..objects._topics._topic import Topic
-from ._scopes import has_one_key
+from ._scopes import has_one_key, ready_made_methods
 
 _REPEATS_MAX: Final = 8
 """Once reads have taken this many steps along, the node is asked to keep a draft. It then runs each step only once."""
@@ -28,21 +28,32 @@ class OwnSteps:
         self._is_by_keys = self._base in (Dict, Set)
         self._by_key: dict[Any, list[int]] = {None: []}
         """The positions of the steps. Those with several keys are under None."""
-        self.has_published = False
-        """No draft shows a message: its position has the index of the entry, which is not known before the commit."""
         self._repeats = 0
         self._draft: bytes | None = None
         self._drafted = 0
         """How many steps the node has run on that draft."""
 
     def add(self, command: str, subject: Any, data: bytes) -> None:
-        self._is_by_keys &= not (self._base is Set and command == "pop")
-        self.has_published |= self._base is Topic and command == "publish"
+        if command == "pop" and self._base is Set:
+            self._is_by_keys = False
         self._by_key.setdefault(subject if has_one_key(command, subject) else None, []).append(len(self._steps))
         self._steps.append(data)
         self.commands.append(command)
         is_bulk = command == "update" and hasattr(subject, "__len__")
         self.subjects.append([*subject] if is_bulk else subject)  # the caller may reuse its collection
+
+    def why_unreadable(self, method: str) -> str | None:
+        """A call sees the transaction's own writes, or is refused."""
+        if method not in ready_made_methods(self.target.__class__):
+            return (
+                "is a query of your own, which cannot see this transaction's writes to its object: call it before them"
+            )
+        if self._base is Topic and "publish" in self.commands:
+            return (
+                "cannot see this transaction's messages, which get their positions at the commit: call it, and read "
+                "the state that belongs to it, before the writes"
+            )
+        return None
 
     def count_for(self, method: str, subject: Any) -> int:
         """Return on how many steps the result of a call may depend."""
@@ -50,11 +61,11 @@ class OwnSteps:
             return len(self._by_key[None]) + len(self._by_key.get(subject, ()))
         return len(self._steps)
 
-    def earlier(self, method: str, subject: Any, step: bytes | None, *, may_draft: bool) -> tuple[bytes, ...]:
-        """Return `Ask.earlier`. `step` is the call, if it is a command: then call either `add` or `forget_draft`."""
-        count = self.count_for(method, subject)
-        if not count:
-            return ()
+    def earlier(self, count: int, subject: Any, step: bytes | None, *, may_draft: bool) -> tuple[bytes, ...]:
+        """Return `Ask.earlier`, for a call that depends on `count` steps.
+
+        `step` is the call, if it is a command: then call either `add` or `forget_draft`.
+        """
         self._repeats += count
         if may_draft and self._repeats > _REPEATS_MAX:
             name = self._draft or b"\0" + runtime.random.randbytes(NEW_DRAFT_BYTES - 1)

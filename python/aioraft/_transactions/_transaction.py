@@ -21,6 +21,7 @@ class Transaction:
 
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
+        self._views: dict[int, Any] = {}
 
     def on(self, target: T) -> T:
         """Return an object as this transaction sees it, with the transaction's own writes.
@@ -31,8 +32,10 @@ class Transaction:
         objects of another group, node or client. So do the queries that could not see the transaction's writes: your
         own after a write to their object, and those of a `Topic` after `publish`.
         """
-        self._check_target(target)
-        view: T = _view_class(type(target))(self._attempt, target)
+        if id(target) not in self._views:
+            self._check_target(target)
+            self._views[id(target)] = _view_class(type(target))(self._attempt, target)
+        view: T = self._views[id(target)]
         return view
 
     def write(self, command: CommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from .._codec._composite import native_decoder
@@ -239,8 +239,6 @@ def encode_question(question: ObjectQuestion | NodeQuestion) -> bytes:
     match question:
         case RunQuery():
             return encode_query(*question)
-        case ReadTogether():
-            return encoder()(_TAGS[ReadTogether] + question)
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
         case HasGroup(kind, name):
@@ -264,6 +262,11 @@ def encode_query(target: str, query: str, arguments: bytes, generation: int) -> 
     return encoder()(
         ("query", target, query, arguments, generation) if generation else ("query", target, query, arguments)
     )
+
+
+def encode_reads(at: int | None, reads: list[Read] | None, asks: Sequence[Ask]) -> bytes:
+    """The same for a `ReadTogether`."""
+    return encoder()(("transaction", "read", at, reads, asks))
 
 
 def decode_object_question(data: bytes) -> ObjectQuestion:

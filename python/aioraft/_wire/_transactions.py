@@ -148,7 +148,7 @@ def draft_after(name: bytes, steps: Iterable[bytes]) -> bytes:
 
 
 Answer: TypeAlias = tuple[Read | None, bytes, Any]
-"""What an `Ask` has read, its encoded result, and its exception. On the wire that is encoded too."""
+"""What an `Ask` has read, its encoded result, and its exception. From a host, that is encoded too."""
 
 Reading: TypeAlias = tuple[int, list[Answer]] | None
 """The index at which these answers and the earlier reads are all valid; None if there is none."""

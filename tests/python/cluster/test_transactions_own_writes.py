@@ -108,3 +108,18 @@ async def test_a_topic_refuses_queries_only_after_a_message_of_the_transaction(q
             await node.transact(publish_and_ask)
         assert await topic.size() == 1
         assert await node.transact(clear_and_ask) == await getattr(topic, query)()
+
+
+@pytest.mark.parametrize("cancelled", [{0}, {1}, {0, 1}])
+async def test_concurrent_calls_keep_their_order_if_some_are_cancelled(cancelled, tmp_path):
+    async def call_all(t):
+        it = t.on(stock)
+        calls = it.get("x"), it.get("y"), it.increment("a"), it.put("a", 5), it.get("a")
+        tasks = [*map(asyncio.create_task, calls)]
+        await asyncio.sleep(0)
+        for at in cancelled:
+            tasks[at].cancel()
+        return await asyncio.gather(*tasks[2:])
+
+    async with aioraft.Node.from_env(objects={"stock": (stock := Dict[int]())}, data_dir=tmp_path) as node:
+        assert await node.transact(call_all) == [1, None, 5]
