@@ -17,6 +17,7 @@ import aioraft
 import aioraft.aiohttp
 import aioraft.sync
 from aioraft._cluster._workers import _bell, _keeper, _worker
+from aioraft._system import serving
 from aioraft.objects import Counter, Dict
 from certificates import Authority
 from machines import Kept
@@ -68,6 +69,7 @@ async def test_a_waiting_worker_polls_only_if_the_holder_has_no_bell(monkeypatch
         assert second._node is None
         if has_bell:
             await until(lambda: second._keeper._bell._connection, "the wait for the bell")
+            assert not serving._is_listener(first._keeper._bell._listener), "a script would count as a server"
         await first.aclose()
         await until(lambda: second._node, "the takeover")
 

@@ -119,7 +119,9 @@ async def test_concurrent_calls_keep_their_order_if_some_are_cancelled(cancelled
         await asyncio.sleep(0)
         for at in cancelled:
             tasks[at].cancel()
-        return await asyncio.gather(*tasks[2:])
+        await asyncio.wait(tasks)
+        assert {at for at, task in enumerate(tasks) if task.cancelled()} == cancelled
+        return [task.result() for task in tasks[2:]]
 
     async with aioraft.Node.from_env(objects={"stock": (stock := Dict[int]())}, data_dir=tmp_path) as node:
         assert await node.transact(call_all) == [1, None, 5]

@@ -526,3 +526,12 @@ async def test_a_tick_whose_answer_arrives_after_its_lease_is_claimed_again(cloc
     await settle()
     assert [verb for verb, _ in core.asked] == ["release"]
     assert not (await ticking).lost
+
+
+async def test_a_release_waits_no_longer_than_the_lease_lasts(clock: Clock) -> None:
+    _, claim = await held(TableCore())
+    clock.now += claim.seconds_left() - 0.001
+    releasing = asyncio.create_task(claim.release())
+    await asyncio.wait([releasing], timeout=TTL_S)
+    assert releasing.result() is None
+    assert not claim.is_lost
