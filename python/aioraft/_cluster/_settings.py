@@ -62,6 +62,15 @@ def node_variable(environment: Mapping[str, str], key: str) -> str | None:
     return environment.get(long, environment.get(SHORT_NAMES[long]))
 
 
+def variable_name(environment: Mapping[str, str], key: str, section: str = "node") -> str:
+    """Return the variable that a message should name: the short one, unless the environment uses long names.
+
+    A long name wins over a short one, and a short one would prevent a rollback to the former release.
+    """
+    long = f"{VARIABLE_PREFIX}{section}_{key}".upper()
+    return long if any(it in SHORT_NAMES for it in environment) else SHORT_NAMES[long]
+
+
 def lists_members_or_seeds(environment: Mapping[str, str]) -> bool:
     """Whether environment variables list the members or the seeds. Then no settings file is needed."""
     return any(node_variable(environment, key) is not None for key in ("members", "seeds"))
@@ -176,15 +185,17 @@ def node_arguments(node: dict[str, Any]) -> dict[str, Any]:
     return node
 
 
-def make_config(config: dict[str, Any], tls: dict[str, Any], base: Config | None = None) -> Config:
-    """`base` has the fields that are not given."""
+def make_config(
+    config: dict[str, Any], tls: dict[str, Any], base: Config | None = None, *, no_ca: str = "[tls] has no ca"
+) -> Config:
+    """`base` has the fields that are not given. `no_ca` begins the error for a missing CA."""
     base = base or Config()
     if base.tls is not None:
         tls = {name: getattr(base.tls, name) for name in SECTIONS["tls"]} | tls
     elif tls:
         config = {"insecure": False} | config
     if tls and "ca" not in tls:
-        raise ConfigError("[tls] has no ca: name the file with the certificates of the CA")
+        raise ConfigError(f"{no_ca}: name the file with the certificates of the CA")
     given: dict[str, Any] = {
         key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
     }

@@ -6,6 +6,7 @@ from aioraft import _cli
 from aioraft._cli._server import _node
 from aioraft._cli._server._settings import example, read_settings
 from aioraft._cluster._settings import parse_environment
+from aioraft._cluster._workers._directory import prepare_directory
 from aioraft._cluster._workers._environment import read_environment
 
 
@@ -27,6 +28,16 @@ def test_a_long_name_wins_over_a_short_one_and_that_over_a_default(monkeypatch, 
         monkeypatch.setenv(f"AIORAFT_{name}", text)
     node = read_environment({"data_dir": "default"}).node
     assert (node["name"], node["seeds"], str(node["data_dir"])) == ("long", ["a:1"], str(tmp_path))
+
+
+@pytest.mark.parametrize("winner", ["AIORAFT_DATA_DIR", "AIORAFT_SERVE_NODE_DATA_DIR"])
+def test_warnings_about_the_directory_name_the_variable_that_counts(winner, monkeypatch, tmp_path, caplog):
+    monkeypatch.chdir(tmp_path)
+    for name in ("AIORAFT_DATA_DIR", winner):
+        monkeypatch.setenv(name, "aioraft-data/app")
+    for _ in ("a new store", "the application's own data"):
+        prepare_directory("aioraft-data/app", read_environment({}))
+    assert caplog.text.count(winner) == 2
 
 
 def test_the_variables_of_the_command_line_configure_no_node():

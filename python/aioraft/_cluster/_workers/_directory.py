@@ -15,7 +15,7 @@ from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._system import files
 from .._notice import DEFAULT_DIR, FOLDER, LOCK_FILE, Notice
-from .._settings import VARIABLE_PREFIX
+from .._settings import variable_name
 from ._environment import Environment
 from ._held_file import try_lock
 
@@ -30,15 +30,15 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
         and os.path.abspath(data_dir) == os.path.abspath(DEFAULT_DIR)
     ):
         _log.warning(
-            "this test uses the application's own data in %s: set %sNODE_DATA_DIR to a temporary directory",
+            "this test uses the application's own data in %s: set %s to a temporary directory",
             data_dir,
-            VARIABLE_PREFIX,
+            variable_name(environment.variables, "data_dir"),
         )
     if _create_durably(pathlib.Path(data_dir)) and not environment.names_directory:
         _log.warning(
-            "aioraft has created a new, empty store in %s. To use another one, set %sNODE_DATA_DIR to its whole path",
+            "aioraft has created a new, empty store in %s. To use another one, set %s to its whole path",
             data_dir,
-            VARIABLE_PREFIX,
+            variable_name(environment.variables, "data_dir"),
         )
     pathlib.Path(data_dir, FOLDER).mkdir(0o700, exist_ok=True)
 
@@ -65,9 +65,10 @@ def why_unfit(data_dir: str, environment: Environment, *, is_main: bool) -> str 
         if (owner := _other_owner(data_dir, is_main=is_main)) is not None:
             return f"it belongs to user {owner}, who could not open the files of root: run this as that user"
     if not environment.has_peers and _is_of_member(data_dir):
+        seeds, members = (variable_name(environment.variables, it) for it in ("seeds", "members"))
         return (
-            f"it belongs to a member of a cluster, and this process has neither {VARIABLE_PREFIX}NODE_SEEDS nor "
-            f"{VARIABLE_PREFIX}NODE_MEMBERS: give it the member's variables"
+            f"it belongs to a member of a cluster, and this process has neither {seeds} nor "
+            f"{members}: give it the member's variables"
         )
     return None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import difflib
+import functools
 import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -23,6 +24,7 @@ from .._settings import (
     node_arguments,
     parse_environment,
     split_list,
+    variable_name,
 )
 from .._start import founder_count
 from ._socket import socket_path
@@ -84,14 +86,15 @@ def read_environment(defaults: Defaults) -> Environment:
     node = _applicable(defaults, of_variables) | of_variables
     has_peers = ("members" in node or "seeds" in node) and not is_apart
     if not is_apart:
-        _check_identity(node, has_peers=has_peers)
+        _check_identity(node, variables, has_peers=has_peers)
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
         node = {"id": 1, "members": {1: address}, "data_dir": DEFAULT_DIR} | node
     given["node"], placeholders = node, {key: node.get(key) for key in ("id", "name")}
     sections = {section: fill_placeholders(given.get(section, {}), placeholders) for section in SECTIONS}
     node = sections["node"]
-    node["config"] = make_config(sections["config"], sections["tls"], node.get("config"))
+    no_ca = f"the environment has no {variable_name(variables, 'ca', 'tls')}"
+    node["config"] = make_config(sections["config"], sections["tls"], node.get("config"), no_ca=no_ca)
     node["data_dir"] = check_data_dir(node["data_dir"])
     node["client_socket"] = os.fspath(node.get("client_socket") or socket_path(str(node["data_dir"])))
     if "seeds" in node:
@@ -124,15 +127,16 @@ def _applicable(defaults: Mapping[str, Any], of_variables: Mapping[str, Any]) ->
     return {key: value for key, value in defaults.items() if value is not None and key not in dropped}
 
 
-def _check_identity(node: Mapping[str, Any], *, has_peers: bool) -> None:
-    of_node = f"{VARIABLE_PREFIX}NODE_"
-    identifying = [f"{of_node}{it.upper()}" for it in ("id", "name") if it in node]
+def _check_identity(node: Mapping[str, Any], variables: Mapping[str, str], *, has_peers: bool) -> None:
+    named = functools.partial(variable_name, variables)
+    identifying = [it for it in ("id", "name") if it in node]
     if has_peers and not identifying:
-        raise ConfigError(f"the environment does not say which node this is: set {of_node}NAME or {of_node}ID")
+        needed = named("name" if "seeds" in node else "id")
+        raise ConfigError(f"the environment does not say which node this is: set {needed}")
     if has_peers and "data_dir" not in node:
-        raise ConfigError(f"the environment has no {of_node}DATA_DIR: name a directory for this node only")
+        raise ConfigError(f"the environment has no {named('data_dir')}: name a directory for this node only")
     if identifying and not has_peers:  # each machine would found a cluster of its own
-        raise ConfigError(f"{identifying[0]} or its default is set: set {of_node}SEEDS or {of_node}MEMBERS as well")
+        raise ConfigError(f"this node's {identifying[0]} is set: set {named('seeds')} or {named('members')} as well")
 
 
 def _refuse_near_misses(variables: Mapping[str, str]) -> None:

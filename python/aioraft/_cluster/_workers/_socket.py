@@ -10,6 +10,8 @@ import sys
 
 from ..._config import _SOCKET_PATH_BYTES_MAX, WORKERS_PIPE_PREFIX
 from ..._errors import ConfigError
+from ..._runtime import runtime
+from .._settings import variable_name
 
 NOWHERE = f"unix:{WORKERS_PIPE_PREFIX if sys.platform == 'win32' else os.devnull}"
 """An address at which no node listens."""
@@ -46,4 +48,5 @@ else:
             os.mkdir(folder, 0o700)
         found = os.lstat(folder)
         if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.geteuid() or found.st_mode & 0o022:
-            raise ConfigError(f"{folder} does not belong to this user alone: set AIORAFT_SERVE_NODE_CLIENT_SOCKET")
+            variable = variable_name(runtime.environment(), "client_socket")
+            raise ConfigError(f"{folder} does not belong to this user alone: set {variable}")
