@@ -113,6 +113,8 @@ def call_cluster(arguments: argparse.Namespace, call: Callable[[_core.AdminClien
                 raise CommandError(str(error), exit_status_of_admin(error)) from error
             # "turned-away" means that the connection was refused in the handshake. That message lacks the address.
             failures.append(f"{address}: {error}" if error.kind == "turned-away" else str(error))
+    if arguments.tls_ca is None and any("TLS only" in it for it in failures):
+        failures.append("for this command, set AIORAFT_TLS_CERT, AIORAFT_TLS_KEY and AIORAFT_TLS_CA")
     raise CommandError("; ".join(failures), ExitStatus.UNREACHABLE)
 
 

@@ -263,7 +263,7 @@ def _report_restored(done: Restored) -> str:
     return f"""\
 node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
 the log continues after entry {done["begin"]}
-start the node, and then new members: `aioraft add`, `aioraft promote`
+start the node, and then new members: with seeds they join by themselves, otherwise use `aioraft add`, `aioraft promote`
 """
 
 

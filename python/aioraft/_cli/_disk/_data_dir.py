@@ -602,7 +602,7 @@ def _report_recovered(recovery: Recovery) -> str:
     return f"""\
 node {recovery["id"]} is the only member of cluster {recovery["cluster"]!r} now; the nodes {lost} are removed{groups}
 the directory as it was is at {recovery["copy"]}
-start the node, and then new members: `aioraft add`, `aioraft promote`
+start the node, and then new members: with seeds they join by themselves, otherwise use `aioraft add`, `aioraft promote`
 """
 
 
