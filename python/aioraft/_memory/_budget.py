@@ -105,6 +105,14 @@ class Need(NamedTuple):
     ends_job: bool = False
 
 
+class Recording(Protocol):
+    """The journal of one log, while it keeps earlier states."""
+
+    past_bytes: int
+
+    def free(self, size_bytes: int) -> None: ...
+
+
 class Counted(Protocol):
     """The objects of one log: the cluster's own, or that of a group."""
 
@@ -146,8 +154,7 @@ class Budget:
         """Report this node's memory from now on, until `core` ends."""
         self.past_bytes = 0
         """What the `Past` of each log keeps, together. That has a limit of its own."""
-        self.pasts: dict[Callable[[int], None], int] = {}
-        """For each one that records: the function that makes it free some bytes, and how many it has."""
+        self.pasts: dict[Recording, None] = {}
         self.taken_bytes = self.ended_bytes = 0
         """The sums of all admitted commands, and of those that are no longer in flight."""
         self.allowance_bytes = 0

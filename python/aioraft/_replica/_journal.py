@@ -86,6 +86,7 @@ class Journal:
         """While transactions read: the ready-made objects, by their ids."""
         self.changes = deque[Change]()
         """All changes of these after the entry `horizon`."""
+        self.past_bytes = 0
         self.horizon = math.inf
         self._oldest_read = math.inf
         """Since the timer was set."""
@@ -165,7 +166,7 @@ class Journal:
     def note_read(self, index: int) -> None:
         """A transaction has read the state after this entry."""
         if self._timer is None:
-            self.budget.pasts[self._free], self.horizon = 0, self.host.entry.index
+            self.budget.pasts[self], self.horizon = None, self.host.entry.index
             self._timer = asyncio.get_running_loop().call_later(_SPAN_S, self._review)
             self.undoable = {id(it): it for it in self.host.targets.values() if ready_made_base(it.__class__)}
             for target in self.undoable.values():
@@ -183,7 +184,7 @@ class Journal:
             object.__setattr__(target, "_checked", target._schema().checked)
             self.connect(target)
         self._drop_until(math.inf)
-        del self.budget.pasts[self._free]
+        del self.budget.pasts[self]
         self._timer, self._oldest_read = None, math.inf
 
     def _review(self) -> None:
@@ -195,20 +196,19 @@ class Journal:
     def _add(self, change: Change) -> None:
         self.changes.append(change)
         self.budget.past_bytes += change[-1]
-        self.budget.pasts[self._free] += change[-1]
+        self.past_bytes += change[-1]
         while self.budget.past_bytes > _BYTES_MAX:  # a busy group must not take the room of the others
-            free = max(self.budget.pasts, key=self.budget.pasts.__getitem__)
-            free(_FREED_BYTES)
+            max(self.budget.pasts, key=lambda it: it.past_bytes).free(_FREED_BYTES)
 
-    def _free(self, size_bytes: int) -> None:
-        goal_bytes = self.budget.past_bytes - size_bytes
-        while self.budget.past_bytes > goal_bytes and self.changes:
-            self._drop_until(self.changes[0][0])
+    def free(self, size_bytes: int) -> None:
+        for change in self.changes:
+            if (size_bytes := size_bytes - change[-1]) <= 0 or change is self.changes[-1]:
+                return self._drop_until(change[0])
 
     def _drop_until(self, index: float) -> None:
-        self.horizon = max(self.horizon, index)
-        while self.changes and self.changes[0][0] <= index:
-            size_bytes = self.changes.popleft()[-1]
-            self.budget.past_bytes -= size_bytes
-            self.budget.pasts[self._free] -= size_bytes
+        self.horizon, changes, size_bytes = max(self.horizon, index), self.changes, 0
+        while changes and changes[0][0] <= index:
+            size_bytes += changes.popleft()[-1]
+        self.budget.past_bytes -= size_bytes
+        self.past_bytes -= size_bytes
         self.on_drop()
