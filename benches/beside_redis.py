@@ -136,7 +136,7 @@ def headline(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
     lost = [
         f"{ours / theirs:.1f} times {it}" for it, (ours, theirs) in spots if it and ours and theirs and ours > theirs
     ]
-    wins = f"Redis wins elsewhere. Beside it, aioraft has {', '.join(lost)}.\n" if lost else ""
+    wins = f"Where Redis wins: aioraft has {', '.join(lost)}.\n" if lost else ""
     return (
         f"Through `from_env`, with three durable nodes and {MANY} calls in flight, a worker "
         "stores {0:,.0f} pydantic models a second, reads {2:,.0f}, and runs {4:,.0f} jobs.\n"
