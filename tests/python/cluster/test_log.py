@@ -87,5 +87,6 @@ async def test_after_a_refusal_of_the_host():
     async with Cluster(1, make) as cluster, cluster.connect() as client:
         for method, call in writes(client):
             await check_repeat(client, method, call, DeclinedError("declined"))
-        other_generation = aioraft.ConfigError("other types", "generation", 1)
+        other_generation = aioraft.ApplyError("the query has raised", 1)
+        other_generation.__cause__ = aioraft.ConfigError("other types", "generation", 1)
         await check_repeat(client, "query_in_task", Dict[Any].on(client, "keys").size, other_generation)
