@@ -50,8 +50,8 @@ FORMER ?= a25c7c7c
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000
 
-# The number of pytest workers. Each runs up to three processes, which often wait: three workers keep two cores busy.
-WORKERS ?= 3
+# The number of pytest workers. Each runs up to three processes, which often wait: four workers keep two cores busy.
+WORKERS ?= 4
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
