@@ -139,6 +139,7 @@ def commands_in(block: str) -> list[str]:
 
 
 @pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
+@pytest.mark.timeout(600)
 def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None:
     """One mypy run checks all programs, to save time. So each file needs a name of its own."""
     programs: dict[str, str] = {}

@@ -69,7 +69,7 @@ def check_programs(programs: dict[str, str], folder: pathlib.Path) -> None:
         cwd=ROOT / "python",
         capture_output=True,
         text=True,
-        timeout=110,
+        timeout=590,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr

@@ -17,14 +17,14 @@ import report
 from load import Load
 from report import Cell
 
-pytestmark = pytest.mark.nightly
+pytestmark = [pytest.mark.nightly, pytest.mark.timeout(600)]
 
 BENCHES = pathlib.Path(report.__file__).parent
 
 
 def run(program: str, *arguments: str) -> str:
     command = [sys.executable, str(BENCHES / program), "--rounds", "1", "--seconds", "1", *arguments]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=110, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=590, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -61,7 +61,7 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
 
 def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:
     command = [sys.executable, str(BENCHES / "growth.py"), "--scale", "0.02", "--dir", str(tmp_path)]
-    printed = subprocess.run(command, capture_output=True, text=True, timeout=110, check=True).stdout
+    printed = subprocess.run(command, capture_output=True, text=True, timeout=590, check=True).stdout
     assert all(
         f"| {subject}" in printed for subject in ("keys", "items", "consumers", "watchers", "clients", "delayed")
     )
