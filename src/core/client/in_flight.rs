@@ -16,6 +16,10 @@ const PERIOD_MIN: Duration = Duration::from_millis(500);
 pub const REQUEST_BYTES_MIN: usize = 512;
 pub const QUERY_BYTES_MIN: usize = 8 << 10;
 
+/// The host has these requests in its memory before it can refuse them. A full host refuses quickly, so the budget
+/// alone would grow just when that is scarce.
+const BYTES_MAX: usize = 8 << 20;
+
 /// The requests of one kind that were sent on the current connection, and have no answer.
 #[derive(Debug)]
 pub struct InFlight {
@@ -43,7 +47,8 @@ impl InFlight {
 
     /// Whether another request may be sent.
     pub fn has_room(&mut self, now_ns: u64) -> bool {
-        self.awaited_bytes + self.given_up_bytes + self.given_up_before_heartbeat_bytes < self.budget.bytes(now_ns)
+        let bytes = self.awaited_bytes + self.given_up_bytes + self.given_up_before_heartbeat_bytes;
+        bytes < self.budget.bytes(now_ns).min(BYTES_MAX)
     }
 
     /// See [`SendBudget::is_too_late`].
@@ -87,5 +92,21 @@ impl InFlight {
 
     pub fn record_heartbeat_answer(&mut self) {
         self.given_up_before_heartbeat_bytes = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn b1_quick_answers_do_not_let_a_burst_fill_the_host() {
+        let mut in_flight = InFlight::default();
+        in_flight.record_sent(100 << 20);
+        in_flight.record_answer(100 << 20, RequestTimes::default(), 0);
+        in_flight.record_sent(4 << 20);
+        assert!(in_flight.has_room(0));
+        in_flight.record_sent(4 << 20);
+        assert!(!in_flight.has_room(0));
     }
 }
