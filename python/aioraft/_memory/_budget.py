@@ -214,9 +214,7 @@ class Budget:
             if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
                 hints = self._absence_hint(node_id, member)
                 hints += NEVER_FITS if self._never_fits(member, need) else self._largest_hint()
-                error = MemoryLimitError(f"{what} was refused: {refusal}{hints}")
-                error._limit = "memory" if excess is None else excess[0]
-                raise error
+                raise _limit_error(f"{what} was refused: {refusal}{hints}", "memory" if excess is None else excess[0])
             may_go = False
         return may_go
 
@@ -456,6 +454,13 @@ def _remember(sizes: collections.deque[tuple[float, int]], now: float, size_byte
 def _lasting_bytes(need: Need, memory: MemoryStatus) -> int:
     """Return how much of a member's room a command takes. The reserve beyond the room has space for one value."""
     return need.growth_bytes + max(0, need.transient_bytes - memory.limit_bytes // _VALUE_SHARE)
+
+
+def _limit_error(message: str, limit: str) -> MemoryLimitError:
+    """In a variable of the frame that raises it, it would keep the refused command until a garbage collection."""
+    error = MemoryLimitError(message)
+    error._limit = limit
+    return error
 
 
 def _widened(limit_bytes: int, need: Need) -> int:

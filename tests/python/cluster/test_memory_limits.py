@@ -28,6 +28,7 @@ from aioraft._wire._transactions import Guarded, entry_of
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
+from heap import kept_bytes
 from typed import Typed
 from waiting import until
 
@@ -446,3 +447,13 @@ async def test_a_node_that_has_written_nothing_knows_at_once_that_the_store_is_f
             await (await cluster.restart(2)).ready()
         with pytest.raises(MemoryLimitError):
             await cluster.nodes[1].objects["rows"].put("more", "x" * 3000)
+
+
+async def test_a_host_keeps_nothing_of_the_commands_that_it_refuses():
+    async with Cluster(1, make, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=MOST)) as cluster:
+        keys = Dict[Any].on(cluster.nodes[0], "dict")
+        await keys.put("key", 0)
+        command = keys._home.lookup.newest_first(keys, "put")[0].encode(("key", "v" * MIB), {})
+        answers = (keys._home.admits_commands([command]) for _ in range(10))
+        assert kept_bytes(lambda: any(answers)) < MIB
+        assert not keys._home.admits_commands([command])
