@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyIterator};
 
 use super::errors::FatalError;
+use super::payload::to_bytes;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 use crate::storage::StorageError;
 
@@ -105,6 +106,6 @@ impl Chunks {
     /// The next chunk. Raises `FatalError` if the file is damaged, and ValueError once `restore` has returned.
     fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyBytes>>> {
         let chunk = py.detach(|| self.read())?;
-        Ok(chunk.map(|chunk| PyBytes::new(py, &chunk)))
+        chunk.map(|chunk| to_bytes(py, &chunk)).transpose()
     }
 }

@@ -574,8 +574,8 @@ impl Drain<'_> {
         let Some(waiter) = waiter else { return };
         let answer = match result {
             Ok((entries, through)) => {
-                let entries: Vec<_> = entries.iter().map(|applied| Entry::from_applied(py, applied)).collect();
-                PyList::new(py, entries).and_then(|list| (list, through).into_pyobject(py)).map(Bound::into_any)
+                let entries: PyResult<Vec<_>> = entries.iter().map(|applied| Entry::from_applied(py, applied)).collect();
+                entries.and_then(|entries| (PyList::new(py, entries)?, through).into_bound_py_any(py))
             }
             Err(begin) => Err(Compacted::new_err((
                 format!("the log now begins after {begin}, or has lost that position: read the state machine, then call commits(after={begin})"),

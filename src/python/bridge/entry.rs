@@ -6,6 +6,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyTuple};
 
+use super::payload::to_bytes;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
 use crate::port::AppliedCommand;
@@ -46,16 +47,16 @@ pub struct Entry {
 
 impl Entry {
     /// Converts a command that the engine has committed.
-    pub fn from_applied(py: Python<'_>, applied: &AppliedCommand) -> Self {
+    pub fn from_applied(py: Python<'_>, applied: &AppliedCommand) -> PyResult<Self> {
         let header = applied.command.header();
-        Self {
+        Ok(Self {
             index: epoch::qualify(applied.index, applied.term),
             term: applied.term,
-            data: PyBytes::new(py, applied.command.payload()).unbind(),
+            data: to_bytes(py, applied.command.payload())?.unbind(),
             timestamp_ns: header.timestamp_ns,
             wall_time: (header.wall_ns != 0).then(|| header.wall_ns as f64 / NANOS_PER_SECOND),
             kind: header.kind.bare() as u8,
-        }
+        })
     }
 
     /// Whether this entry comes from `Node.propose`, and its replicated time is before `timestamp_ns`.

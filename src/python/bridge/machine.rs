@@ -18,6 +18,7 @@ use super::core::Core;
 use super::entry::Entry;
 use super::errors::ApplyError;
 use super::long_answer::LongAnswer;
+use super::payload::to_bytes;
 use super::replay::Replay;
 use crate::engine::command::CommandKind;
 use crate::engine::replay::Stop;
@@ -203,13 +204,19 @@ impl Machine {
     /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
     /// for `apply`.
     pub fn query(&self, py: Python<'_>, kind: CommandKind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
-        let question = PyBytes::new(py, question);
-        let answer = self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, question));
+        let answer = match to_bytes(py, question) {
+            Ok(question) => {
+                self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, question))
+            }
+            Err(error) => self.outcomes.bind(py).call_method1(intern!(py, "of_error"), (error.value(py),)),
+        };
         answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| self.query_error(py, cause))
     }
 
     /// Whether all these commands of a client may be proposed.
     pub fn admits(&self, py: Python<'_>, payloads: Vec<Vec<u8>>) -> Result<bool, ApplyFailed> {
+        let payloads: PyResult<Vec<_>> = payloads.into_iter().map(|payload| to_bytes(py, &payload)).collect();
+        let Ok(payloads) = payloads else { return Ok(false) };
         let answer = self.outcomes.bind(py).call_method1(intern!(py, "admits"), (&self.object, payloads));
         answer.and_then(|answer| answer.is_truthy()).map_err(|cause| self.query_error(py, cause))
     }
@@ -235,7 +242,8 @@ impl Machine {
     /// system call, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
     /// `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
-        let entry = Bound::new(py, Entry::from_applied(py, applied))
+        let entry = Entry::from_applied(py, applied)
+            .and_then(|entry| Bound::new(py, entry))
             .map_err(|error| self.not_converted_error(applied.index, error))?;
         let may_bypass =
             |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
@@ -271,9 +279,10 @@ impl Machine {
         batch: &[AppliedCommand],
     ) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
         let first = batch.first().map_or(0, |applied| applied.index);
-        let entries = batch.iter().map(|applied| Entry::from_applied(py, applied));
-        let entries =
-            PyList::new(py, entries.collect::<Vec<_>>()).map_err(|error| self.not_converted_error(first, error))?;
+        let entries: PyResult<Vec<_>> = batch.iter().map(|applied| Entry::from_applied(py, applied)).collect();
+        let entries = entries
+            .and_then(|entries| PyList::new(py, entries))
+            .map_err(|error| self.not_converted_error(first, error))?;
         let returned = self
             .apply_method
             .bind(py)

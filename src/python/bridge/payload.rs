@@ -81,3 +81,11 @@ fn wrong_type_error(data: &Bound<'_, PyAny>) -> PyErr {
     };
     PyTypeError::new_err(format!("a proposal is bytes, a bytearray or a memoryview of bytes, not {found}: {remedy}"))
 }
+
+/// Raises MemoryError where `PyBytes::new` would panic.
+pub fn to_bytes<'py>(py: Python<'py>, bytes: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
+    PyBytes::new_with(py, bytes.len(), |buffer| {
+        buffer.copy_from_slice(bytes);
+        Ok(())
+    })
+}

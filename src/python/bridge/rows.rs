@@ -29,6 +29,7 @@ use self::page::Row;
 pub use self::parts::RowParts;
 pub use self::ready_items::ReadyItems;
 pub use self::subjects::drop_from_subjects;
+use super::payload::to_bytes;
 
 /// Keys, and the value of each.
 type Part<'py> = (Vec<Bound<'py, PyAny>>, Vec<Bound<'py, PyBytes>>);
@@ -337,12 +338,4 @@ fn not_keyed() -> PyErr {
 
 fn gap() -> PyErr {
     PyValueError::new_err("the positions of a List's items must be consecutive numbers")
-}
-
-/// Raises MemoryError where `PyBytes::new` would panic.
-fn to_bytes<'py>(py: Python<'py>, bytes: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
-    PyBytes::new_with(py, bytes.len(), |buffer| {
-        buffer.copy_from_slice(bytes);
-        Ok(())
-    })
 }
