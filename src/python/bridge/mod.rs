@@ -25,7 +25,7 @@
 //! | [`faults`] | network faults between the nodes of a test |
 //! | [`claims`] | `Claims`: locks, elections and timers |
 //! | [`caller`] | `GroupRoutes`, `ClaimNumbers`, and the margins of leases |
-//! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from Python |
+//! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from and to Python |
 //! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`dicts`], [`errors`] | conversions to Python |
 //! | [`long_answer`] | a result for a client that is encoded in parts |
 //! | [`admin`], [`rare_calls`] | `AdminClient`: an operator's requests to a node; the runtime on which they run |

@@ -1,4 +1,4 @@
-//! Copies the data of proposals out of Python's objects.
+//! Copies data out of Python's objects, and into them.
 
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyTypeError, PyValueError};
