@@ -123,7 +123,8 @@ class Merging:
 
     def merge(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
         """Raises `Misfit` if it is not clear where a stored part belongs."""
-        if not self._may_keep(old, new):
+        # Only after the mend: format 6 visits every part, and refuses the write if it cannot translate one.
+        if self._keeps_defaults and not self._may_keep(old, new):
             return written
         if "union" in (old.kind, new.kind):
             (before, stored), (after, bare) = member_of(old, stored), member_of(new, written)

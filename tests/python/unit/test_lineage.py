@@ -37,11 +37,11 @@ class Builds:
         return self
 
     def over(self, written):
-        """Former releases visit all parts of both values, and their replicas must store the same bytes."""
-        merged = self.lineage.over(self.stored, written)
+        """Also check that skipping parts of the values, as format 7 does, changes no byte."""
+        merged = self.lineage.over(self.stored, written, keeps_defaults=True)
         with mock.patch("aioraft._codec._merging._may_keep", return_value=True):
-            assert Lineage(self.lineage.links).over(self.stored, written) == merged
-        return merged
+            assert Lineage(self.lineage.links).over(self.stored, written, keeps_defaults=True) == merged
+        return self.lineage.over(self.stored, written)
 
     def get(self, build):
         (tag, data), hint = split(self.stored), self.hints[build]
@@ -75,6 +75,17 @@ def test_no_other_change_is_misread(change):
 def test_a_migration_reaches_its_type_wherever_that_is(change):
     old, value, new, expected = CONVERSIONS[change]
     assert Builds(old, new).put(0, value).get(1) == expected
+
+
+def test_an_overwrite_that_format_6_refuses_is_refused_until_the_mend():
+    weighed = record(name=str, count=int, weight=(float, None))
+    old, new = record("Order", items=list[Item], note=(str, "")), record("Order", items=list[weighed])
+    builds = Builds(old, new).put(0, old([BOLT], "urgent"))
+    written = builds.encode(1, new([weighed("nut", 1, 2.0)]))
+    with pytest.raises(Misfit):
+        builds.lineage.over(builds.stored, written)
+    builds.stored = builds.lineage.over(builds.stored, written, keeps_defaults=True)
+    assert builds.get(0) == old([NUT], "urgent")
 
 
 def test_a_migration_gets_the_fields_of_the_last_build_before_it():
