@@ -141,9 +141,10 @@ class HandlerCall:
         try:
             while not task.done():
                 try:
-                    await self._ended
+                    # The task may outlast `_guard`, if a task factory has wrapped that.
+                    await (asyncio.wait([task]) if self._ended.done() else self._ended)
                 except asyncio.CancelledError as error:
-                    cancelled, self._ended = error, self._loop.create_future()
+                    cancelled = error
                     # One without a reason is not aioraft's. An ending event loop cancels the handler itself.
                     self._stop(str(error), is_cancelled=not error.args and task.cancelling() > 0)
         finally:

@@ -116,6 +116,21 @@ async def test_l7_a_handler_harms_only_its_own_call(loop, is_sync):
         assert len(await cluster.nodes[0].objects["jobs"].failed()) == (count if loop == "job" else 0)
 
 
+async def test_a_task_factory_may_await_after_the_handler():
+    async def with_clean_up(coroutine):
+        result = await coroutine
+        await asyncio.sleep(0)
+        return result
+
+    loop, seen = asyncio.get_running_loop(), []
+    async with cluster_of(1) as cluster, looping(cluster, "job", seen.append, False, items=2):
+        loop.set_task_factory(lambda _, coroutine, **options: asyncio.Task(with_clean_up(coroutine), **options))
+        try:
+            await until(lambda: len(seen) == 2, "the loop has gone on")
+        finally:
+            loop.set_task_factory(None)
+
+
 @pytest.mark.once_each("loop")
 @each_loop
 @both_ways
