@@ -18,8 +18,11 @@ async def main(edits, settings):
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     make = aioraft.Node.join if "name" in settings else aioraft.Client
     async with make(**settings, objects=release.objects(), config=CONFIG) as node:
+        counters = release.counters
         while not stop.is_set():
-            call = random.choice(KEYS), random.choice(release.counters)
+            call = random.choice(KEYS), random.choice(counters)
+            if call[1] == "lines":  # thousands would slow every call, until a comparison never wins its race
+                counters.remove("lines")
             print("begun", *call, flush=True)  # noqa: T201
             with contextlib.suppress(aioraft.AppliedWithoutResultError):
                 await release.count(node, *call, by_transaction=random.random() < 0.5)
