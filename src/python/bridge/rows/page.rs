@@ -159,11 +159,11 @@ impl<'a> Row<'a> {
 
     #[inline]
     pub fn key(self) -> &'a [u8] {
-        self.long_key().map_or_else(|| &self.page.bytes[self.head().key()], |long| long)
+        self.long_key().map_or_else(|| &self.page.bytes[self.head().key()], Arc::as_ref)
     }
 
     pub fn value(self) -> &'a [u8] {
-        self.long_value().map_or_else(|| &self.page.bytes[self.head().value()], |long| long)
+        self.long_value().map_or_else(|| &self.page.bytes[self.head().value()], Arc::as_ref)
     }
 
     /// A long key is shared, not copied.
