@@ -39,6 +39,8 @@ __all__ = ["AsyncManager", "Manager"]
 _log: Final = logging.getLogger("aioraft.objects")
 
 _RETRY_S: Final = 1.0
+_FIRST_WAIT_S: Final = 3.0
+"""Longer than an election. After that there is an outage, in which clients still get their own server's events."""
 
 
 def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
@@ -86,12 +88,15 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
     def __init__(self, topic: objects.Topic[str], **options: Any) -> None:
         _warn_if_unbounded(topic)
         super().__init__(**options)
-        self._topic, self._cursor, self._listens = topic, _Cursor(), asyncio.Event()
+        self._topic, self._cursor, self._admits = topic, _Cursor(), asyncio.Event()
 
     async def pre_connect(self, eio_sid: str, namespace: str) -> Any:
-        """Let the first client wait until the server listens, so that it misses nothing."""
+        """Let the first client wait until the server listens, so that it misses nothing; three seconds at most."""
         if not self.write_only:
-            await self._listens.wait()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_FIRST_WAIT_S):
+                    await self._admits.wait()
+            self._admits.set()
         return await super().pre_connect(eio_sid, namespace)
 
     async def _publish(self, data: object) -> None:
@@ -102,7 +107,7 @@ class AsyncManager(AsyncPubSubManager):  # type: ignore[misc]
         while True:
             with self._cursor.despite_errors():
                 self._cursor.position = self._cursor.position or await self._topic.position()
-                self._listens.set()
+                self._admits.set()
                 async for message in self._topic.subscribe(self.channel, after=self._cursor.position):
                     self._cursor.position = message.position
                     yield message.value
@@ -118,12 +123,13 @@ class Manager(PubSubManager):  # type: ignore[misc]
     def __init__(self, topic: sync.Topic[str], **options: Any) -> None:
         _warn_if_unbounded(topic)
         super().__init__(**options)
-        self._topic, self._cursor, self._listens = topic, _Cursor(), threading.Event()
+        self._topic, self._cursor, self._admits = topic, _Cursor(), threading.Event()
 
     def pre_connect(self, eio_sid: str, namespace: str) -> Any:
         """See `AsyncManager.pre_connect`."""
         if not self.write_only:
-            self._listens.wait()
+            self._admits.wait(_FIRST_WAIT_S)
+            self._admits.set()
         return super().pre_connect(eio_sid, namespace)
 
     def _publish(self, data: object) -> None:
@@ -134,7 +140,7 @@ class Manager(PubSubManager):  # type: ignore[misc]
         while True:
             with self._cursor.despite_errors():
                 self._cursor.position = self._cursor.position or self._topic.position()
-                self._listens.set()
+                self._admits.set()
                 for message in self._topic.subscribe(self.channel, after=self._cursor.position):
                     self._cursor.position = message.position
                     yield message.value

@@ -132,6 +132,27 @@ async def test_an_emit_without_a_majority_logs_and_returns(caplog):
     assert "may not get an event" in caplog.text
 
 
+@pytest.mark.virtual
+async def test_clients_connect_without_a_majority_and_only_the_first_waits():
+    async with Deployment(None, 2, it=lambda: Topic[str](max_bytes=1000)) as cluster:
+        await cluster.nodes[1].aclose()
+        manager = aioraft.socketio.AsyncManager(cluster[1])
+        manager.set_server(mock.Mock(start_background_task=lambda run: asyncio.create_task(run())))
+        manager.initialize()
+        assert await asyncio.wait_for(manager.pre_connect("a", "/"), 4)
+        assert await asyncio.wait_for(manager.pre_connect("b", "/"), 0.1)
+        manager.thread.cancel()
+        await manager.thread
+
+
+async def test_clients_connect_to_a_server_with_threads_that_does_not_listen_yet(monkeypatch):
+    manager = aioraft.socketio.Manager(mock.Mock())
+    manager.set_server(mock.Mock())
+    for client, seconds in (("a", 0), ("b", 3600)):
+        monkeypatch.setattr(aioraft.socketio, "_FIRST_WAIT_S", seconds)
+        assert manager.pre_connect(client, "/")
+
+
 class WithoutDates(Dict[str]):
     @aioraft.command
     def touch(self) -> None:
