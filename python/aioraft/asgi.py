@@ -167,10 +167,10 @@ class _ErrorMiddleware:
 
 
 def _layers(app: Any) -> Iterator[Any]:
-    """Yield `app` and what it wraps, down to the first whole application."""
+    """Yield `app` and what it wraps, down to the first whole application. Socket.IO calls that `other_asgi_app`."""
     while app is not None:
         yield app
-        app = None if hasattr(app, "router") else getattr(app, "app", None)
+        app = None if hasattr(app, "router") else getattr(app, "app", getattr(app, "other_asgi_app", None))
 
 
 def _answer_errors(outer: Any, seen: set[int]) -> None:
@@ -192,7 +192,9 @@ def _answer_errors(outer: Any, seen: set[int]) -> None:
                 if layer.handler is None and not isinstance(layer.app, _ErrorMiddleware):
                     layer.app = _ErrorMiddleware(layer.app)
                 break
-    for route in app.routes:
+    # Newer versions of FastAPI do not copy the routes of an included router.
+    with_included = getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", iter)
+    for route in with_included(app.routes):
         _answer_errors(getattr(route, "app", None), seen)
 
 

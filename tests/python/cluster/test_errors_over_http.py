@@ -8,9 +8,10 @@ from typing import Any
 
 import httpx2
 import pytest
+import socketio
 from aiohttp import ClientError, ClientSession, ClientTimeout, web
 from aiohttp.typedefs import Handler
-from fastapi import FastAPI, Request
+from fastapi import APIRouter, FastAPI, Request, routing
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import PlainTextResponse, StreamingResponse
@@ -243,3 +244,16 @@ async def test_mounted_applications_answer_too_and_with_cors_headers() -> None:
         for path in ("/", "/v1/", "/v1/zipped/"):
             response = await browser.get(f"http://localhost{path}", headers={"Origin": page})
             assert (response.status_code, response.headers["Access-Control-Allow-Origin"]) == (503, page)
+
+
+async def test_applications_in_an_included_router_and_behind_socketio_answer_too() -> None:
+    app, router, included, behind = FastAPI(), APIRouter(), FastAPI(), FastAPI()
+    router.mount("/included", included)
+    app.include_router(router, prefix="/v1")
+    app.mount("/behind", socketio.ASGIApp(socketio.AsyncServer(async_mode="asgi"), behind))
+    for it in (included, behind):
+        it.get("/")(raising(of(aioraft.ReadTimeoutError)))
+    includes_mounts = hasattr(routing, "iter_route_contexts")
+    async with aioraft.asgi.lifespan(alone())(app), httpx2.AsyncClient(transport=httpx2.ASGITransport(app)) as browser:
+        assert (await browser.get("http://localhost/behind/")).status_code == 503
+        assert (await browser.get("http://localhost/v1/included/")).status_code == (503 if includes_mounts else 404)
