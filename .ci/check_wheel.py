@@ -1,6 +1,6 @@
 """Checks the newest wheel, and installs it as users do: into a new virtual environment, with no cargo on PATH.
 
-The README's programs must run there, without any extra.
+The README's programs must run there without any extra, and the tutorial with what it tells its reader to install.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import pathlib
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -36,6 +37,8 @@ MACHINES = {
 """Maps the machine numbers in ELF, Mach-O and PE headers to their names in platform tags."""
 FORMER_EXTRAS = ("client", "objects")
 """They are empty. pip warns about a requirement with an unknown extra, and other tools refuse it."""
+TUTORIAL = "docs/guide/tutorial.md"
+TUTORIAL_TOOLS = ("bash", "curl", "mv", "sleep")
 
 
 def main() -> None:
@@ -43,7 +46,7 @@ def main() -> None:
     wheel = newest_wheel(sys.argv[1])
     check_contents(wheel)
     install(wheel.resolve())
-    print(f"{wheel} runs the README's programs where no cargo is on PATH")
+    print(f"{wheel} runs the README's programs and the tutorial where no cargo is on PATH")
 
 
 def newest_wheel(folder: str, abi: str = "*") -> pathlib.Path:
@@ -131,6 +134,12 @@ def install(wheel: pathlib.Path) -> None:
                 run("python", "-m", "pip", "install", "--quiet", "pytest", "pytest-asyncio")
             run(*command.split(), prints=output)
         run("aioraft", "inspect", "data/total")  # which the README's total.py has written
+
+        for tool in TUTORIAL_TOOLS:
+            (programs / tool).symlink_to(shutil.which(tool) or sys.exit(f"the tutorial needs {tool}: install it"))
+        for command in re.findall(r"^pip install .*", (ROOT / TUTORIAL).read_text(encoding="utf-8"), re.MULTILINE):
+            run(*command.split())
+        run("python", str(ROOT / "tests/python/support/lessons.py"), TUTORIAL)
 
 
 if __name__ == "__main__":
