@@ -1,7 +1,7 @@
 """Add the repository's public address to the page on the package index: `.ci/public_address.py ADDRESS TAG`.
 
-It changes README.md, whose links are relative, and pyproject.toml, which has no addresses. The release workflow calls
-it before it builds, so no committed file has to change when the repository moves.
+It changes README.md, whose links are relative and which installs from source, and pyproject.toml, which has no
+addresses. The release workflow calls it before it builds, so no committed file has to change when the repository moves.
 """
 
 from __future__ import annotations
@@ -13,16 +13,24 @@ from typing import Final
 
 ROOT: Final = pathlib.Path(__file__).parents[1]
 PLACEHOLDER: Final = "https://ADDRESS-OF-THIS-REPOSITORY"
+INSTALL: Final = "## Install\n\n"
+FROM_INDEX: Final = """\
+`pip install aioraft` installs a wheel, and needs no Rust. For an extra, write `pip install 'aioraft[aiohttp]'`.
+The rest of this section is about building from source.
+
+"""
+UNRELEASED: Final = "There is no release on PyPI yet. "
 LINK: Final = re.compile(r"(!?)\[([^\]]*)\]\((?!https?:|#)([^)]+)\)")
 
 
 def readme(text: str, address: str, tag: str) -> str:
-    """Return the README with absolute links to the files of `tag`."""
+    """Return the README with absolute links to the files of `tag`, and with the command that installs a release."""
 
     def absolute(found: re.Match[str]) -> str:
         image, label, path = found.groups()
         return f"{image}[{label}]({address}/{'raw' if image else 'blob'}/{tag}/{path})"
 
+    text = text.replace(UNRELEASED, "").replace(INSTALL, INSTALL + FROM_INDEX)
     return LINK.sub(absolute, text).replace(PLACEHOLDER, address)
 
 

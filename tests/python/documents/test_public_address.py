@@ -28,6 +28,12 @@ def test_every_link_and_picture_of_the_readme_leads_to_a_file() -> None:
     assert "ADDRESS" not in text
 
 
+def test_the_page_of_a_release_installs_that_release() -> None:
+    text = public_address.readme((ROOT / "README.md").read_text(encoding="utf-8"), ADDRESS, "v1.2.3")
+    assert re.findall(r"pip install [^`\n]+", text)[0] == "pip install aioraft"
+    assert "no release" not in text
+
+
 def test_the_project_metadata_has_urls() -> None:
     project = public_address.project((ROOT / "pyproject.toml").read_text(encoding="utf-8"), ADDRESS, "v1.2.3")
     urls = tomllib.loads(project)["project"]["urls"]
