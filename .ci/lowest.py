@@ -78,7 +78,7 @@ def lowest_requirements() -> list[str]:
 
 def tool_requirements() -> list[str]:
     """Return the test tools, in the versions of constraints.txt."""
-    names = ("hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
+    names = ("httpx2", "hypothesis", "pytest", "pytest-asyncio", "pytest-timeout", "uvicorn", "uvloop")
     lines = (ROOT / ".ci/constraints.txt").read_text().splitlines()
     return [line for line in lines if line.split("==")[0] in names]
 

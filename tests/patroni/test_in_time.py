@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
+import types
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -106,7 +107,7 @@ def primary() -> Iterator[tuple[World, Patroni]]:
     """Yield a world, and a primary that has just taken the leader key."""
     world = World()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(raft, "steady", lambda: world.now)
+        patch.setattr(raft, "runtime", types.SimpleNamespace(steady=lambda: world.now))
         patch.setattr(aioraft.sync, "connect", lambda *_, **__: world)
         section = {"partner_addrs": ["127.0.0.1:1"]}
         store = make_store("pg-1", section, patronictl=True, ttl=TTL_S, retry_timeout=RETRY_TIMEOUT_S)
