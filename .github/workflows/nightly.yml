@@ -27,12 +27,16 @@ jobs:
       - uses: actions/setup-python@5fda3b95a4ea91299a34e894583c3862153e4b97 # v7.0.0
         with:
           python-version: "3.11"
+      - name: Use the Rust whose lints and instruction counts are known
+        run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt && rustup default 1.95.0
       - name: Install what the stages need
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends postgresql-16 prometheus wine wine64 gcc-mingw-w64-x86-64-win32
           rustup toolchain install nightly --profile minimal
           rustup target add x86_64-pc-windows-gnu
+          "$CONDA/bin/conda" create -q -y -p "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
+          sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
       - name: Allow the user namespaces in which tests mount their disks
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - name: Run all stages

@@ -20,7 +20,6 @@ REASONS = {
         "test_ctrl_c_interrupts_next",
         "test_watch_prints_a_line_for_each_change_until_ctrl_c",
     ),
-    "on Windows, SO_REUSEADDR lets two sockets listen on one port": ("test_a_socket_that_another_listens_on",),
     "it imitates Linux or macOS": ("test_macos_has_only_the_memory", "test_cgroup_"),
     "it needs a finer clock of CPU time than Windows has": (
         "test_fifty_thousand_locks_do_not_block",

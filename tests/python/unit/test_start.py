@@ -76,6 +76,7 @@ async def test_start_refuses_a_listen_address_that_is_in_use_or_insecure(tmp_pat
     assert list(tmp_path.iterdir()) == []  # refused before anything was opened
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="macOS refuses the second bind, and Windows lets both listen")
 async def test_a_socket_that_another_listens_on(tmp_path: pathlib.Path) -> None:
     with socket.socket() as late, socket.socket() as early:
         for one in (late, early):
