@@ -144,7 +144,7 @@ test-pythons: TEST_WHEEL = $(BIN)/maturin build --release --features echo,aioraf
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=tests/python/unit)
 	$(TEST_WHEEL)
 	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
-	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit $(addprefix tests/python/cluster/test_,propose.py sync.py threads.py))
+	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit $(addprefix tests/python/cluster/test_,from_env.py propose.py sync.py threads.py))
 
 # The profile dev has debug assertions and overflow checks. PROFILE=release tests the wheel of `make wheels`.
 test-windows: venv build ## Build the wheel for Windows, and test it under wine, which is installed if it is missing (ARGS=tests/windows)

@@ -89,7 +89,9 @@ def _of_function(function: types.FunctionType, package: str) -> Iterator[object]
                     yield value
                 elif _is_followed(value.__name__, package) and all(it is not vars(value) for it in spaces):
                     spaces.append(vars(value))
-        yield from (cell.cell_contents for cell in function.__closure__ or ())
+        # From Python 3.14 on, the annotations of a class are a function that holds all its attributes, also caches.
+        cells = zip(function.__code__.co_freevars, function.__closure__ or (), strict=True)
+        yield from (cell.cell_contents for name, cell in cells if name != "__classdict__")
         yield inspect.get_annotations(function)
         yield inspect.get_annotations(function, eval_str=True)
 
