@@ -6,7 +6,8 @@ import os
 import sys
 
 if sys.platform == "win32":
-    from .windows import lock, unlock
+    from .windows import lock as lock
+    from .windows import unlock as unlock
 
     def sync_directory(directory: os.PathLike[str]) -> None:
         """Do nothing: Windows documents no way to do this."""

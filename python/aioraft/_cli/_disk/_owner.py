@@ -42,7 +42,9 @@ def keeping_owner(data_dir: str) -> Generator[None]:
 
 def _files_of_root(name: str, folder: int) -> Iterator[int]:
     """Open root's files and folders from `name` down. Links, also hard ones, are left out: they may lead anywhere."""
-    if sys.platform != "win32":
+    if sys.platform == "win32":
+        yield from ()
+    else:
         try:
             file = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=folder)
         except OSError:  # a link, a socket, or nothing
