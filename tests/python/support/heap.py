@@ -5,8 +5,11 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import gc
+import os
 import pathlib
+import re
 import sys
+import threading
 from collections.abc import Callable
 
 import pytest
@@ -31,9 +34,10 @@ def _used_bytes() -> int:
     read = None if sys.platform == "win32" else getattr(ctypes.CDLL(None), "mallinfo2", None)
     if read is None:
         pytest.skip("needs glibc 2.33")
-    for name in pathlib.Path("/proc/self/task").glob("*/comm"):
+    for thread in {*os.listdir("/proc/self/task")} - {str(threading.get_native_id())}:
         with contextlib.suppress(OSError):  # the thread has ended
-            while name.read_text() == "aioraft-free\n":
+            # A thread that still waits for a processor (R) has not taken its name yet.
+            while re.search(r"\(aioraft-free\)|\) R ", pathlib.Path(f"/proc/self/task/{thread}/stat").read_text()):
                 pass
     read.restype = _Mallinfo
     _, _, _, _, mapped, _, _, allocated, _, _ = read().figures
