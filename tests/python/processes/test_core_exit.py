@@ -37,6 +37,7 @@ except ImportError as error:
 else:
     raise AssertionError("it was imported")
 ''')
+interpreters.destroy(second)
 sys.exit(0 if failed is None else str(failed))
 """
 

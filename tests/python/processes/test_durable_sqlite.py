@@ -26,6 +26,18 @@ EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "durable_sqlite.py"
 ROUNDS = int(os.environ.get("AIORAFT_KILL_ROUNDS") or rounds(3, nightly=10))
 
 
+@pytest.fixture
+def opened(tmp_path):
+    with contextlib.ExitStack() as stack:
+
+        def open_accounts(name):
+            accounts = Accounts(tmp_path / name)
+            stack.callback(accounts.db.close)
+            return accounts
+
+        yield open_accounts
+
+
 def entry(index: int, account: str, amount: int) -> aioraft.Entry:
     return aioraft.Entry(index, 1, json.dumps([account, amount]).encode())
 
@@ -36,41 +48,41 @@ def balances(path: pathlib.Path) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("command", [b"[" * 100_000, b'{"a":' * 100_000, ("[" * 100_000).encode("utf-16")], ids=len)
-def test_a_deeply_nested_command_is_refused(tmp_path: pathlib.Path, command: bytes) -> None:
-    accounts = Accounts(tmp_path / "db")
-    with contextlib.closing(accounts.db), pytest.raises(ValueError, match="brackets"):
+def test_a_deeply_nested_command_is_refused(opened, command: bytes) -> None:
+    accounts = opened("db")
+    with pytest.raises(ValueError, match="brackets"):
         accounts.apply(aioraft.Entry(1, 1, command))
 
 
-def test_effect_and_position_are_stored_together(tmp_path: pathlib.Path) -> None:
-    accounts = Accounts(tmp_path / "db")
+def test_effect_and_position_are_stored_together(opened, tmp_path: pathlib.Path) -> None:
+    accounts = opened("db")
     assert accounts.durable_applied() is None
     assert accounts.apply(entry(5, "alice", 3)) == 3
     for wrong in (b"[1]", b"no json", b'["alice", "much"]', b'["alice", 1e99]'):
         # These errors do not stop the node: the database is unchanged, and later entries are applied.
         with pytest.raises((ValueError, OverflowError)):
             accounts.apply(aioraft.Entry(6, 1, wrong))
-    assert Accounts(tmp_path / "db").durable_applied() == (5, 1)
+    assert opened("db").durable_applied() == (5, 1)
     assert accounts.apply(entry(7, "alice", -1)) == 2
-    again = Accounts(tmp_path / "db")
+    again = opened("db")
     assert (again.durable_applied(), balances(tmp_path / "db")) == ((7, 1), {"alice": 2})
 
 
-def test_a_failing_database_stops_the_node(tmp_path: pathlib.Path) -> None:
-    accounts = Accounts(tmp_path / "db")
+def test_a_failing_database_stops_the_node(opened, tmp_path: pathlib.Path) -> None:
+    accounts = opened("db")
     accounts.db.execute("DROP TABLE position")
     with pytest.raises(OSError, match="no such table"):
         accounts.apply(entry(1, "alice", 1))
     assert balances(tmp_path / "db") == {}
 
 
-def test_a_snapshot_has_the_state_at_the_time_of_the_call(tmp_path: pathlib.Path) -> None:
-    accounts = Accounts(tmp_path / "db")
+def test_a_snapshot_has_the_state_at_the_time_of_the_call(opened, tmp_path: pathlib.Path) -> None:
+    accounts = opened("db")
     accounts.apply(entry(1, "alice", 1))
     serialise = accounts.snapshot()
     for index in range(2, 100):
         accounts.apply(entry(index, "alice", 1))
-    other = Accounts(tmp_path / "other")
+    other = opened("other")
     other.apply(entry(1, "bob", 1))
     other.restore(serialise())
     assert (other.durable_applied(), balances(tmp_path / "other")) == ((1, 1), {"alice": 1})
@@ -171,10 +183,10 @@ async def test_killed_at_random_points_each_command_is_applied_once(
 
 
 @pytest.mark.asyncio
-async def test_a_database_of_another_log_is_refused(tmp_path: pathlib.Path) -> None:
+async def test_a_database_of_another_log_is_refused(opened, tmp_path: pathlib.Path) -> None:
     with reserved_addresses(1) as members:
         for applied in ((1_000_000, 1), (2, 77)):
-            accounts = Accounts(tmp_path / "db")
+            accounts = opened("db")
             accounts.db.execute("DELETE FROM position")
             accounts.db.execute("INSERT INTO position VALUES (?, ?)", applied)
             node = aioraft.Node(id=1, members=members, data_dir=tmp_path / "raft", state_machine=accounts)

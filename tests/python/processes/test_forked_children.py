@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import os
 import pathlib
-import select
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ import aioraft
 from aioraft.testing import TEST_CONFIG
 from machines import Adder
 from processes import DEADLINE_S, HERE, reserved_addresses
+from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
@@ -31,6 +31,14 @@ def node(address: str, folder: pathlib.Path) -> aioraft.Node[int]:
         client_socket=folder / "clients",
         config=TEST_CONFIG,
     )
+
+
+def has_ended(pid: int) -> bool:
+    """`wait` does not work for a grandchild, and some builds of Python lack `os.pidfd_open`."""
+    try:
+        return ") Z " in pathlib.Path(f"/proc/{pid}/stat").read_text()
+    except OSError:
+        return True
 
 
 @contextlib.asynccontextmanager
@@ -55,10 +63,8 @@ async def node_with_forked_child(
         yield process, child
     finally:
         if child:
-            # A pidfd, because `wait` does not work for a grandchild of this process.
-            with open(os.pidfd_open(child), closefd=True) as ended:
-                os.kill(child, signal.SIGKILL)
-                assert select.select([ended], [], [], DEADLINE_S)[0]
+            os.kill(child, signal.SIGKILL)
+            await until(lambda: has_ended(child), "the child to end")
         if process.returncode is None:
             process.kill()
         await process.communicate()  # the forked child also had the pipe open

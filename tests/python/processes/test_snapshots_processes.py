@@ -11,6 +11,7 @@ import errno
 import functools
 import pathlib
 import random
+import re
 import signal
 from typing import Any
 
@@ -431,6 +432,9 @@ async def test_a_damaged_snapshot_is_not_restored(tmp_path: pathlib.Path, chance
         await until(lambda: one.said(f"{file.name} is damaged"), "the node to notice")
         await one.end()
         assert RESTORED not in one.stages
+        # If `restore` had begun before the damage was read, the node logs its error too.
+        expected = r"Traceback.*\n( .*\n)+aioraft.FatalError: the snapshot cannot be read\n"
+        one.log.write_text(re.sub(expected, "", one.log.read_text()))
 
 
 async def test_a_snapshot_arrives_although_its_connection_breaks(tmp_path: pathlib.Path, chance: random.Random) -> None:

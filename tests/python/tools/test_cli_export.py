@@ -165,7 +165,7 @@ async def test_lines_that_cannot_be_imported_are_reported(
         assert "line 2: 'prices' is a Map, and was a Dict" in await refused(good, good.replace("Dict", "Map"))
         for key in ('["bolt", 1]', "5", "null"):
             assert "line 2: a key of a Dict must be a string" in await refused(good, good.replace('"bolt"', key))
-        for levels in (150, 900):
+        for levels in (150, 900 if sys.version_info < (3, 12) else 1200):  # the second is too deep for Python
             deep = good.replace("0.25", "[" * levels + "]" * levels)
             said = await refused(deep, status=Status.REFUSED if levels == 150 else Status.USAGE)
             assert "nested" in said, said
