@@ -19,5 +19,5 @@ def _in_empty_folder(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) ->
 
 def pytest_configure(config: pytest.Config) -> None:
     # When this folder runs alone, pytest does not load the conftest.py of the modules that it imports tests from.
-    for marker in ("nightly", "once_each"):
+    for marker in ("nightly", "once_each", "slow", "mostly_slow"):
         config.addinivalue_line("markers", f"{marker}: see tests/python/conftest.py")
