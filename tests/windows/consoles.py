@@ -24,6 +24,8 @@ assert kernel.AttachConsole(int(sys.argv[1]))
 assert kernel.SetConsoleCtrlHandler(None, True)
 assert kernel.GenerateConsoleCtrlEvent(0, 0)
 """
+_LOST_WAKE_UP = re.compile(r"Exception ignored .* signal wakeup fd:\nTraceback.*\n( .*\n)+.*WinError 10035.*")
+"""Wine refuses one of two simultaneous sends on a socket: here CPython's for a signal, beside that of its handler."""
 
 
 class Console:
@@ -42,7 +44,7 @@ class Console:
         """Press Ctrl-C, and return the exit status. The output must not match `fault`."""
         run(sys.executable, "-S", "-c", _PRESS_CTRL_C, str(self.process.pid))
         status = self.process.wait(DEADLINE_S)
-        assert not fault.search(self.output)
+        assert not fault.search(_LOST_WAKE_UP.sub("", self.output))
         return status
 
     def kill(self) -> None:
