@@ -159,13 +159,15 @@ impl WakerThread {
 
 fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>) {
     while thread.wait() {
-        // `called` is `None` if the interpreter is exiting, and an error if the loop is closed or the `Core` is gone.
+        // This is `None` if the interpreter is exiting, and an error if the loop was closed or the `Core` is gone.
         // The thread ends in both cases.
-        let called = attach(|py| -> PyResult<()> {
+        let is_closed = attach(|py| -> PyResult<bool> {
             let target = target.bind(py).call0()?.cast_into::<Core>()?;
-            target.get().call_drain(&target, event_loop.bind(py), "call_soon_threadsafe")
+            target.get().call_drain(&target, event_loop.bind(py), "call_soon_threadsafe")?;
+            // A loop that closes during that call may keep the callback, and so this thread would keep the `Core`.
+            event_loop.bind(py).call_method0(pyo3::intern!(py, "is_closed"))?.is_truthy()
         });
-        if !matches!(called, Some(Ok(()))) {
+        if !matches!(is_closed, Some(Ok(false))) {
             break;
         }
     }

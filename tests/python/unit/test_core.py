@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import functools
 import gc
 import logging
 import os
@@ -663,6 +664,32 @@ def test_a_core_with_calls_in_flight_is_collected_with_its_loop(kind: str) -> No
         gc.collect()
     if sys.platform == "linux":
         wait_without_threads()
+
+
+def test_a_core_is_collected_if_its_loop_closes_while_it_is_woken() -> None:
+    loop, is_waking, is_closed = LOOPS["without add_reader"](), threading.Event(), threading.Event()
+
+    def schedule_too_late(kept, callback, *_, **__):
+        is_waking.set()
+        is_closed.wait(DEADLINE)
+        kept.append(callback)
+
+    async def main():
+        core = await started()
+        asyncio.get_running_loop().call_soon_threadsafe = functools.partial(schedule_too_late, [])
+        while not is_waking.is_set():
+            core.propose(b"x", None)
+            await asyncio.sleep(0.001)
+        return weakref.ref(core)
+
+    core = loop.run_until_complete(main())
+    loop.close()
+    is_closed.set()
+    del loop
+    end = time.monotonic() + DEADLINE
+    while core() is not None:
+        assert time.monotonic() < end
+        gc.collect()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
