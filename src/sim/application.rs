@@ -137,7 +137,7 @@ impl World {
                 let answers = vec![port::ApplicationAnswer { token, index, answer }];
                 process.queues.inbox.requests.push(Request::ApplicationAnswers(answers));
             }
-            Completion::Replay(record) => process.application.unchecked = record.check,
+            Completion::Replay { record, .. } => process.application.unchecked = record.check,
             Completion::Restore { file } => self.restore(machine, process, file),
             Completion::Ended(token, CallEnd::Barrier(index)) => {
                 process.application.barriers.push((index, token));

@@ -179,6 +179,14 @@ impl ApplicationQueue {
         }
     }
 
+    /// The index of the snapshot that the application gets before anything else; 0 for none.
+    pub fn pending_restore(&self) -> u64 {
+        match self.restore {
+            PendingRestore::WhenDurable(name) | PendingRestore::Ready(name) => name.index,
+            PendingRestore::None | PendingRestore::Held => 0,
+        }
+    }
+
     /// Every entry through this index has been delivered to the application.
     pub fn delivered(&self) -> u64 {
         self.delivered

@@ -2,6 +2,8 @@
 //! again, perhaps with code that was edited since (rules E1 to E4). The record is this node's own, and is stored in the
 //! log of its group. Older releases ignore it.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 
 use super::NodeId;
@@ -28,6 +30,10 @@ pub struct ReplayRecord {
     /// Whether the application's state may differ from a peer's, so that its next run must compare them.
     #[prost(bool, tag = "5")]
     pub is_in_doubt: bool,
+    /// What else the application wants its next run to know, by name. Only the application can read a memo. No state
+    /// depends on one: a release that lacks this field drops them all.
+    #[prost(btree_map = "string, bytes", tag = "6")]
+    pub memos: BTreeMap<String, Vec<u8>>,
 }
 
 /// What the application's state was after an entry.

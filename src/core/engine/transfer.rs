@@ -86,7 +86,10 @@ impl Transfers {
         if raft.state != StateRole::Leader {
             return Err(match raft.leader_id {
                 raft::INVALID_ID => "this node does not lead, and knows of no leader: wait for one, and ask it".into(),
-                leader => format!("this node does not lead: ask node {leader}, which does"),
+                leader => format!(
+                    "only the leader can transfer leadership, and this node does not lead: ask node {leader}, which \
+                     does, by the same call in its process, or run `aioraft transfer`, which finds the leader"
+                ),
             });
         }
         match to {

@@ -73,9 +73,11 @@ impl Node {
         routes: &dyn Routes,
     ) -> Result<(), Fault> {
         let (mut proposals, requests) = (proposals.into_iter().peekable(), Vec::from_iter(requests));
-        // Checks and checkpoints concern no peer, and follow for each changed group long after it has begun to rest.
-        let is_local =
-            |it: &Request| matches!(it, Request::Replay(ReplayRequest::Check { .. } | ReplayRequest::Checkpoint));
+        // These concern no peer, and follow for each changed group long after it has begun to rest.
+        let is_local = |request: &Request| {
+            use ReplayRequest::{Check, Checkpoint, Memo};
+            matches!(request, Request::Replay(Check { .. } | Checkpoint | Memo { .. }))
+        };
         let _ = match group != self.replica.group && proposals.peek().is_none() && requests.iter().all(is_local) {
             true => self.groups.poll_soon(group),
             false => self.replica_of(group),

@@ -166,8 +166,8 @@ impl Replica {
 
     /// Informs a new application, before it gets any entry, what its replay must reach (rule E2).
     pub(super) fn announce_replay(&self, outputs: &mut VecDeque<Output>) {
-        let record = Box::new(self.engine.replay_record().clone());
-        outputs.push_back(Output::Deliver(self.group, Completion::Replay(record)));
+        let (record, snapshot) = (Box::new(self.engine.replay_record().clone()), self.engine.pending_restore());
+        outputs.push_back(Output::Deliver(self.group, Completion::Replay { record, snapshot }));
     }
 
     /// Removes the results of clients whose sessions have ended.
@@ -219,6 +219,7 @@ impl Replica {
             Request::Replay(ReplayRequest::Check { index, digests, is_in_doubt }) => {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }
+            Request::Replay(ReplayRequest::Memo { name, memo }) => self.engine.handle_memo(name, memo),
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
             Request::Replay(ReplayRequest::Failed { cause }) => self.failure_cause = Some(cause),
             Request::TransferLeader { token, to, deadline_ns } => {

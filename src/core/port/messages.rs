@@ -286,6 +286,13 @@ pub enum ReplayRequest {
         /// See [`ReplayRecord::is_in_doubt`].
         is_in_doubt: bool,
     },
+    /// Store one of [`ReplayRecord::memos`].
+    Memo {
+        /// It replaces an earlier memo of this name.
+        name: String,
+        /// Its content.
+        memo: Vec<u8>,
+    },
     /// Store where and why the application has stopped.
     Stopped(Stop),
     /// The application has failed, and closes next.
@@ -352,7 +359,12 @@ pub enum Completion {
     },
     /// What the node remembers of the application's last run. It comes before any entry, if the node checks replays. A
     /// [`Completion::Apply`] ends at the index of the check, unless a [`Completion::Restore`] passes it.
-    Replay(Box<ReplayRecord>),
+    Replay {
+        /// What the node has stored.
+        record: Box<ReplayRecord>,
+        /// The index of the snapshot with which the application begins; 0 for none.
+        snapshot: u64,
+    },
     /// Apply these commands in order, then set the application's cursor to `through` ([`Cursor::set_applied`]). Indexes
     /// without a command belong to entries of the engine or to duplicates.
     Apply {

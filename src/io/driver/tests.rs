@@ -148,7 +148,7 @@ impl TestNode {
                 Completion::Ended(token, CallEnd::Answered { .. }) => self.answered.push(token),
                 Completion::Stopped { fatal } => self.stopped = Some(fatal),
                 Completion::Capture(capture) => self.captures.push(capture),
-                Completion::Replay(_) => {}
+                Completion::Replay { .. } => {}
                 Completion::Restore { .. }
                 | Completion::Ended(_, CallEnd::Snapshot(_) | CallEnd::Transferred(_))
                 | Completion::Check { .. }

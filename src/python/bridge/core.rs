@@ -612,6 +612,17 @@ impl Core {
         Ok(())
     }
 
+    /// Store `memo` in the log, in place of an earlier one of this name. The next run gets it in `begin` of its checks.
+    /// It may be called inside `apply`, and while the node closes.
+    #[pyo3(signature = (name: "str", memo: "bytes"))]
+    fn store_memo(&self, name: String, memo: Vec<u8>) -> PyResult<()> {
+        self.check_owner()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::Replay(ReplayRequest::Memo { name, memo }));
+        }
+        Ok(())
+    }
+
     /// Transfer leadership from this node to `to`, or to the member with the most complete log. The future resolves
     /// with the id of the new leader, or fails with `TransferError` or `TransferTimeoutError`.
     #[pyo3(signature = (to: "int | None", timeout: "float | None"))]
@@ -1196,7 +1207,8 @@ impl Core {
         }
         Err(WrongLoopError::new_err(format!(
             "{} belongs to another event loop than the running one: use it in the loop in which it was \
-             started",
+             started. Under pytest-asyncio, give the fixture that starts it and the tests that use it the same \
+             loop_scope",
             self.name()
         )))
     }

@@ -5,6 +5,7 @@
 //! loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions are
 //! left, the waker stays set.
 
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -132,19 +133,27 @@ struct Drain<'a> {
 impl Drain<'_> {
     fn run(mut self, this: &Bound<'_, Core>) -> PyResult<bool> {
         let py = this.py();
-        self.handle_urgent(py);
         let mut backlog = std::mem::take(&mut self.core.state.lock().backlog);
-        if backlog.is_empty() {
-            self.port.completions.take(&mut backlog.completions);
-        }
-        let handled = self.handle(this, &mut backlog);
-        let stopped = handled.or_else(|failed| self.core.stop(py, &mut backlog, failed));
+        let handled = self.unless_it_panics(|drain| {
+            drain.handle_urgent(py);
+            if backlog.is_empty() {
+                drain.port.completions.take(&mut backlog.completions);
+            }
+            drain.handle(this, &mut backlog)
+        });
+        let mut stopped = handled.or_else(|failed| self.core.stop(py, &mut backlog, failed));
         if !self.client_answers.is_empty() {
             self.port.inbox.request(Request::ApplicationAnswers(std::mem::take(&mut self.client_answers)));
         } else if self.port.cursor.is_awaited() {
             self.port.inbox.wake_driver();
         }
-        let has_more_waiters = self.finish(py);
+        let has_more_waiters = match self.unless_it_panics(|drain| Ok(drain.finish(py))) {
+            Ok(has_more) => has_more,
+            Err(failed) => {
+                stopped = stopped.and(self.core.stop(py, &mut backlog, failed));
+                false
+            }
+        };
         let must_flush = {
             let (mut state, expects_more) = (self.core.state.lock(), self.resolved_count > 1);
             state.outbox.after_drain(expects_more) | state.read_outbox.after_drain(expects_more)
@@ -156,6 +165,18 @@ impl Drain<'_> {
         let elapsed_ns = nanoseconds(instant() - self.slice.started);
         self.core.state.lock().stats.record_drain(elapsed_ns);
         stopped.and(self.loop_error.map_or(Ok(self.ends_turn), Err))
+    }
+
+    /// Turns a panic of `step` into a failure, which stops the node. The slice must reach its end even then: otherwise it
+    /// would lose the backlog, and leave the waker set while no later slice may run.
+    ///
+    /// A panic in a method that `apply` calls also arrives here, because PyO3 resumes it behind the Python frames.
+    fn unless_it_panics<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, ApplyFailed>,
+    ) -> Result<T, ApplyFailed> {
+        let outcome = catch_unwind(AssertUnwindSafe(|| step(self)));
+        outcome.unwrap_or_else(|panic| Err(self.core.machine.panic_error(panic.as_ref())))
     }
 
     /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
@@ -261,7 +282,7 @@ impl Drain<'_> {
                         self.core.futures.resolve(py, future.bind(py), address.to_string());
                     }
                 }
-                Completion::Replay(record) => replay.begin(py, *record)?,
+                Completion::Replay { record, snapshot } => replay.begin(py, *record, snapshot)?,
                 query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
                     if replay.is_pending() =>
                 {
@@ -385,7 +406,7 @@ impl Drain<'_> {
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
             if let (Err(error), None) = (&outcome, token) {
-                self.core.log_apply_error(py, index, error);
+                self.core.log_apply_error(py, applied, error);
             }
             // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client
             // gets an empty answer, which means that its result is lost.
@@ -401,7 +422,7 @@ impl Drain<'_> {
         let waiter = token.and_then(|token| self.core.state.lock().end_waiter(token, call_outcome, self.slice.now_ns));
         if let Err(error) = &outcome {
             if waiter.as_ref().is_none_or(|waiter| self.core.is_cancelled(py, waiter)) {
-                self.core.log_apply_error(py, index, error);
+                self.core.log_apply_error(py, applied, error);
             }
         }
         let Some(waiter) = waiter else { return };
@@ -574,13 +595,13 @@ impl Drain<'_> {
         let Some(waiter) = waiter else { return };
         let answer = match result {
             Ok((entries, through)) => {
-                let entries: PyResult<Vec<_>> = entries.iter().map(|applied| Entry::from_applied(py, applied)).collect();
+                let entries: PyResult<Vec<_>> =
+                    entries.iter().map(|applied| Entry::from_applied(py, applied)).collect();
                 entries.and_then(|entries| (PyList::new(py, entries)?, through).into_bound_py_any(py))
             }
-            Err(begin) => Err(Compacted::new_err((
-                format!("the log now begins after {begin}, or has lost that position: read the state machine, then call commits(after={begin})"),
-                begin,
-            ))),
+            Err(begin) => {
+                Err(Compacted::new_err((format!("the log now begins after {begin}, or has lost that position"), begin)))
+            }
         };
         self.core.resolve(py, waiter, answer);
     }
@@ -668,9 +689,16 @@ impl Drain<'_> {
 }
 
 impl Core {
-    /// Logs that `apply` raised for an entry whose result no caller on this node receives.
-    fn log_apply_error(&self, py: Python<'_>, index: u64, error: &PyErr) {
-        let message = "apply raised for the entry at index %d; the entry counts as applied";
+    /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
+    /// refusal.
+    fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
+        if self.machine.is_refusal(py, applied, error) {
+            return;
+        }
+        let index = applied.index;
+        let message =
+            "apply raised for the entry at index %d; the entry counts as applied. If this exception is meant \
+                       to refuse the command, declare its class with raises=, and it is not logged";
         self.logs.loggers.error(py, "apply", (message, index), ("index", index), Some(error));
     }
 

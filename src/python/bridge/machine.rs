@@ -1,5 +1,6 @@
 //! Calls the user's state machine.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
@@ -179,17 +180,44 @@ impl Machine {
             1 => format!(". If it stops every node, and its code cannot be mended, pass over it: `aioraft replay DATA_DIR --skip {index}`"),
             count => format!(". The cause may be any of {count} entries from there: the next start names it"),
         };
+        let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
+        // The system's own errors have a number. One without it comes from a `raise`, which may be meant as a refusal.
+        let has_number = error.value(py).getattr("errno").is_ok_and(|number| !number.is_none());
+        let for_refusals = match error.is_instance_of::<PyOSError>(py) && !has_number {
+            true => format!(
+                ". Every OSError, also {kind}, counts as a fault of one machine. To refuse a command, raise a ValueError \
+                 instead, or a class of your own that is no OSError"
+            ),
+            false => String::new(),
+        };
         let message = format!(
             "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
-             and {stopped}: remove the cause and start {to_restart}{way_out}",
+             and {stopped}: remove the cause and start {to_restart}{for_refusals}{way_out}",
             describe(py, &error)
         );
         // Only the exception's type is stored: its text may quote the command.
-        let kind = error.get_type(py).name().map_or_else(|_| "an exception".to_owned(), |name| name.to_string());
         let at = if entries.len() > 1 { ", for this entry or a later one of its batch" } else { "" };
         let stop =
             is_by_command.then(|| Stop { index, is_check: false, reason: format!("{method} raised {kind}{at}") });
         ApplyFailed { message, cause: Some(error), stop: stop.map(Box::new) }
+    }
+
+    /// The code of this extension has panicked on the event loop, perhaps half-way through an entry.
+    pub fn panic_error(&self, panic: &(dyn Any + Send)) -> ApplyFailed {
+        let (stopped, to_restart) = self.stop_phrases();
+        let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        let message = format!(
+            "a panic ({}) has interrupted the applying of entries, so the state in memory may be incomplete, and \
+             {stopped}. Its files are intact: start {to_restart}, and report this as a defect of aioraft",
+            text.unwrap_or("no reason given")
+        );
+        ApplyFailed { message, cause: None, stop: None }
+    }
+
+    /// Whether the application has declared `error` with `raises=`, as a possible result of this entry.
+    pub fn is_refusal(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
+        let ask = |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, error.value(py)));
+        Entry::from_applied(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
     }
 
     fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
@@ -248,7 +276,13 @@ impl Machine {
         let may_bypass =
             |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
         let returned = match self.fast_path.as_ref().filter(may_bypass) {
-            Some(fast_path) => fast_path.apply.bind(py).call1((entry,)),
+            Some(fast_path) => {
+                let returned = fast_path.apply.bind(py).call1((entry,));
+                if returned.is_err() {
+                    self.replay.on_raised(py, applied.index)?;
+                }
+                returned
+            }
             None => {
                 let returned = self.apply_method.bind(py).call1((entry,));
                 self.refresh_due_time(py);

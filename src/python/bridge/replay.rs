@@ -1,5 +1,6 @@
 //! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._replica._checks._replay` has the digests, and
-//! decides when they are stored.
+//! decides when they are stored. Also passes the events of a run to `aioraft._replica._checks._raised`, which remembers
+//! where `apply` has raised.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -25,6 +26,8 @@ const DIGESTED_ITEMS_MAX: usize = 8;
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.
     check: Option<Py<PyAny>>,
+    /// The `RaisedEntries`; `None` unless the application has a state machine of its own.
+    raised: Option<Py<PyAny>>,
     /// The index at which the replay is checked; 0 if it is not, or has passed.
     pending: AtomicU64,
     /// The entry at which the application has stopped in its last run; 0 for none.
@@ -36,10 +39,10 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Uses the attribute `replay` of the state machine's wrapper, if it has one.
+    /// Uses the attributes `replay` and `_raised` of the state machine's wrapper, if it has them.
     pub fn new(machine: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let check = machine.getattr_opt("replay")?.filter(|check| !check.is_none()).map(Bound::unbind);
-        Ok(Self { check, ..Self::default() })
+        let part = |name| PyResult::Ok(machine.getattr_opt(name)?.filter(|part| !part.is_none()).map(Bound::unbind));
+        Ok(Self { check: part("replay")?, raised: part("_raised")?, ..Self::default() })
     }
 
     /// Whether the state must not be shown yet.
@@ -58,14 +61,21 @@ impl Replay {
     }
 
     /// Handles [`Completion::Replay`](crate::port::Completion::Replay).
-    pub fn begin(&self, py: Python<'_>, record: ReplayRecord) -> Result<(), ApplyFailed> {
-        let ReplayRecord { check, stop, source, is_in_doubt, .. } = record;
+    pub fn begin(&self, py: Python<'_>, record: ReplayRecord, snapshot: u64) -> Result<(), ApplyFailed> {
+        let ReplayRecord { check, stop, source, is_in_doubt, memos, .. } = record;
         self.stopped_at.store(stop.filter(|stop| !stop.is_check).map_or(0, |stop| stop.index), Relaxed);
         let (index, digests) = check.map_or((0, Vec::new()), |check| (check.index, check.digests));
         // A node that takes another's state gets no entry before it, so any index makes it wait for that.
         let index = if source == 0 { index } else { index.max(1) };
         self.pending.store(if self.check.is_some() { index } else { 0 }, Relaxed);
-        self.call(py, "begin", (index, PyBytes::new(py, &digests), source, is_in_doubt)).map(drop)
+        call(py, &self.raised, "begin", (&memos, snapshot, source))?;
+        call(py, &self.check, "begin", (index, PyBytes::new(py, &digests), source, is_in_doubt, &memos, snapshot))
+            .map(drop)
+    }
+
+    /// The user's `apply` has raised for the entry at `index`, and was not called through its wrapper.
+    pub fn on_raised(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
+        call(py, &self.raised, "add", (index,)).map(drop)
     }
 
     /// Adds the outcome of the entry at `index`, which `is_of_batch` if later entries are applied already.
@@ -84,7 +94,7 @@ impl Replay {
     pub fn report_change(&self, py: Python<'_>) -> Result<(), ApplyFailed> {
         match self.is_change_reported.swap(true, Relaxed) {
             true => Ok(()),
-            false => self.call(py, "on_change", ()).map(drop),
+            false => call(py, &self.check, "on_change", ()).map(drop),
         }
     }
 
@@ -99,7 +109,7 @@ impl Replay {
         if !self.is_pending() || index < self.pending.load(Relaxed) {
             return Ok(());
         }
-        let verdict = self.call(py, "verify", (self.results.load(Relaxed),))?;
+        let verdict = call(py, &self.check, "verify", (self.results.load(Relaxed),))?;
         if let Some((reason, advice)) = verdict.and_then(|verdict| verdict.extract::<(String, String)>().ok()) {
             let message = format!("{reason}. {advice}");
             return Err(ApplyFailed {
@@ -114,35 +124,44 @@ impl Replay {
 
     /// A snapshot is taken at `index`: a replay may begin there.
     pub fn on_capture(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
-        self.call(py, "on_capture", (index, self.results.load(Relaxed))).map(drop)
+        call(py, &self.raised, "on_capture", (index,))?;
+        call(py, &self.check, "on_capture", (index, self.results.load(Relaxed))).map(drop)
     }
 
-    /// The snapshot at `index` was restored. If it is not older than the check, nothing is replayed.
+    /// The snapshot at `index` was restored. If it is not older than the check, nothing is replayed. Fails if a test
+    /// finds that the snapshot has lost a part of the state.
     pub fn on_restore(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
         if index >= self.pending.load(Relaxed) {
             self.pending.store(0, Relaxed);
         }
-        self.call(py, "on_restore", (index, self.results.load(Relaxed))).map(drop)
-    }
-
-    fn call<'py>(
-        &self,
-        py: Python<'py>,
-        method: &str,
-        arguments: impl pyo3::call::PyCallArgs<'py>,
-    ) -> Result<Option<Bound<'py, PyAny>>, ApplyFailed> {
-        let returned = self.check.as_ref().map(|check| check.bind(py).call_method1(method, arguments));
-        returned.transpose().map_err(|cause| {
-            let message =
-                "the state could not be checked, so it is not used any more: see the cause, and start the node again";
-            ApplyFailed { message: message.into(), cause: Some(cause), stop: None }
-        })
+        call(py, &self.raised, "on_restore", (index,))?;
+        let verdict = call(py, &self.check, "on_restore", (index, self.results.load(Relaxed)))?;
+        match verdict.and_then(|verdict| verdict.extract::<String>().ok()) {
+            Some(message) => Err(ApplyFailed { message, cause: None, stop: None }),
+            None => Ok(()),
+        }
     }
 
     /// For the garbage collector.
     pub fn traverse(&self, visit: &pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(self.check.as_ref())
+        visit.call(self.check.as_ref())?;
+        visit.call(self.raised.as_ref())
     }
+}
+
+/// Calls a method of `target`, if there is one.
+fn call<'py>(
+    py: Python<'py>,
+    target: &Option<Py<PyAny>>,
+    method: &str,
+    arguments: impl pyo3::call::PyCallArgs<'py>,
+) -> Result<Option<Bound<'py, PyAny>>, ApplyFailed> {
+    let returned = target.as_ref().map(|target| target.bind(py).call_method1(method, arguments));
+    returned.transpose().map_err(|cause| {
+        let message =
+            "the state could not be checked, so it is not used any more: see the cause, and start the node again";
+        ApplyFailed { message: message.into(), cause: Some(cause), stop: None }
+    })
 }
 
 /// A digest of a number, a text or `bytes`, which is the same in every process and release, and takes nanoseconds.

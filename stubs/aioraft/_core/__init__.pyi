@@ -585,6 +585,11 @@ class Core:
         describes the present state. `is_in_doubt` comes back in `ReplayCheck.begin`. Does nothing if the node does not
         run, or its own replay is not checked yet.
         """
+    def store_memo(self, /, name: "str", memo: "bytes") -> None:
+        """
+        Store `memo` in the log, in place of an earlier one of this name. The next run gets it in `begin` of its checks.
+        It may be called inside `apply`, and while the node closes.
+        """
     def transfer_leader(self, /, to: "int | None", timeout: "float | None") -> Future[int]:
         """
         Transfer leadership from this node to `to`, or to the member with the most complete log. The future resolves

@@ -28,6 +28,17 @@ impl Engine {
         self.store_replay_record();
     }
 
+    /// Stores one of [`ReplayRecord::memos`].
+    pub fn handle_memo(&mut self, name: String, memo: Vec<u8>) {
+        self.replay.memos.insert(name, memo);
+        self.store_replay_record();
+    }
+
+    /// The index of the snapshot that the application has yet to restore; 0 for none.
+    pub fn pending_restore(&self) -> u64 {
+        self.applier.queue.pending_restore()
+    }
+
     /// Stores where and why the application has stopped, for `aioraft inspect`.
     pub fn handle_application_stop(&mut self, stop: Stop) {
         self.replay.stop = Some(stop);
