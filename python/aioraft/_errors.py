@@ -28,7 +28,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  ├── JobError                      a job has no result: it was set aside, cancelled or forgotten
  ├── LockLostError                 a lock was lost while the code under it ran, or before a call `holding` it
  ├── LockTimeoutError              a lock was not free before its deadline                        (also TimeoutError)
- ├── Compacted                     a reader asked for entries that the log no longer has: continue after `.restart`
+ ├── Compacted                     the log cannot continue after a reader's position: begin again from the state
  ├── MissedMessagesError           a topic no longer has messages that a subscriber has yet to get
  ├── ReentrantCallError            the call would have to wait for itself, as inside `apply`   (also RuntimeError)
  └── WrongLoopError                used from another event loop, thread or process             (also RuntimeError)
@@ -404,11 +404,12 @@ class RemoteError(RaftError):
 
     This is for an application's own exceptions, whose classes the client may not have. Builtin ones, such as
     ValueError, and those of aioraft reach the client as they are. After an error in `apply`, this is the `__cause__` of
-    the `ApplyError`. An exception that a command or query declares with `raises=` reaches the client as itself.
+    the `ApplyError`. An exception that a state machine, a command or a query declares with `raises=` reaches the
+    client as itself.
     """
 
     _details: dict[str, Any] | None = None
-    """The attributes of an exception that a method of a replicated object declares."""
+    """The attributes of an exception that `raises=` declares."""
 
     def __init__(self, message: str, type: str) -> None:
         """`type` is the class of the original exception, such as "shop.OutOfStock"."""
@@ -447,15 +448,21 @@ class LockTimeoutError(RaftError, TimeoutError):
 
 
 class Compacted(RaftError):
-    """The log was compacted, and no longer has these entries: read the state machine, then continue after `restart`."""
+    """The log cannot continue after a reader's position. It was compacted and no longer has the next entries, or the
+    position is from lost entries, a removed group or another cluster.
+
+    Begin again from the state. Let the state machine keep `entry.index` in `apply` and in its snapshot, and return it
+    from `query` together with the state. Then go on with `commits(after=max(index, error.restart))`
+    (docs/guide/log.md#when-the-log-no-longer-has-your-position).
+    """
 
     def __init__(self, message: str, restart: int) -> None:
-        """`restart` is the index to give to `commits(after=...)`."""
+        """`restart` is the index after which the log begins."""
         super().__init__(message, restart)
 
     @property
     def restart(self) -> int:
-        """The index to give to `commits(after=...)` to continue."""
+        """The index after which the log begins. The state is usually further: it has many of the later entries too."""
         return int(self.args[1])
 
 

@@ -7,7 +7,7 @@ import inspect
 import typing
 import weakref
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 
 from ._core import Entry
 from ._errors import ConfigError, FatalError, safe_repr
@@ -28,6 +28,14 @@ thread."""
 LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError)
 """Errors that may occur on one replica only. If `apply` raises one, the node stops."""
 
+Raises: TypeAlias = type[Exception] | tuple[type[Exception], ...]
+
+# Dictionaries without values, because they keep their order.
+declared_errors: Final[dict[type[Exception], None]] = {}
+"""The classes that any `raises=` of this process has named. Nodes send their attributes to clients."""
+refusals: Final[dict[type[Exception], None]] = {}
+"""Those of `declared_errors` that a state machine has named."""
+
 _REPLICATED_HINT: Final = (
     "a replicated object, of which a node can have several, by their names: Node(objects={{'its name': {0}()}}), and "
     "in tests Cluster(3, lambda: aioraft.objects.Objects({{'its name': {0}()}}))"
@@ -43,19 +51,37 @@ class StateMachine(abc.ABC, Generic[R]):
     consensus continues. Its `contextvars` are a copy of those at the node's start, not those of the proposer, which
     other replicas do not have.
 
+    `raises` declares the exceptions with which `apply` or `query` refuses a call:
+
+    ```python
+    class Stock(aioraft.StateMachine[int], raises=OutOfStock): ...
+    ```
+
+    These classes and their subclasses reach the caller as themselves, with their attributes, also under `from_env` and
+    in a client that has imported them. The nodes do not log them. A subclass of the state machine inherits them.
+
     An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
     snapshot and applies the later entries; docs/advanced/changing-code.md says what that means for edited code. A state
     that is durable by itself continues where it was (`durable_applied`).
     """
 
     __slots__ = ("__weakref__",)
+    __raises__: ClassVar[tuple[type[Exception], ...]] = ()
+
+    def __init_subclass__(cls, *, raises: Raises = (), **options: Any) -> None:
+        """Raises `ConfigError` if `raises` is not a class of exceptions, or a tuple of them."""
+        super().__init_subclass__(**options)
+        if own := check_raises(raises):
+            cls.__raises__ = own
+            refusals.update(dict.fromkeys(own))
 
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
         """Change the state by one entry and return the result of its `propose`.
 
-        An `Exception` is a result as well: `propose` raises an `ApplyError` with this `__cause__`, other nodes log it,
-        and the entry counts as applied. So raise before changing anything.
+        An `Exception` is a result as well: `propose` raises an `ApplyError` with this `__cause__`, and the entry counts
+        as applied. So raise before changing anything. Other nodes log the exception, unless `raises` declares it. The
+        nodes report a difference if they have not raised for the same entries.
 
         MemoryError, RecursionError, OSError, exception groups with one of them, and other BaseExceptions may occur on
         one replica only. They stop this node, and the entry does not count as applied. An awaitable is not a valid
@@ -120,7 +146,8 @@ class StateMachine(abc.ABC, Generic[R]):
         without replicated objects also compare what `apply` returned for that entry, even without this method.
 
         Each node also stores the digest, up to twice a second, and refuses to start if a replay gives another one.
-        Without this method it can compare only the results of `apply`.
+        Without this method it can compare only the results of `apply`. In tests, a restart or a simulation fails if
+        `restore` does not bring back the digest that the state had at its `snapshot`.
         """
         return None
 
@@ -149,6 +176,26 @@ class StateMachine(abc.ABC, Generic[R]):
         have lost data, so do not let a repeated one pass for a success.
         """
         raise NotImplementedError(f"{type(self).__name__} has no make_durable()")
+
+
+def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
+    """Return the declared classes, and have nodes send their attributes to clients. Raises `ConfigError`."""
+    kinds = raises if isinstance(raises, tuple) else (raises,)
+    for kind in kinds:
+        if not (isinstance(kind, type) and issubclass(kind, Exception)):
+            raise ConfigError(f"raises={safe_repr(raises)}: it must be a class of exceptions, or a tuple of them")
+        if issubclass(kind, LOCAL_ERRORS):
+            raise ConfigError(
+                f"raises={kind.__name__}: an OSError, MemoryError or RecursionError is a fault of one node, and stops "
+                "it in a command: derive the class from Exception or ValueError"
+            )
+        declared_errors[kind] = None
+    return kinds
+
+
+def is_refusal(machine: StateMachine[Any], error: BaseException) -> bool:
+    """Whether the class of `machine`, or one of its bases, has declared `error`."""
+    return any(isinstance(error, vars(base).get("__raises__", ())) for base in type(machine).__mro__)
 
 
 # The keys are ids, because a state machine may be unhashable, such as a dataclass.

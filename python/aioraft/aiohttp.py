@@ -149,7 +149,7 @@ def admin(
     | path | what |
     |---|---|
     | `/` | the dashboard |
-    | `/healthz`, `/readyz` | the process runs; a leader is known and this node has caught up (else 503, and why) |
+    | `/healthz`, `/readyz` | the node has not stopped; it knows a leader and has caught up (else 503, and why) |
     | `/status`, `/events` | the fields of `Status`; these and more every second, as server-sent events |
     | `/locks` | who holds which lock; `?search=` finds them by a part of their name, kind or note |
     | `/groups` | the groups that this node knows; takes `?kind=`, `?search=` and `?order=` |

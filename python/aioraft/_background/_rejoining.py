@@ -28,6 +28,10 @@ class Rejoining:
         self._watched: tuple[Core, Callable[[], Awaitable[Core]]] | None = None
         self._task: asyncio.Task[None] | None = None
 
+    @property
+    def is_under_way(self) -> bool:
+        return self._task is not None and not self._task.done()
+
     def watch(self, core: Core, join: Callable[[], Awaitable[Core]]) -> None:
         """Call `join` when `core` is removed. It returns the next core, which has caught up."""
         self._watched = core, join

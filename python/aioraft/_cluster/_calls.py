@@ -121,8 +121,15 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         """Note that a web application has this. It makes a `Worker` fit to run the node."""
 
     def _why_down(self) -> str | None:
-        """Return why the node of a `Worker` has failed, until it runs again."""
-        return None
+        """Return why this process cannot serve until something restarts it or its node. Any thread may call this."""
+        rejoining = self._loops.rejoining
+        if rejoining.failure is not None:
+            return f"{self._display_name} was removed, and cannot join anew: see its log"
+        core = self._running
+        if core is None or core.status()["role"] != "stopped" or rejoining.is_under_way:
+            return None
+        # The error's own text may quote a command, and anybody may ask a probe.
+        return f"{self._display_name} is stopped for good: see its log, and start the process again"
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -477,6 +484,10 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         continues it, and None means from now on: nothing that was acknowledged to any process before this call, and
         everything that this process proposes after it. That takes one read from the leader, for which those proposals
         wait. For all later proposals of other processes too, pass `after=await node.read_barrier()`.
+
+        It yields every command, also those for which `apply` has raised. If `after` is ahead of this node, the leader
+        is first asked whether the cluster has come that far, without a deadline. If not, the iteration raises
+        `Compacted`.
 
         Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
         iteration ends.

@@ -36,6 +36,7 @@ from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
 from .._state_machine import StateMachine, claim, has_make_durable, has_snapshot, is_durable, read_durable_applied
+from .._wire._entries import plain_index
 from .._wire._metrics import Metrics
 from .._wire._questions import (
     HasCode,
@@ -375,10 +376,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
         nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
-        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, or if
-        its replay gives another state than the node had (docs/advanced/changing-code.md). If it fails or is cancelled,
-        it leaves nothing open. Call it again if only the address was not available or the seeds did not answer;
-        otherwise create a new Node with a new state machine.
+        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, if
+        `restore` raises, or if the replay gives another state than the node had (docs/advanced/changing-code.md). If it
+        fails or is cancelled, it leaves nothing open. Call it again if only the address was not available or the seeds
+        did not answer; otherwise create a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
@@ -521,6 +522,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
         host, colon, port = self._members[self._id].rpartition(":")
         members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
+        durable_applied = read_durable_applied(self._state_machine)
+        durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
 
         def make_core(machine: object, has_batch: bool, has_snapshot: bool) -> Core:
             return Core(
@@ -536,7 +539,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 state_machine=machine,
                 batch=has_batch,
                 snapshots=has_snapshot,
-                durable_applied=read_durable_applied(self._state_machine),
+                durable_applied=durable_applied,
                 # True even without objects: nodes compare their states through digests in special log entries (notes),
                 # and the core delivers such entries only with this flag.
                 objects=True,
@@ -550,7 +553,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
-        core = replica.open(NodeParts(self._id, self._checks, self._answer, self._client_socket is not None), make_core)
+        is_in_test = self._faults is not None or runtime.is_under_test()
+        parts = NodeParts(self._id, self._checks, self._answer, self._client_socket is not None, is_in_test)
+        core = replica.open(parts, make_core, durable_index)
         self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()
         try:
@@ -560,8 +565,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             replica.attach()
             self._groups.attach(replica)
             self._inventory.attach()
-            if replica.replay is not None:
-                await replica.replay.wait()
+            await replica.wait_for_state(durable_index)
             await replica.check_types()
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
@@ -593,6 +597,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._reminders.cancel()
         if self._checks is not None:
             self._checks.close(seconds / 10)
+        if isinstance(replica := self._log.nearest, Replica):
+            replica.prepare_to_close()
         return super()._close_core(max(0.0, seconds - (runtime.monotonic() - began)))
 
     async def aclose(self, *, leave: bool = False) -> None:
@@ -703,6 +709,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._id == 0:
             raise self._log.route.not_running_error()
         return self._id
+
+    @property
+    def member_id(self) -> int:
+        """The same as `id`. Under `from_env` the two differ, so use this one in code that should run on both."""
+        return self.id
 
     @property
     def address(self) -> str:

@@ -37,6 +37,14 @@ class Notice:
     """Identifies the cluster. 0 until that has formed, and from a former release."""
     peers: list[str] = dataclasses.field(default_factory=list[str])
     """The addresses of the other members, the connected ones first."""
+    id: int = 0
+    """The node's id. 0 from a former release."""
+    configured_as: str = ""
+    """The id or the name that its settings give it, as `member_of` returns them."""
+    removal: str | None = None
+    """The message of the `RemovedError` with which the node has stopped for good."""
+    last_answers: list[tuple[int, Any]] = dataclasses.field(default_factory=list[tuple[int, Any]])
+    """The numbers and answers of workers' operations that have ended with the node's removal. It cannot send them."""
 
     @classmethod
     def read(cls, data_dir: str) -> Notice | None:

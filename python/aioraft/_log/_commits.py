@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable
 
 from .._core import Entry
-from .._errors import NodeClosedError, ReentrantCallError
-from .._runtime._pacing import paced_call
+from .._errors import Compacted, NodeClosedError, ReentrantCallError
+from .._runtime._pacing import ignore_failure, paced_call
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known
 from ._log import Log
@@ -15,6 +15,12 @@ from ._route import Route
 from ._starts import Start
 
 _READ_BYTES = 256 * 1024
+
+_HOW_TO_GO_ON = (
+    "Begin again from the state: query() it together with the entry.index that apply has seen last, and go on with "
+    "commits(after=max(that index, error.restart)). After `restart` alone, you would get entries that the state has "
+    "already (docs/guide/log.md#when-the-log-no-longer-has-your-position)"
+)
 
 
 class Commits(AsyncIterator["Entry"]):
@@ -24,8 +30,8 @@ class Commits(AsyncIterator["Entry"]):
     `asyncio.timeout`) the iteration can continue without a gap.
 
     The iteration ends when the node is closed. It raises `FatalError` if the node stops by itself, and `Compacted` if
-    the log no longer has the next entries, or if the position is from entries that a recovery has lost, or from a
-    removed group. Only one task may iterate at a time.
+    the log no longer has the next entries, or if the position is from entries that a recovery has lost, from a removed
+    group, or beyond all that the cluster has committed. Only one task may iterate at a time.
     """
 
     def __init__(self, log: Log, after: int | None) -> None:
@@ -37,6 +43,11 @@ class Commits(AsyncIterator["Entry"]):
         self._position = after
         self._buffer: list[Entry] = []  # reversed: the next one is at the end
         self._is_reading = False
+        self._is_ahead = after > self._core.applied
+        """Whether the position has yet to be checked. This copy may lag, or the position is from another log."""
+        self._commit_index: asyncio.Future[int] | None = None
+        if self._is_ahead and asyncio._get_running_loop() is not None:
+            self._ask_for_commit_index()  # now, because a new cluster may soon pass the position
 
     @property
     def position(self) -> int:
@@ -82,15 +93,48 @@ class Commits(AsyncIterator["Entry"]):
             if (start := self._start) is not None:
                 await asyncio.shield(start.own_read)
                 self._start, self._fetched_index, self._position = None, start.position, start.position
+            if self._is_ahead:
+                await self._check_position()
             return await self._log.wait(self._read)
+        except Compacted as error:
+            raise Compacted(f"{error}. {_HOW_TO_GO_ON}", error.restart) from None
         except NodeClosedError:
             raise StopAsyncIteration from None
         finally:
             self._is_reading = False
 
-    async def _read(self) -> list[Entry]:
+    def _ask_for_commit_index(self) -> asyncio.Future[int]:
+        """The read is a task of its own, so a cancelled wait does not begin it again."""
+        if self._commit_index is None:
+            self._commit_index = asyncio.ensure_future(_read_index(self._log, None))
+            ignore_failure(self._commit_index)  # the iteration may be gone
+        return self._commit_index
+
+    async def _check_position(self) -> None:
+        """Raise `Compacted` if no node can have given out the position. Waiting for it would skip entries."""
+        commit_index = await asyncio.shield(self._ask_for_commit_index())
+        if self._position > commit_index:
+            raise Compacted(
+                f"the position {self._position} is beyond all that this cluster had committed, which was "
+                f"{commit_index}: it is from another cluster, or this one has begun anew",
+                await self._log.wait(self._find_beginning),
+            )
+        self._is_ahead = False
+
+    async def _find_beginning(self) -> int:
+        self._follow_move()
+        try:
+            await self._core.read_applied(0, 1)
+        except Compacted as error:
+            return error.restart
+        return 0
+
+    def _follow_move(self) -> None:
         if self._core.stopped is not None:  # it stays on a session when a copy arrives, whose log begins later
             self._core = self._log.core()
+
+    async def _read(self) -> list[Entry]:
+        self._follow_move()
         applied = self._core.applied
         if applied <= self._fetched_index and epoch_of(applied) == epoch_of(self._fetched_index):
             await self._core.wait_applied(self._fetched_index)

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import inspect
 import itertools
 import operator
-from collections.abc import Iterator, Sequence
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, cast
 
 from .._core import Entry
 from .._errors import ConfigError
 from .._log._route import Route
-from .._state_machine import StateMachine, has_snapshot, is_durable
+from .._state_machine import StateMachine, has_snapshot, is_durable, is_refusal
 from .._wire._entries import APPLICATION, NOTE, OBJECT
-from ._checks._comparison import Digests, StateComparison, decode_report, encode_report, value_digest
+from ._checks._comparison import STATE_DIGEST_PART, Digests, StateComparison, decode_report, encode_report, value_digest
+from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._contents._catalog import has_rows
 from ._objects import Objects
@@ -41,11 +43,11 @@ class ComparedMachine:
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
         self.replay: ReplayCheck | None = None
+        self._raised: RaisedEntries | None = None
         self.route: Route | None = None
         self._machine = machine
         self.own_apply = machine.apply
         """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
-        self._apply_batch = machine.apply_batch
         self.query, self.snapshot = machine.query, machine.snapshot
         self.make_durable, self.durable_applied = machine.make_durable, machine.durable_applied
 
@@ -53,7 +55,11 @@ class ComparedMachine:
         if entry.kind != APPLICATION:
             self._receive(entry)
             return None
-        result = self.own_apply(entry)
+        try:
+            result = self.own_apply(entry)
+        except Exception:
+            self.copies.note_raised(entry)
+            raise
         if entry.timestamp_ns >= self.copies.due_ns:
             self._compare(entry, result)
         return result
@@ -80,6 +86,21 @@ class ComparedMachine:
         if begin == 0:
             return self._apply_batch(entries)
         return [*results, *self._apply_batch(entries[begin:])] if begin < len(entries) else results
+
+    def _apply_batch(self, entries: Sequence[Entry]) -> Any:
+        results: Any = self._machine.apply_batch(entries)
+        if type(results) is not list:
+            if inspect.isawaitable(results) or not isinstance(results, Iterable):
+                return cast("object", results)  # the core says what is wrong with it
+            results = list(cast("Iterable[object]", results))
+        for entry, result in zip(entries, cast("list[object]", results), strict=False):
+            if isinstance(result, Exception):
+                self.copies.note_raised(entry)
+        return cast("object", results)
+
+    def _is_refusal(self, _: Entry, error: BaseException) -> bool:
+        """Called by the core, which does not log a declared exception."""
+        return is_refusal(self._machine, error)
 
     def restore(self, data: Any) -> None:
         self.copies.restart()
@@ -123,5 +144,7 @@ class ComparedMachine:
 
 
 def digests_of(machine: StateMachine[Any], result: Any) -> Digests:
-    found = {"what apply returned": value_digest(result), "state_digest()": value_digest(machine.state_digest())}
+    found = {"what apply returned": value_digest(result)}
+    if (state := machine.state_digest()) is not None:  # two nodes without a digest are not known to be equal
+        found[STATE_DIGEST_PART] = value_digest(state)
     return {part: (0, digest) for part, digest in found.items() if digest is not None}

@@ -27,6 +27,7 @@ from .._state_machine import (
     check_state_machine,
     has_batch,
     has_snapshot,
+    is_refusal,
 )
 from .._transactions._scopes import ready_made_methods
 from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
@@ -45,6 +46,7 @@ from ._builds._logged_types import LoggedTypes
 from ._checks._comparison import Digests, StateComparison
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
+from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._contents._catalog import Catalog, has_rows
 from ._contents._fields import InitialFields, read_fields, write_fields
@@ -128,6 +130,7 @@ class Objects(StateMachine[Any]):
         """While `_is_midway`: the rest of the work, and the results so far."""
         self._alarm: float | None = None
         self.replay: ReplayCheck | None = None
+        self._raised: RaisedEntries | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
@@ -282,6 +285,13 @@ class Objects(StateMachine[Any]):
                 results.append(error)
             if upkeep.pending:
                 yield from upkeep.run()
+
+    def _is_refusal(self, entry: Entry, error: BaseException) -> bool:
+        """Whether the command or the state machine has declared `error`. The core does not log it then."""
+        if entry.kind != OBJECT:
+            return self.own is not None and is_refusal(self.own, error)
+        method = self._dispatched.get(split_header(entry.data)[0])
+        return method is not None and isinstance(error, method.signature.raises)
 
     def query(self, question: bytes) -> Any:
         """Pass a query to the application's state machine."""
@@ -487,11 +497,15 @@ class Objects(StateMachine[Any]):
             return self._receive(entry)
         if self.own is None:
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
-        if not has_batch(self.own):
-            return self.own.apply(entry)
-        [result] = self.own.apply_batch([entry])
-        if isinstance(result, Exception):
-            raise result
+        try:
+            if not has_batch(self.own):
+                return self.own.apply(entry)
+            [result] = self.own.apply_batch([entry])
+            if isinstance(result, Exception):
+                raise result
+        except Exception:
+            self.copies.note_raised(entry)
+            raise
         return result
 
     def _receive(self, entry: Entry) -> None:

@@ -14,11 +14,14 @@ from .._log._claims import Leftovers
 from .._log._log import Log
 from .._memory import Budget, check_read
 from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
+from .._wire._entries import plain_index
 from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
 from ..objects._classes._hidden import hide_machine, hide_state
 from ..objects._tables._listing import Listing
 from ._checks._comparison import StateComparison
+from ._checks._raised import RaisedEntries
 from ._checks._replay import CheckSchedule, ReplayCheck
+from ._checks._snapshot_check import SnapshotCheck
 from ._compared_machine import ComparedMachine
 from ._objects import Objects
 from ._route import LocalRoute
@@ -38,6 +41,8 @@ class NodeParts(NamedTuple):
     answer: Callable[[NodeQuestion], object]
     has_workers: bool
     """Whether clients on its machine may share its memory. One takes twice an answer's size to receive it."""
+    is_in_test: bool
+    """Whether to make the checks that cost too much for production."""
 
 
 class Placement(NamedTuple):
@@ -81,8 +86,11 @@ class Replica(LocalRoute):
         if isinstance(objects := self.machine, Objects):
             objects.log, objects.open_log = log, objects.open_log and log
 
-    def open(self, node: NodeParts, make_core: Callable[[object, bool, bool], Core]) -> Core:
-        """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots."""
+    def open(self, node: NodeParts, make_core: Callable[[object, bool, bool], Core], durable_index: int = 0) -> Core:
+        """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots.
+
+        `durable_index` is the plain index up to which a state that is durable by itself has applied the log.
+        """
         machine, group = self.machine, self._group
         wrapper = machine if isinstance(machine, Objects) else ComparedMachine(machine)
         self.node, self.copies, wrapper.route = node, wrapper.copies, self
@@ -93,12 +101,33 @@ class Replica(LocalRoute):
         else:
             self.copies.begin_group(group.path, group.first.copies)
             self.clock = asyncio.get_running_loop().time
+        own = self.state_machine
+        if not isinstance(own, Objects):
+            self.copies.raised = wrapper._raised = RaisedEntries(self.copies, durable_index)
         if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
-            self.replay = wrapper.replay = ReplayCheck(node.checks, wrapper, None if group is None else group.path)
+            snapshot_check = SnapshotCheck(own) if node.is_in_test and _overrides(own, "state_digest") else None
+            path = None if group is None else group.path
+            self.replay = wrapper.replay = ReplayCheck(node.checks, wrapper, path, snapshot_check)
         self.core = core = make_core(wrapper, has_batch(machine), has_snapshot(machine))
         if self.replay is not None:
             self.replay.attach(core)
+        if self.copies.raised is not None:
+            self.copies.raised.attach(core)
         return core
+
+    async def wait_for_state(self, durable_index: int) -> None:
+        """Wait until the node's own log has restored its snapshot, and checked its replay. Raises `FatalError`."""
+        if self.replay is not None:
+            return await self.replay.wait()
+        core = self.started_core()
+        snapshot_index = core.status()["snapshot_index"]
+        while max(durable_index, plain_index(core.applied)) < snapshot_index:
+            await core.wait_applied(core.applied)
+
+    def prepare_to_close(self) -> None:
+        """A state that is durable by itself takes no snapshot when it closes, which is when others store this."""
+        if self.core is not None and self.copies.raised is not None and is_durable(self.machine):
+            self.copies.raised.store()
 
     def attach(self) -> None:
         core, group = self.started_core(), self._group

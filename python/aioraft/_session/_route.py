@@ -43,6 +43,7 @@ from .._log._route import (
 from .._runtime._pacing import Deadline
 from .._wire._catalog import Plan
 from .._wire._contents import Page
+from .._wire._declared_errors import revive
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
 from .._wire._outcomes import DeclinedError, await_query, encode_result
@@ -76,7 +77,6 @@ from .._wire._transactions import (
     steps_of,
 )
 from ..objects._classes._methods import Method
-from ..objects._classes._raised import revive
 from ..objects._classes._replicated import Replicated
 from ..objects._tables._listing import Listing
 from ._asking import Poll

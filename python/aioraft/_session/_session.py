@@ -18,6 +18,7 @@ from .._memory import fit_to_memory
 from .._runtime import runtime
 from .._runtime._pacing import wait_uninterrupted
 from .._wire import _outcomes
+from .._wire._declared_errors import is_declared
 from .._wire._entries import APPLICATION
 from ..objects._classes._hidden import hide_state
 from ..objects._classes._replicated import Replicated, check_object_name, check_objects, check_target
@@ -167,3 +168,7 @@ class ResultDecoder:
         if entry.kind == APPLICATION:
             return _outcomes.decode(entry.data)
         return entry.index, _outcomes.unwrap_result(entry.data)  # the replicated object knows the type, and decodes it
+
+    def _is_refusal(self, _: Entry, error: BaseException) -> bool:
+        """Whether the core need not log `error`, whose caller was cancelled."""
+        return is_declared(error)

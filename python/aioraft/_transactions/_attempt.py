@@ -23,6 +23,7 @@ from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import tracing
 from .._wire._catalog import STAMP_MIN
+from .._wire._declared_errors import revive
 from .._wire._outcomes import SHORT_ANSWER_BYTES, error_of
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
@@ -47,7 +48,6 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ..objects._classes._methods import Method
-from ..objects._classes._raised import revive
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
 from ..objects._classes._traced import as_submit

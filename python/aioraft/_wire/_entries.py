@@ -29,6 +29,11 @@ def epoch_of(index: int) -> int:
     return index >> 48
 
 
+def plain_index(index: int) -> int:
+    """Return an index without its epoch, as the status and the core's own calls have it."""
+    return index & ((1 << 48) - 1)
+
+
 def check_key(key: str) -> str:
     """Return an idempotency key. An empty one, as from a missing header, would make all requests repeats of one."""
     if not isinstance(key, str):

@@ -21,6 +21,7 @@ from .._codec._values import raw
 from .._core import LongAnswer
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 from .._former.errors import module_on_wire
+from ._declared_errors import describe, is_declared, revive_refusal
 from ._entries import APPLICATION
 
 if TYPE_CHECKING:
@@ -50,15 +51,8 @@ _TRUNCATED_CHARS: Final = 10_000
 _PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
 """Errors of the node's process. If a client raised them as they are, they would look like errors of its own process."""
 
-_declared_errors: dict[type, Callable[[BaseException], object]] = {}
-
 NO_OBJECTS: Final = "these nodes have no replicated objects"
 """Every release answers a wait with these words, so they must stay."""
-
-
-def declare_error(kind: type, describe: Callable[[BaseException], object]) -> None:
-    """Send `describe(error)` to clients in the place of the arguments, for this class and its subclasses."""
-    _declared_errors[kind] = describe
 
 
 class Envelope(NamedTuple):
@@ -111,8 +105,7 @@ def of_error(error: BaseException) -> bytes:
     except Exception:
         text = kind.__name__
     try:
-        describe = next((_declared_errors[base] for base in kind.__mro__ if base in _declared_errors), None)
-        args = error.args if describe is None or module in _SHARED_ERROR_MODULES else describe(error)
+        args = describe(error) if module not in _SHARED_ERROR_MODULES and is_declared(error) else error.args
         payload = json.dumps([module, kind.__qualname__, text, args])
     except Exception:  # JSON cannot encode its arguments
         payload = json.dumps([module, kind.__qualname__, text, None])
@@ -212,8 +205,10 @@ def _decode_error(module: str, name: str, text: str, args: list[Any] | dict[str,
 
 
 def decode(outcome: bytes) -> Any:
-    """Return a result as builtin types; raise the error if the call has failed."""
-    return _decoder()(unwrap_result(outcome))
+    """Return a result of a state machine as builtin types; raise the error if the call has failed."""
+    if outcome[:1] == _RESULT:
+        return _decoder()(outcome[1:])
+    raise revive_refusal(error_of(outcome))
 
 
 async def await_query(pending: Awaitable[Any]) -> Any:

@@ -489,6 +489,11 @@ class Worker(Client):
     change_members = blocking(ChangesMembers.change_members)
 
     @property
+    def member_id(self) -> int:
+        """As `aioraft.Worker.member_id`."""
+        return int(self._run(lambda worker: worker.member_id))
+
+    @property
     def address(self) -> str:
         """As `aioraft.Worker.address`."""
         return str(self._run(lambda worker: worker.address))
@@ -657,6 +662,7 @@ class Node(_ReplicaCalls[R]):
         return Worker(objects=objects, state_machine=state_machine, **defaults)
 
     id = value(_node.Node, lambda node: node.id)
+    member_id = value(_node.Node, lambda node: node.member_id)
     address = value(_node.Node, lambda node: node.address)
 
     @overload

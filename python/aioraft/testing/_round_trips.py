@@ -7,6 +7,8 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from .._core import Entry
+from .._replica._checks._snapshot_check import lost_state_text, state_digest_of
+from .._replica._objects import Objects
 from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
 from ._replicas import BYTES_TYPES, LIKELY_CAUSES, Disagreement, Record, chunks_of, compare_outcome, snapshot_bytes
 from ._texts import format_difference, format_result
@@ -81,6 +83,7 @@ def _round_trip(
     position = replayer.position
     entry = log[position - 1].entry
     expected = snapshot_bytes(replayer.machine, entry)
+    expected_digest = state_digest_of(_own_machine(replayer.machine))
     chunks, is_single_chunk = _take_interleaved_snapshot(replayer, entry)
     if (found := b"".join(chunks)) != expected:
         raise Disagreement(
@@ -105,6 +108,8 @@ def _round_trip(
         raise _restore_failure(entry, "There is a snapshot(), and no restore().", error) from error
     except Exception as error:
         raise _restore_failure(entry, f"restore() raised {error!r}.", error) from error
+    if state_digest_of(_own_machine(restored)) != expected_digest:
+        raise _restore_failure(entry, f"{lost_state_text(_own_machine(restored))}.")
     has_equality = type(restored).__eq__ is not object.__eq__
     if not has_equality and (restored_state := snapshot_bytes(restored, entry)) != expected:
         raise _restore_failure(
@@ -118,6 +123,11 @@ def _round_trip(
     replayer.advance_to(end)
     if has_equality and restored != replayer.machine:
         raise _restore_failure(entry, "By its own == the restored state machine differs from the replica.")
+
+
+def _own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
+    """Return the application's state machine, also if it runs beside objects."""
+    return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
 
 def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[bytes], bool]:

@@ -19,7 +19,7 @@ from aioraft._web import _recorder
 from aioraft._web._recorder import Recorder
 from aioraft.testing import TEST_CONFIG
 from core_help import on_every_loop
-from machines import Kept
+from machines import Kept, Stopping
 from processes import DEADLINE_S
 from waiting import until
 from web_servers import SERVERS
@@ -79,6 +79,17 @@ async def test_health_readiness_and_status_are_served(server: str) -> None:
             assert response.status == 200
         async with session.post(url + "status") as response:
             assert (response.status, response.headers["Allow"]) == (405, "GET, HEAD")
+
+
+@pytest.mark.asyncio
+async def test_a_node_that_has_stopped_for_good_is_not_alive(server: str) -> None:
+    node = aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, state_machine=Stopping(), config=TEST_CONFIG)
+    async with SERVERS[server](node) as url, ClientSession(timeout=DEADLINE) as session:
+        with pytest.raises(aioraft.FatalError):
+            await node.propose(b"0")
+        async with session.get(f"{url}healthz") as response:
+            assert response.status == 503
+            assert "no space left" not in await response.text()  # an exception's text may quote a command
 
 
 @pytest.mark.asyncio

@@ -12,7 +12,7 @@ import pytest
 
 import aioraft
 from aioraft.testing import Cluster
-from machines import Adder
+from machines import Adder, Kept
 from stub_core import StubCore, log_over, settle
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
@@ -130,3 +130,72 @@ async def test_commits_of_a_cluster() -> None:
         for bad in (-1, 1.5, "0", True):
             with pytest.raises(aioraft.ConfigError, match="after="):
                 first.commits(after=bad)
+
+
+async def test_a_position_of_another_cluster_is_refused_although_this_one_passes_it_before_the_first_read() -> None:
+    async with Cluster(3, Adder) as cluster:
+        node = await cluster.leader()
+        commits = node.commits(after=await node.read_barrier() + 100)
+        await node.propose(b"1")
+        await node.propose_many([b"1"] * 120)
+        for _ in range(2):
+            with pytest.raises(aioraft.Compacted, match="another cluster") as raised:
+                await anext(commits)
+        assert raised.value.restart == 0
+
+
+async def test_a_position_ahead_of_a_node_that_is_cut_off_waits_without_a_deadline() -> None:
+    async with Cluster(3, Adder) as cluster:
+        leader = await cluster.leader()
+        follower = cluster.nodes[leader.id % 3]
+        await follower.propose(b"1")
+        cluster.isolate(follower.id)
+        await leader.propose(b"2")
+        ahead = follower.commits(after=await leader.read_barrier())
+        await leader.propose(b"3")
+
+        assert (await anext(follower.commits(after=0))).data == b"1"  # a position that it has needs no leader
+        with pytest.raises(TimeoutError) as raised:
+            await asyncio.wait_for(anext(ahead), follower.config.read_timeout + 1)
+        assert not isinstance(raised.value, aioraft.RaftError)
+        cluster.heal()
+        assert (await anext(ahead)).data == b"3"
+
+
+class Indexed(Kept):
+    index = 0
+
+    def apply(self, entry: aioraft.Entry) -> int:
+        self.index = entry.index
+        return super().apply(entry)
+
+    def query(self, question: bytes) -> tuple[int, int]:
+        return self.total, self.index
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("way", ["node", "from_env", "client"])
+@pytest.mark.parametrize("later_entries", [0, 20])
+async def test_a_reader_that_does_what_compacted_says_counts_each_command_once(
+    way: str, later_entries: int, tmp_path: pathlib.Path
+) -> None:
+    """With entries after the last command, the log begins behind the index of the state."""
+    settings = {"data_dir": tmp_path, "config": aioraft.Config(snapshot_trail=10)}
+    if way == "from_env":
+        node = aioraft.Node.from_env(state_machine=Indexed, **settings)
+    else:
+        node = aioraft.Node(id=1, members={1: "127.0.0.1:0"}, state_machine=Indexed(), **settings)
+    async with node, aioraft.connect(node.address) as client:
+        home = client if way == "client" else node
+        await home.propose_many([b"1"] * 100)
+        for _ in range(later_entries):
+            async with home.lock("till"):
+                pass
+        await node.snapshot()
+        with pytest.raises(aioraft.Compacted, match=r"max\(that index, error.restart\)") as raised:
+            await anext(home.commits(after=0))
+        total, index = await home.query(b"")
+        assert (raised.value.restart > index) is (later_entries > 0)
+        commits = home.commits(after=max(index, raised.value.restart))
+        await home.propose(b"5")
+        assert total + int((await anext(commits)).data) == 105

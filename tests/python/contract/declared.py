@@ -57,20 +57,38 @@ class Receipt:
     total: decimal.Decimal
 
 
-class Till(aioraft.StateMachine):
+class TooMuch(Exception):
+    def __init__(self, limit: decimal.Decimal):
+        super().__init__(f"the limit is {limit}")
+        self.limit = limit
+
+
+class FarTooMuch(TooMuch):
+    pass
+
+
+class Jammed(Exception):
+    """Not declared."""
+
+
+class Till(aioraft.StateMachine, raises=TooMuch):
     """Adds up numbers. `applied` is in no snapshot, so it shows how much of the log a start has replayed."""
 
     def __init__(self):
         self.total = self.applied = 0
 
     def apply(self, entry):
-        if entry.data == b"receipt":
+        if entry.data in (b"receipt", b"too much", b"jam"):
             return self.query(entry.data)
         self.total += int(entry.data)
         self.applied += 1
         return self.total
 
     def query(self, question):
+        if question == b"too much":
+            raise FarTooMuch(decimal.Decimal(100))
+        if question == b"jam":
+            raise Jammed
         answers = {"total": self.total, "applied": self.applied, "receipt": Receipt(decimal.Decimal(self.total))}
         return answers[question.decode()]
 

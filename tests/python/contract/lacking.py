@@ -32,6 +32,9 @@ def read_table():
 
 LACKS = read_table()
 
+_head, *DIFFERENCES = re.findall(r"^\| (.+?) \|", text_of("docs/reference/ways.md#what-differs-without-a-copy"), re.M)
+"""The first column of that table."""
+
 
 def refusal(labels, call):
     """Return the error with which a way with these labels refuses a call such as "Dict.watch", or None."""

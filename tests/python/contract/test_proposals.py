@@ -6,9 +6,11 @@ import decimal
 import pytest
 
 import aioraft
-from declared import Receipt
+from declared import FarTooMuch, Jammed, Receipt
 from every_way import every_way
 from expectations import matches
+from lacking import DIFFERENCES
+from ways import Cluster
 
 
 @every_way("hits", needs="Node.propose")
@@ -31,6 +33,49 @@ async def test_a_proposal_returns_what_apply_returns_or_raises(way):
     receipt = Receipt(decimal.Decimal(35))
     assert matches(await home.propose(b"receipt", result=Receipt), receipt, {})
     assert matches(await home.query(b"receipt", result=Receipt), receipt, {})
+
+
+@every_way("hits", needs="Node.propose")
+async def test_a_declared_refusal_arrives_as_itself(way):
+    with pytest.raises(aioraft.ApplyError) as of_proposal:
+        await way.home.propose(b"too much")
+    [of_item] = await way.home.propose_many([b"too much"], return_exceptions=True)
+    with pytest.raises(FarTooMuch) as of_query:
+        await way.home.query(b"too much")
+    for refusal in of_proposal.value.__cause__, of_item.__cause__, of_query.value:
+        assert (type(refusal), str(refusal), refusal.limit) == (FarTooMuch, "the limit is 100", decimal.Decimal(100))
+
+
+@every_way("hits", needs="Node.propose")
+async def test_only_what_ways_md_lists_differs_without_a_copy(way):
+    home = way.home
+    has_copy = {"from_env", "client", "remote group"}.isdisjoint(way.labels)
+    leader = (await home.wait_for_leader()).leader
+    status = await home.status() if "sync" in way.labels else home.status()
+    with pytest.raises(aioraft.ApplyError) as raised:
+        await home.propose(b"jam")
+    found = {
+        "`id`, `status().id`": (home.id == status.id, home.id in (1, 2, 3)),
+        "`status().role`": (True, status.role != "client"),
+        "a result of `propose` or `query`": (True, type(await home.query(b"receipt")) is Receipt),
+        "an exception of your own class": (
+            isinstance(raised.value.__cause__, Jammed | aioraft.RemoteError),
+            isinstance(raised.value.__cause__, Jammed),
+        ),
+    }
+    assert found == dict.fromkeys(DIFFERENCES, (True, has_copy))
+    if way.offers("Node.member_id"):
+        assert home.member_id in (1, 2, 3)
+        assert (home.member_id == leader) is (type(way) is not Cluster)  # that way is a follower; the others are alone
+
+
+@every_way("hits", needs="Node.commits")
+async def test_a_position_beyond_the_cluster_is_refused(way):
+    await way.home.propose(b"1")
+    beyond = await way.home.read_barrier() + 1000
+    with pytest.raises(aioraft.Compacted, match="beyond") as raised:
+        await anext(way.home.commits(after=beyond))
+    assert (await anext(way.home.commits(after=raised.value.restart))).data == b"1"
 
 
 @every_way("hits")

@@ -6,7 +6,7 @@ import types
 import pytest
 
 from aioraft._cluster._workers._choice import Card, chosen
-from aioraft._cluster._workers._digest import digest_of
+from aioraft._runtime._code_digest import digest_of
 
 OLD, NEW, SCRIPT = {"code": {"a": "old"}}, {"code": {"a": "new"}}, {"serves": False}
 

@@ -159,7 +159,7 @@ def _describe_transaction(objects: Mapping[str, Replicated]) -> dict[str, Any]:
 def _describe_admin(mount: str) -> dict[str, Any]:
     text = {"text/plain": {"schema": _TEXT}}
     return {
-        f"{mount}healthz": {"get": _operation("The process runs.", text)},
+        f"{mount}healthz": {"get": _operation("The process runs, and its node has not stopped.", text)},
         f"{mount}readyz": {"get": _operation("There is a leader, and this node has caught up.", text)},
         f"{mount}status": {"get": _operation("The status of this node.", _json_content({"type": "object"}))},
         f"{mount}metrics": {"get": _operation("Metrics for Prometheus.", text)},

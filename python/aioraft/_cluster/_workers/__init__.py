@@ -8,7 +8,7 @@ a read sends only its barrier through the socket (`RemoteRoute.log_here`).
 |---|---|
 | `_worker` | `Worker` |
 | `_environment`, `_socket` | the settings; where the workers reach the node |
-| `_declaration`, `_digest` | what the calls of `from_env` in a process give the node; whether two have the same code |
+| `_declaration` | what the calls of `from_env` in a process give the node |
 | `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |
 | `_choice`, `_seat` | the rule that says which of them runs it; how they agree on that through files |
 | `_bell` | wakes the others when that one leaves |

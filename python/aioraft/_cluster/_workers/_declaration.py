@@ -12,11 +12,11 @@ from typing import Any, Final
 from ..._errors import ConfigError, safe_repr
 from ..._replica._blueprint import Blueprint
 from ..._runtime import runtime
+from ..._runtime._code_digest import digest_of
 from ..._state_machine import StateMachine
 from ...objects._declarations import ready_made_base
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
-from ._digest import digest_of
 from ._environment import Defaults, Environment, read_environment
 
 _all: Final[list[weakref.ref[Declaration]]] = []

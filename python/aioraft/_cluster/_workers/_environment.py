@@ -72,6 +72,11 @@ class Environment:
         return None if self.node is None else str(self.node["data_dir"])
 
 
+def member_of(settings: Mapping[str, Any]) -> str:
+    """Return which member the arguments of a `Node` describe, for messages."""
+    return f"node {settings['name']!r}" if "name" in settings else f"node {settings.get('id')}"
+
+
 def own_variables() -> dict[str, str]:
     return {name: text for name, text in runtime.environment().items() if name.startswith(_PREFIX)}
 

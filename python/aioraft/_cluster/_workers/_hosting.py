@@ -11,13 +11,14 @@ from typing import Any, Final
 
 from ..._config import parse_address, parse_ip
 from ..._core import Core
-from ..._errors import NodeClosedError
+from ..._errors import NodeClosedError, RemovedError
 from ..._runtime import runtime
 from ..._runtime._pacing import wait_uninterrupted
 from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._questions import HasCode, Operate
 from .._notice import Notice
 from ._declaration import Build
+from ._environment import member_of
 from ._machine_run import MachineRun
 from ._operations import Operations
 from ._seat import Seat
@@ -39,6 +40,10 @@ class Hosting:
         self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
+        self._removal: str | None = None
+        # This run may begin before a worker has read them.
+        former = Notice.read(settings["data_dir"])
+        self._last_answers = [] if former is None else former.last_answers
         self.standing = self.node._use_in_worker(self)
         self.standing.drain = run.drain
         self.offer_kinds()
@@ -96,6 +101,11 @@ class Hosting:
         ending = asyncio.create_task(end_sessions_of_killed(self.node, self._settings["data_dir"]))
         try:
             await self.node.wait_stopped()
+        except RemovedError as error:
+            self._last_answers = await self._operations.last_answers() or self._last_answers
+            self._removal = None if self.node._can_join_anew else str(error)
+            self._publish()
+            raise
         finally:
             ending.cancel()
 
@@ -115,6 +125,10 @@ class Hosting:
                 secret=self._operations.secret,
                 lineage=self.node._log.core().lineage,
                 peers=[it.address for it in sorted(status.peers, key=lambda it: not it.connected) if it.address],
+                id=status.id,
+                configured_as=member_of(self._settings),
+                removal=self._removal,
+                last_answers=self._last_answers,
             )
             if notice != self._published:
                 notice.write(self._settings["data_dir"])

@@ -13,8 +13,8 @@ import tempfile
 from typing import Any, Final
 
 from ..._errors import ConfigError, FatalError
+from ..._runtime._code_digest import digest_of
 from .._notice import FOLDER
-from ._digest import digest_of
 
 _PROBE_BYTES: Final = 256 << 10
 """Less than any start needs."""

@@ -1,7 +1,8 @@
 """Lets any worker call the methods that only a `Node` has, such as `snapshot`.
 
 A worker repeats the question `Operate` until the answer has the result. After a takeover, that begins the operation
-again, which all of them allow.
+again, which all of them allow. A node that has removed itself answers no more, so it leaves its last answers in its
+`Notice`.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from typing import Any, Final
 
 from ... import _errors
 from ..._codec._hints import msgspec
-from ..._errors import ConfigError, FatalError, NodeClosedError, RaftError, ReadTimeoutError
+from ..._errors import ConfigError, FatalError, NodeClosedError, RaftError, ReadTimeoutError, RemovedError
 from ..._runtime import runtime
-from ..._runtime._pacing import Deadline
+from ..._runtime._pacing import Deadline, has_succeeded, ignore_failure
 from ..._session._session import Session
 from ..._wire._questions import Operate
 from .._node import Node
@@ -25,6 +26,8 @@ from .._notice import Notice
 _PAUSE_S: Final = 0.02
 _ANSWER_S: Final = 1.0
 """How long after its deadline a worker waits for the node's own error, which says more."""
+_NOTICE_PAUSE_S: Final = 0.1
+"""How often a waiting worker looks whether its node was removed."""
 _KEPT_S: Final = 60.0
 
 
@@ -43,9 +46,16 @@ class Operations:
         if not hmac.compare_digest(secret, self.secret):
             return None  # it may be that of the node's former run
         if (task := self._tasks.get(number)) is None:
-            task = self._tasks[number] = asyncio.create_task(self._run(method, *arguments))
+            task = self._tasks[number] = asyncio.create_task(self._run(method, *arguments), name=method)
             task.add_done_callback(lambda done: done.get_loop().call_later(_KEPT_S, self._tasks.pop, number))
         return task.result() if task.done() and not task.cancelled() else None
+
+    async def last_answers(self) -> list[tuple[int, object]]:
+        """Return the answers to changes of the members. Call this once the node has stopped, which ends all calls."""
+        tasks = {number: task for number, task in self._tasks.items() if task.get_name() == "change_members"}
+        if tasks:
+            await asyncio.wait(tasks.values())
+        return [(number, task.result()) for number, task in tasks.items() if has_succeeded(task) and task.result()]
 
     async def _run(self, method: str, seconds: float | None, *args: Any) -> object:
         try:
@@ -79,7 +89,29 @@ def _unknown_error(method: str) -> ConfigError:
 
 async def operate(session: Session, data_dir: str, hint: Any, seconds: float | None, method: str, *args: object) -> Any:
     """Return the result, which has the type `hint`. Raises the method's errors, or `ReadTimeoutError`."""
-    number, deadline = runtime.random.getrandbits(63), Deadline(seconds)
+    number = runtime.random.getrandbits(63)
+    asking = asyncio.ensure_future(_ask_until_answered(session, data_dir, number, seconds, method, args))
+    ignore_failure(asking)
+    try:
+        answer = None
+        while answer is None:
+            await asyncio.wait([asking], timeout=_NOTICE_PAUSE_S)
+            is_answered = asking.done() and has_succeeded(asking)
+            answer = asking.result() if is_answered else _answer_of_removed(data_dir, number)
+            if answer is None and asking.done():
+                asking.result()  # raises
+    finally:
+        asking.cancel()
+    error, result = answer
+    if error:
+        raise getattr(_errors, error, RaftError)(*result)
+    return msgspec().convert(result, hint)
+
+
+async def _ask_until_answered(
+    session: Session, data_dir: str, number: int, seconds: float | None, method: str, args: tuple[object, ...]
+) -> Any:
+    deadline = Deadline(seconds)
     patience = Deadline(None if seconds is None else seconds + _ANSWER_S)
     while patience.seconds() != 0:
         secret = "" if (notice := Notice.read(data_dir)) is None else notice.secret
@@ -89,9 +121,16 @@ async def operate(session: Session, data_dir: str, hint: Any, seconds: float | N
         except ValueError:  # its text has the secret
             raise _unknown_error(method) from None
         if answer is not None:
-            error, result = answer
-            if error:
-                raise getattr(_errors, error, RaftError)(*result)
-            return msgspec().convert(result, hint)
+            return answer
         await asyncio.sleep(_PAUSE_S)
     raise ReadTimeoutError(f"the node has not answered {method} within {seconds:g} s")
+
+
+def _answer_of_removed(data_dir: str, number: int) -> Any:
+    """Return the answer that a removed node has left, or None. Raises `RemovedError` if no answer will ever come."""
+    if (notice := Notice.read(data_dir)) is None:
+        return None
+    answer = dict(notice.last_answers).get(number)
+    if answer is None and notice.removal is not None:
+        raise RemovedError(notice.removal)
+    return answer

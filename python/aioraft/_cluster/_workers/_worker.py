@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
 
@@ -27,6 +28,7 @@ from .._node import Node
 from .._notice import Notice
 from ._declaration import Build, Declaration
 from ._directory import why_unfit
+from ._environment import member_of
 from ._keeper import Keeper
 from ._operations import operate
 from ._roaming import Roaming, wait_for_own_node
@@ -36,6 +38,8 @@ S = TypeVar("S")
 
 _START_S: Final = 5.0
 """How long `start` waits for the cluster. Web servers kill a worker that takes long to start."""
+
+_log: Final = logging.getLogger("aioraft.node")
 
 
 @paced_calls
@@ -47,8 +51,8 @@ class Worker(Client, ChangesMembers):
 
     While that node cannot serve, the worker uses another member that runs the same replicated code, and then returns.
 
-    `members`, `snapshot`, `transfer_leader`, `list_groups` and the changes of members go to the machine's node, from
-    any process. With AIORAFT_CONNECT there is none, and they raise `ConfigError`.
+    `member_id`, `members`, `snapshot`, `transfer_leader`, `list_groups` and the changes of members go to the machine's
+    node, from any process. With AIORAFT_CONNECT there is none, and they raise `ConfigError`.
     """
 
     def __init__(self, declaration: Declaration, objects: Mapping[str, Any] | None) -> None:
@@ -94,6 +98,8 @@ class Worker(Client, ChangesMembers):
             if data_dir and found.has_peers and not unfit:
                 self._roaming = Roaming(self._session, Build(declaration), data_dir)
             await asyncio.wait([connected], timeout=deadline.seconds())
+            if found.node is not None and found.has_peers and not unfit:
+                _check_member(found.node, is_connected=connected.done())
             if connected.done():
                 connected.result()
             elif unfit:
@@ -124,7 +130,8 @@ class Worker(Client, ChangesMembers):
         self._declaration.is_main = True
 
     def _why_down(self) -> str | None:
-        return None if self._keeper is None else self._keeper.trouble
+        trouble = None if self._keeper is None else self._keeper.trouble
+        return trouble or super()._why_down()
 
     async def aclose(self, *, leave: bool = False) -> None:
         """Close as a `Client` does. Then close the node if it runs here, so that another process takes over.
@@ -198,6 +205,16 @@ class Worker(Client, ChangesMembers):
     # Methods of the machine's node
 
     @property
+    def member_id(self) -> int:
+        """The id of the machine's node, as in `members` and `Status.leader`. `id` is that of this worker's session.
+
+        The machine leads if `status().leader == member_id`. Raises `NodeClosedError` before its node has started.
+        """
+        if not (member_id := self._notice().id):
+            raise ConfigError("member_id needs a newer aioraft in the process that runs the node: restart it")
+        return member_id
+
+    @property
     def address(self) -> str:
         """The address on which the machine's node listens, "host:port"."""
         return self._notice().listen
@@ -269,3 +286,18 @@ class Worker(Client, ChangesMembers):
 
     def __repr__(self) -> str:
         return f"<aioraft.Worker of {self._cluster!r}: {self._repr_state()}>"
+
+
+def _check_member(settings: dict[str, Any], *, is_connected: bool) -> None:
+    """Processes with one data directory share one node, so a second id or name there starts no second member."""
+    data_dir, member = settings["data_dir"], member_of(settings)
+    notice = Notice.read(data_dir)
+    if notice is None or notice.configured_as in ("", member) or not notice.is_current(data_dir):
+        return
+    problem = (
+        f"this process is set up as {member}, but {notice.configured_as} runs in its data directory {data_dir}, and "
+        "all processes with one directory share one node: give each member a data directory of its own"
+    )
+    if not is_connected:  # the cluster may be waiting for this very member
+        raise ConfigError(problem)
+    _log.warning("%s", problem)

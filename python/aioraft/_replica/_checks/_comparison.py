@@ -27,6 +27,7 @@ from ..._wire._entries import NOTE
 from ..._wire._notes import DigestReport
 from ._doubt import Doubt
 from ._quiet import Quiet
+from ._raised import History, RaisedEntries
 
 Digests: TypeAlias = Mapping[str, tuple[int, ...]]
 """For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
@@ -55,6 +56,14 @@ _REPAIR_TIMEOUT_S: Final = 300.0
 
 _MIGRATION_PART: Final = "migrations"
 """The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
+
+_RAISED_PART: Final = "raised"
+"""The part of a report that has the node's `History`. It follows two zeros, so it never differs as a digest."""
+
+STATE_DIGEST_PART: Final = "state_digest()"
+
+_OVERDUE_S: Final = 2.0
+"""How long after the end of a period its comparison counts as missing."""
 
 _SCALAR_TYPES: Final = frozenset({bool, bytes, float, int, str, type(None)})
 
@@ -95,6 +104,8 @@ class StateComparison:
         """Called when `is_in_doubt` may have changed."""
         self.chores = Chores()
         """All groups of a node share them."""
+        self.raised: RaisedEntries | None = None
+        """Set if the application has a state machine of its own."""
         self._is_requested = False
         self._election: asyncio.Future[None] | None = None
         self._repair: asyncio.Future[int] | None = None
@@ -118,12 +129,22 @@ class StateComparison:
         """Called by the node once it runs."""
         self._core, self._loop = core, asyncio.get_running_loop()
         for node in self._differences:
-            self._show_difference(node)
+            self._update_status(node)
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether a peer's copy differs, or no peer has answered a `request` yet. The next run must then compare."""
         return self._is_requested or bool(self._differences or (self._doubt and self._doubt.unsettled))
+
+    @property
+    def overdue_s(self) -> float:
+        """Within this time after a command, a comparison covers it if further commands follow."""
+        return PERIOD_NS / 1e9 + _OVERDUE_S
+
+    def note_raised(self, entry: Entry) -> None:
+        """The state machine's `apply` has raised for this entry."""
+        if self.raised is not None:
+            self.raised.add(entry.index)
 
     def begin_group(self, group: str, of_node: StateComparison) -> None:
         """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
@@ -138,7 +159,7 @@ class StateComparison:
         if (core := self._core) is None or self._quiet is None:
             return
         with contextlib.suppress(NodeClosedError, FatalError, WrongLoopError):
-            if core.stopped is not None or not self._peers():  # a node that joins asks by itself
+            if core.stopped is not None or not self.peers():  # a node that joins asks by itself
                 self._quiet.rest()
             elif core.leads or (not is_first and core.leadership[2] is not None):
                 _ = self._propose(core, 0, {})
@@ -147,9 +168,9 @@ class StateComparison:
         """This node has no copy of `group` any more."""
         for node, differences in self._group_differences.items():
             if differences.pop(group, None) is not None:
-                self._show_difference(node)
+                self._update_status(node)
 
-    def _show_difference(self, node: int) -> None:
+    def _update_status(self, node: int) -> None:
         """Update the status, which has one sentence for each other node."""
         difference = self._differences.get(node)
         if difference is None and self._doubt is not None and node in self._doubt.shown:
@@ -161,7 +182,7 @@ class StateComparison:
                 differences.pop(self._group, None)
             else:
                 differences[self._group] = difference
-            self._of_node._show_difference(node)
+            self._of_node._update_status(node)
         elif self._core is not None:
             in_groups = self._group_differences.get(node, {})
             first = difference or next(iter(in_groups.values()), None)
@@ -190,7 +211,7 @@ class StateComparison:
         if self._core is None:
             return
         self._is_requested = True
-        if self.migrated is not None and (peers := self._peers()):
+        if self.migrated is not None and (peers := self.peers()):
             self._doubt = Doubt(self._ask_again) if self._doubt is None or not self._doubt.unsettled else self._doubt
             self._doubt.add([self.node, *peers])
         self.chores.add(functools.partial(self._propose_request, self._core))
@@ -212,7 +233,7 @@ class StateComparison:
         if has_succeeded(election):
             self.request()
 
-    def _peers(self) -> dict[int, bool]:
+    def peers(self) -> dict[int, bool]:
         """Return the other members of this log, and whether each is connected."""
         own, of_node = (it._core.status()["peers"] if it._core else () for it in (self, self._of_node or self))
         connected = {peer["id"] for peer in of_node if peer["connected"]}
@@ -224,12 +245,12 @@ class StateComparison:
             return
         with contextlib.suppress(WrongLoopError):  # this is a forked child
             before = doubt.unsettled - {self.node}
-            if doubt.review(self.node, self._peers()):
+            if doubt.review(self.node, self.peers()):
                 self.chores.add(functools.partial(self._propose_request, core))
             else:
                 doubt.remind(asyncio.get_running_loop())
             for node in before:
-                self._show_difference(node)
+                self._update_status(node)
             if not self.is_in_doubt:
                 self.on_doubt()
 
@@ -238,7 +259,7 @@ class StateComparison:
             was_shown = node in self._doubt.shown
             self._doubt.settle(node, is_peer=node != self.node)
             if was_shown:
-                self._show_difference(node)
+                self._update_status(node)
 
     def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
         try:
@@ -257,6 +278,8 @@ class StateComparison:
         """Keep the digests of the state at an entry, and report them to the other nodes."""
         if self.migrated is not None:
             digests = {**digests, _MIGRATION_PART: (self.migrated[0], 0, self.migrated[1])}
+        if self.raised is not None:
+            digests = {**digests, _RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
         self._digests_by_index[index] = digests
         if len(self._digests_by_index) > _DIGEST_HISTORY_MAX:
             self._digests_by_index.popitem(last=False)
@@ -320,25 +343,44 @@ class StateComparison:
                     self._loop.call_soon(self._take_state, node, their_index)
             case _:
                 self._settle(node)
-        where = "" if self._group is None else f" in group {self._group!r}"
-        if part is None:
+        # An entry that only one node has applied is the cause of whatever else differs.
+        described = self._compare_raised(node, index, ours, theirs)
+        if described is None and part is not None:
+            described = self.describe_part(part, ours[part], theirs[part])
+        if described is None:
             if self._differences.pop(node, None) is not None:
-                self._show_difference(node)
+                self._update_status(node)
                 fields = {"node": self.node, "peer": node, "index": index}
                 _log.warning(
                     "the copies of node %d and node %d are equal again%s",
                     self.node,
                     node,
-                    where,
+                    self._where,
                     extra={"aioraft": fields},
                 )
             return
-        part = self.describe_part(part, ours[part], theirs[part]) + where
+        self.show_difference(node, described, index)
+
+    @property
+    def _where(self) -> str:
+        return "" if self._group is None else f" in group {self._group!r}"
+
+    def _compare_raised(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> str | None:
+        if self.raised is None:
+            return None
+        our_history = History.from_numbers(ours[_RAISED_PART][2:])
+        their_history = History.from_numbers(theirs[_RAISED_PART][2:]) if _RAISED_PART in theirs else None
+        is_equal = STATE_DIGEST_PART in ours and theirs.get(STATE_DIGEST_PART) == [*ours[STATE_DIGEST_PART]]
+        return self.raised.compare(node, index, our_history, their_history, has_equal_digest=is_equal)
+
+    def show_difference(self, node: int, part: str, index: int) -> None:
+        """Put into the status that `part` differs on `node`, as of the entry at `index`. Log it if it is news."""
+        part += self._where
         if node not in self._differences:
             _log.error(
                 "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
-                "nodes run the same program, and does applying an entry depend only on the log and the state? Once "
-                "they do, `aioraft repair --from NODE` makes the copies equal",
+                "nodes run the same program, does applying an entry depend only on the log and the state, and does a "
+                "snapshot hold the whole state? Once they do, `aioraft repair --from NODE` makes the copies equal",
                 part,
                 self.node,
                 node,
@@ -346,7 +388,7 @@ class StateComparison:
                 extra={"aioraft": {"node": self.node, "peer": node, "index": index, "part": part}},
             )
         self._differences[node] = f"{part} differs on node {node}, as of entry {index}"
-        self._show_difference(node)
+        self._update_status(node)
 
     def _take_state(self, node: int, index: int) -> None:
         """If this fails, the difference stays reported, and the next comparison tries again."""

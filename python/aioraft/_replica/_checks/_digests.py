@@ -15,7 +15,7 @@ from ..._state_machine import StateMachine
 from ...objects._classes._replicated import Replicated, Schema
 from ...objects._classes._stored_types import types_of
 from .._contents._fields import Fields
-from ._comparison import Digests, value_digest
+from ._comparison import STATE_DIGEST_PART, Digests, value_digest
 
 # Longer fields are left out: a digest encodes the whole field, and no entry can be applied meanwhile.
 _COMPARED_BYTES_MAX: Final = 1 << 16
@@ -68,7 +68,7 @@ class ObjectDigests:
             return digests, is_complete
         state = self._own.state_digest()
         digest = None if state is None else value_digest(state)
-        return (digests, False) if digest is None else ({**digests, "state_digest()": (0, digest)}, is_complete)
+        return (digests, False) if digest is None else ({**digests, STATE_DIGEST_PART: (0, digest)}, is_complete)
 
     def _encode(self, part: str, schema: Schema, field: str, value: object, *, is_check: bool) -> bytes | None:
         if self._sizes.get(part, 0) > (_CHECKED_BYTES_MAX if is_check else _COMPARED_BYTES_MAX):

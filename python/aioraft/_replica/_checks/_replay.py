@@ -16,7 +16,7 @@ import logging
 import shlex
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
 from ..._core import Core
@@ -25,6 +25,7 @@ from ..._former.digests import parts_for_check, parts_in_check
 from ..._runtime import runtime
 from ..._runtime._pacing import UNREACHABLE_INDEX, JobQueue
 from ._comparison import Digests, StateComparison
+from ._snapshot_check import SnapshotCheck
 
 _CHECK_PAUSE_S: Final = 0.5
 """From a change of the state to its check, unless checks take long."""
@@ -90,17 +91,21 @@ class ReplayCheck:
         "_machine",
         "_must_compare",
         "_schedule",
+        "_snapshot_check",
         "_starts",
         "_waiters",
         "has_failed",
         "is_complete",
     )
 
-    def __init__(self, schedule: CheckSchedule, machine: CheckedState, group: str | None) -> None:
+    def __init__(
+        self, schedule: CheckSchedule, machine: CheckedState, group: str | None, snapshot_check: SnapshotCheck | None
+    ) -> None:
         """`group` is "kind/name", or None for the node's own log."""
         self._schedule = schedule
         self._machine = machine
         self._group = group
+        self._snapshot_check = snapshot_check
         self._core: Core | None = None
         self._expected: tuple[int, bytes] | None = None
         """The index and the content of the check that the replay has yet to reach."""
@@ -150,15 +155,22 @@ class ReplayCheck:
 
     # What the core calls
 
-    def begin(self, index: int, check: bytes, source: int, is_in_doubt: bool) -> None:
-        """The replay must reach `check` at `index`; 0 if there is none. With `source`, it takes that node's state.
-        `is_in_doubt` is `StateComparison.is_in_doubt` of the last run.
+    def begin(
+        self, index: int, check: bytes, source: int, is_in_doubt: bool, memos: Mapping[str, bytes], snapshot: int
+    ) -> None:
+        """The replay begins with the snapshot at the index `snapshot`, and must reach `check` at `index`; each is 0 if
+        there is none. With `source`, it takes that node's state. `is_in_doubt` is `StateComparison.is_in_doubt` of the
+        last run, and `memos` are what that run gave to `Core.store_memo`.
         """
+        if self._snapshot_check is not None and not source:
+            self._snapshot_check.begin(memos)
         if is_in_doubt:
             self._must_compare = True
             self._schedule.add(self)
         if index == 0:
-            return self._pass()
+            if snapshot == 0:  # otherwise there is no state to show before `on_restore`, and `restore` may raise
+                self._pass()
+            return
         self._expected, self._must_compare = (index, check), True
         if source:
             _log.warning(
@@ -168,7 +180,13 @@ class ReplayCheck:
                 extra={"aioraft": {"peer": source}},
             )
 
-    def on_restore(self, index: int, results: int) -> None:
+    def on_restore(self, index: int, results: int) -> str | None:
+        """Return why the restored state must not be used, or None."""
+        if self._snapshot_check is not None and self._core is not None:
+            problem = self._snapshot_check.on_restore(self._core, index)
+            if problem is not None:
+                self.has_failed = True
+                return problem
         # Any snapshot but the one with which the node starts is from another node, perhaps for a repair.
         is_received = self._is_passed and self._changed_at_s > 0
         self._starts, self._must_compare, self._changed_at_s = {index: results}, True, runtime.monotonic()
@@ -180,9 +198,12 @@ class ReplayCheck:
             self._pass()
         if is_received or self._machine.copies.has_just_migrated:
             self._schedule.add(self)
+        return None
 
     def on_capture(self, index: int, results: int) -> None:
         self._starts[index] = results
+        if self._snapshot_check is not None and self._core is not None:
+            self._snapshot_check.on_capture(self._core, index)
 
     def on_change(self) -> None:
         self._changed_at_s = runtime.monotonic()
@@ -209,7 +230,8 @@ class ReplayCheck:
             return self._refuse(
                 differing,
                 f"is not what it was before this node ended: applying {entries} again gives another result",
-                "The code was changed since, or does not depend only on the log and the state",
+                "The code was changed since, or does not depend only on the log and the state, or the snapshot has "
+                "left out a part of the state",
             )
         span_s: float = check.get("spans", {}).get(str(start), 0.0)
         if len(comparable) < len(theirs) and span_s > _UNCHECKED_S_MAX:

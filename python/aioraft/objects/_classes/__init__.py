@@ -6,7 +6,6 @@
 | `_commands` | the decorators `command` and `query` |
 | `_signature`, `_methods`, `_growth` | the types of a method; the versions of a command; the memory that it takes |
 | `_guarded`, `_traced` | add a key or a fence to a call, and a span |
-| `_raised` | brings the exceptions of a method to clients |
 | `_options`, `_blocking`, `_appearance` | what type checkers, `help` and mocks see of a method |
 | `_first_puts` | warns of values that will come back changed |
 | `_stored_types`, `_builds` | compare the types of two builds |

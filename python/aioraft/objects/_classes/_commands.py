@@ -10,9 +10,9 @@ from ..._codec._hints import signature_of
 from ..._config import Timeout
 from ..._errors import ConfigError, safe_repr
 from ..._log._fences import Holding
+from ..._state_machine import Raises
 from ._appearance import HOLDING, STALE, TIMEOUT, as_coroutine_method
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
-from ._raised import Raises
 from ._replicated import Declared, Replicated, command_caller, query_caller
 
 P = ParamSpec("P")
@@ -158,7 +158,7 @@ def command(function: Callable[..., Any] | None = None, /, *, version: int = 1, 
 
     `raises` declares your own classes of exceptions. These and their subclasses are the cause of the `ApplyError` on a
     client too, with their attributes; others arrive as `RemoteError`. An attribute has its type there if the class or
-    its `__init__` annotates it.
+    its `__init__` annotates it. The nodes do not log a declared exception.
 
     If you change what the method does, or its arguments, give it the next `version`, and keep the former definition
     with `before`. A new method needs neither: its calls wait until every voter knows it.

@@ -23,6 +23,7 @@ from ..._log._log import Log
 from ..._log._route import Call, Compound, not_sent_error
 from ..._runtime._pacing import Deadline, paced_call, pause_after_failures
 from ..._wire._catalog import STAMP_MIN
+from ..._wire._declared_errors import revive
 from ..._wire._outcomes import error_of
 from ..._wire._questions import OTHER_GENERATION
 from ..._wire._transactions import (
@@ -36,7 +37,6 @@ from ..._wire._transactions import (
     decoder_of,
     digest_key,
 )
-from ._raised import revive
 from ._signature import Signature
 
 

@@ -35,12 +35,12 @@ from ..._runtime._inside import DIRECT_CALLS
 from ..._runtime._pacing import raise_paced
 from ..._runtime._reaching import SyncCalls
 from ..._runtime._tracing import traced_call, tracing
+from ..._state_machine import Raises, check_raises
 from ..._wire._headers import ObjectCommand, command_header
 from ...coordination._calls import CoordinationCalls
 from .._tables._table import Table, frozen_state_error
 from ._first_puts import FirstPuts
 from ._guarded import Guards, call_guarded, call_in_steps
-from ._raised import Raises, check_raises
 from ._signature import Signature
 from ._traced import send_traced
 

@@ -22,10 +22,10 @@ from ..._codec._validation import Role, roles_of
 from ..._codec._values import PLAIN, argument_writer, builtin, decoder, encoder, raw
 from ..._errors import Outcome, UnreadableValueError
 from ..._former.classes import with_short_calls
+from ..._state_machine import check_raises
 from ..._wire._outcomes import ENVELOPE, Envelope
 from ..._wire._transactions import decoder_of
 from .._classes._growth import check_decodable
-from .._classes._raised import check_raises
 from .._classes._signature import Signature
 from .._tables._encoded import unreadable_error
 from .._watching._waiting import Update

@@ -1,38 +1,25 @@
-"""`Raises`: the exceptions that a command or query declares, which reach a client as themselves."""
+"""The exceptions that a command, a query or a state machine declares with `raises=` reach a client as themselves."""
 
 from __future__ import annotations
 
 import base64
 import contextlib
 import functools
+import sys
 import typing
 from collections.abc import Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
-from ..._codec._values import decoder, writer
-from ..._errors import ConfigError, RemoteError, safe_repr
-from ..._state_machine import LOCAL_ERRORS
-from ..._wire._outcomes import declare_error
-
-Raises: TypeAlias = type[Exception] | tuple[type[Exception], ...]
+from .._codec._values import decoder, writer
+from .._errors import RemoteError
+from .._state_machine import declared_errors, refusals
 
 
-def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
-    """Return the declared classes, and have nodes send their attributes to clients. Raises `ConfigError`."""
-    kinds = raises if isinstance(raises, tuple) else (raises,)
-    for kind in kinds:
-        if not (isinstance(kind, type) and issubclass(kind, Exception)):
-            raise ConfigError(f"raises={safe_repr(raises)}: it must be a class of exceptions, or a tuple of them")
-        if issubclass(kind, LOCAL_ERRORS):
-            raise ConfigError(
-                f"raises={kind.__name__}: an OSError, MemoryError or RecursionError is a fault of one node, and stops "
-                "it in a command: derive the class from Exception or ValueError"
-            )
-        declare_error(kind, _describe)
-    return kinds
+def is_declared(error: BaseException) -> bool:
+    return any(base in declared_errors for base in type(error).__mro__)
 
 
-def _describe(error: BaseException) -> dict[str, Any]:
+def describe(error: BaseException) -> dict[str, Any]:
     """Return the classes, arguments and attributes of an exception, for JSON. Raises if one cannot be encoded."""
     kind: Any = type(error)
     slots = [name for base in kind.__mro__ for name in _slots_of(base) if hasattr(error, name)]
@@ -40,6 +27,7 @@ def _describe(error: BaseException) -> dict[str, Any]:
     names = {id(value): name for name, value in attributes.items()}
     return {
         "classes": [base.__qualname__ for base in kind.__mro__],
+        "refusals": [[base.__module__, base.__qualname__] for base in kind.__mro__ if base in refusals],
         "attributes": {name: _text(value, _hints(kind).get(name, Any)) for name, value in attributes.items()},
         # An argument that is also an attribute gets the declared type of that attribute.
         "args": [[names[id(it)], None] if id(it) in names else [None, _text(it, Any)] for it in error.args],
@@ -88,6 +76,29 @@ def revive(error: BaseException, declared: tuple[type[Exception], ...]) -> BaseE
     except (AttributeError, TypeError, ValueError):  # the node has another build of the class
         return error
     return revived
+
+
+def revive_refusal(error: BaseException) -> BaseException:
+    """As `revive`, for an exception of a state machine.
+
+    A client is given no state machine, so the node names the declared classes. The client looks for them only in the
+    modules that it has imported: a program that can catch a class has done so.
+    """
+    details = error._details if isinstance(error, RemoteError) else None
+    if details is None:
+        return error
+    found = [_loaded_class(module, name) for module, name in details.get("refusals", ())]
+    return revive(error, tuple(kind for kind in found if kind is not None))
+
+
+def _loaded_class(module: str, name: str) -> type[Exception] | None:
+    found: object = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, "__dict__", {}).get(part)
+    if isinstance(found, type) and issubclass(found, Exception):
+        return found
+    # The class is local to a function, or its module is `__main__` in only one of the processes.
+    return next((kind for kind in reversed(refusals.copy()) if kind.__qualname__ == name), None)
 
 
 def _value(text: str, hint: Any) -> Any:

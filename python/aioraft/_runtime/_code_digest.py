@@ -1,8 +1,8 @@
 """A digest of the application's code that a replicated object can reach, as this process has loaded it.
 
 Files would not do: a deployment replaces them under running processes. The digest follows the names that functions use,
-so it has helpers and constants too, but not what a function imports when it is called. It only decides whether the node
-leaves a process that goes on running.
+so it has helpers and constants too, but not what a function imports when it is called. It decides whether the node
+leaves a process that goes on running, and in tests whether a snapshot was taken by the code that restores it.
 """
 
 from __future__ import annotations
