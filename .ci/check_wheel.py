@@ -130,8 +130,8 @@ def install(wheel: pathlib.Path) -> None:
         for name, program in re.findall(r"^```python\n# (\w+\.py)\n(.*?)^```$", readme, re.MULTILINE | re.DOTALL):
             pathlib.Path(folder, name).write_text(program, encoding="utf-8")
         for command, output in re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", readme, re.MULTILINE):
-            if "pytest" in command:  # only now, so that the programs before it have nothing but the wheel
-                run("python", "-m", "pip", "install", "--quiet", "pytest", "pytest-asyncio")
+            if "pytest" in command:  # only now, so that the first program has nothing but the wheel
+                run("python", "-m", "pip", "install", "--quiet", "aiohttp", "pytest", "pytest-asyncio")
             run(*command.split(), prints=output)
         run("aioraft", "inspect", "data/total")  # which the README's total.py has written
 

@@ -36,6 +36,9 @@ exclude_patterns = [
 
 site_map = {
     "Guide": [
+        "docs/guide/state-machine",
+        "docs/guide/log",
+        "docs/guide/members",
         "docs/guide/tutorial",
         "docs/guide/data",
         "docs/guide/transactions",

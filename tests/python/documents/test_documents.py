@@ -223,7 +223,7 @@ def test_the_pages_that_code_and_messages_name_exist() -> None:
 
 
 def test_each_page_of_the_guide_leads_to_the_next_in_the_readme() -> None:
-    order = re.findall(r"docs/guide/([\w.]+)", text_of("README.md#documentation"))
+    order = re.findall(r"docs/guide/([\w.-]+)", text_of("README.md#documentation"))
     assert sorted(order) == sorted(it.name for it in (ROOT / "docs/guide").iterdir())
     for page, following in itertools.pairwise(order):
         assert f"]({following})" in text_of(f"docs/guide/{page}").splitlines()[-1]

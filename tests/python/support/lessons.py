@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 
-from documents import blocks, files
+from documents import DOCUMENTS, blocks, files
 from processes import DEADLINE_S, FAULT, reserved_addresses
 
 PORT = re.compile(r"\b(?:740|800|808|940)\d\b")
@@ -28,15 +28,28 @@ def steps(document: str) -> list[tuple[str, str]]:
     return re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", "".join(blocks(document, "console")), re.MULTILINE)
 
 
+def files_with_imports(document: str) -> dict[str, str]:
+    """Return the files of a page, and those of other pages that they import."""
+    everywhere = {name: program for page in DOCUMENTS for name, program in files(page).items()}
+    found, programs = files(document), [*files(document).values()]
+    while programs:
+        for module in re.findall(r"^from (\w+) import", programs.pop(), re.MULTILINE):
+            if (name := f"{module}.py") in everywhere and name not in found:
+                found[name] = everywhere[name]
+                programs.append(everywhere[name])
+    return found
+
+
 def follow(document: str, folder: pathlib.Path) -> None:
-    shown = set(PORT.findall("".join([*files(document).values(), *blocks(document, "console")])))
+    programs = files_with_imports(document)
+    shown = set(PORT.findall("".join([*programs.values(), *blocks(document, "console")])))
     with reserved_addresses(len(shown)) as addresses:
         ports = {port: it.rpartition(":")[2] for port, it in zip(shown, addresses.values(), strict=True)}
 
         def here(text: str) -> str:
             return PORT.sub(lambda found: ports[found[0]], text)
 
-        for name, program in files(document).items():
+        for name, program in programs.items():
             (folder / name).write_text(here(program), encoding="utf-8")
         outputs = run([here(command) for command, _ in steps(document)], folder)
     for (command, expected), output in zip(steps(document), outputs, strict=True):
