@@ -5,7 +5,6 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use aioraft_io::transport::NetworkOptions;
 use prost::Message as _;
 
 use super::clock::{Time, MS, SECOND};
@@ -18,6 +17,7 @@ use crate::client::{Connection, DialError, LinkEvent, ReachedNode};
 use crate::engine::GroupId;
 use crate::messages::admin::{ListedPeer, Status};
 use crate::messages::client::{ClientRequest, Reply, Requests};
+use crate::messages::handshake::{check_non_node, HandshakeOffer, Hello, Role};
 use crate::messages::Address;
 use crate::messages::{Gate as _, NetworkEvent};
 use crate::node::output::ToClient;
@@ -118,8 +118,12 @@ impl World {
         if process.node.is_closing() {
             return refused("the node closes");
         }
-        let keepalive_interval = NetworkOptions::of_node(&self.plan.tuning).keepalive_interval;
-        let reached = ReachedNode { keepalive_interval, ..ReachedNode::new(&process.network.gate.hello(0), None) };
+        let (gate, welcome) = (&process.network.gate, process.network.gate.hello(0));
+        let offer = HandshakeOffer::new(Hello::for_non_node(&welcome.cluster, Role::Client));
+        if let Err(refusal) = check_non_node(&welcome, &offer, address.is_local(), gate) {
+            return refused(&refusal.reason);
+        }
+        let reached = ReachedNode::new(&welcome, None);
         let is_slow = self.callers.remotes.rng.u32(0..4) == 0 && self.is_unreliable();
         let remotes = &mut self.callers.remotes;
         let lag = if is_slow { remotes.rng.u64(100..4000) * MS } else { 0 };

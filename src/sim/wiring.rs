@@ -14,7 +14,7 @@ use super::network::{event_of_packet, ConnectionId, MachineId, Packet, ProcessId
 use super::round::fingerprint;
 use super::world::{ScheduledEvent, World};
 use crate::engine::NodeId;
-use crate::messages::handshake::check_peer_hello;
+use crate::messages::handshake::{check_peer, HandshakeOffer};
 use crate::messages::{Addresses, Gate as _, Hello, NetworkEvent, Refusal, Source};
 use crate::mutants::{self, Mutant};
 
@@ -130,7 +130,7 @@ impl World {
                 // The node may have learned that it is no longer a member.
                 self.wake_soon(to);
                 let (code, reason) = (refusal.code, String::new());
-                let refused = NetworkEvent::Refused { peer: 0, by_us: false, dialled: true, code, reason };
+                let refused = NetworkEvent::Refused { peer, by_us: false, dialled: true, code, reason };
                 self.schedule(self.now + latency, ScheduledEvent::Arrival(from, Box::new(refused)));
                 self.redial(from, peer, latency);
             }
@@ -477,10 +477,8 @@ impl World {
 /// Checks a peer's hello message. Returns whether this node has durably recorded this start of the peer. Until then,
 /// the node must not answer.
 fn check_hello(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, Refusal> {
-    process.network.gate.notice(theirs);
-    check_peer_hello(ours, theirs)?;
-    process.network.gate.admit(theirs)?;
-    Ok(process.node.members.borrow().is_start_durable(theirs.from))
+    check_peer(ours, &HandshakeOffer::new(theirs.clone()), &process.network.gate)?;
+    Ok(process.network.gate.has_recorded(theirs))
 }
 
 /// Reports to the node if the route to `peer` has changed (`transport::Peers::reroute`). `hello` is the peer's hello

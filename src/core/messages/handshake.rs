@@ -177,6 +177,12 @@ impl RefusalCode {
         Self::Certificate,
     ];
 
+    /// Whether the refused node's data directory is a copy or outdated, or its member was removed. Other refusals are
+    /// about settings, certificates or load, or come from a peer whose log is behind.
+    pub fn denies_membership(self) -> bool {
+        matches!(self, Self::Identity | Self::Boot | Self::Forgotten | Self::Removed | Self::Incarnation)
+    }
+
     fn number(self) -> u16 {
         match self {
             Self::Other(number) => number,
@@ -418,6 +424,29 @@ pub fn decode_answer(kind: FrameKind, body: &[u8]) -> Result<Result<HandshakeOff
         FrameKind::Refuse => decode_refusal(body).map(Err),
         other => Err(WireError::Unexpected(other)),
     }
+}
+
+/// All checks of another node's offer, on either side of a connection, also in the simulator. Returns the protocol version.
+///
+/// # Errors
+/// The reason, which is sent to the other node.
+pub fn check_peer(ours: &Hello, theirs: &HandshakeOffer, gate: &dyn Gate) -> Result<u8, Refusal> {
+    gate.notice(&theirs.hello);
+    let version = theirs.common_version()?;
+    check_peer_hello(ours, &theirs.hello)?;
+    gate.admit(&theirs.hello)?;
+    Ok(version)
+}
+
+/// The same for the offer of a client or an operator's tool. `is_local` says whether it runs on this machine.
+///
+/// # Errors
+/// The reason, which is sent to the other side.
+pub fn check_non_node(ours: &Hello, theirs: &HandshakeOffer, is_local: bool, gate: &dyn Gate) -> Result<u8, Refusal> {
+    let version = theirs.common_version()?;
+    check_non_node_hello(ours.from, &theirs.hello)?;
+    gate.admit_non_node(&theirs.hello, is_local)?;
+    Ok(version)
 }
 
 /// Checks that the other side of a connection is another node, and the expected one.

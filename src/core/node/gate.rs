@@ -29,6 +29,8 @@ pub struct Members {
     /// The largest payload that this node accepts as the leader, which peers learn in the handshake; 0 if the
     /// handshake states no limit.
     pub max_entry_bytes: u64,
+    /// [`Tuning::keepalive_interval`](super::Tuning::keepalive_interval), which peers and clients learn in the handshake.
+    pub keepalive_interval: std::time::Duration,
     /// The Raft groups of which this node has a replica.
     pub groups: BTreeSet<GroupId>,
     /// The level that a peer needs to read the cluster's log (rule R1).
@@ -69,6 +71,7 @@ impl Members {
             record,
             advertise,
             max_entry_bytes: 0,
+            keepalive_interval: std::time::Duration::ZERO,
             groups: BTreeSet::new(),
             level_in_use: level::FIRST,
             living_member: None,
@@ -330,8 +333,7 @@ impl messages::Gate for Gate {
             advertise: members.advertise.clone(),
             formation: members.formation.report().encode(),
             durable_state: members.durable_state,
-            // The network sets this.
-            keepalive_interval_ms: 0,
+            keepalive_interval_ms: u32::try_from(members.keepalive_interval.as_millis()).unwrap_or(u32::MAX),
             max_entry_bytes: members.max_entry_bytes,
             serves_groups: true,
             has_channels: true,

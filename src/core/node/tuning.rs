@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+/// The bounds of [`Tuning::keepalive_interval`]. A connection is closed after a few intervals of silence. With a shorter
+/// interval, nodes under load would close working connections. With a longer one, a dead connection would be detected
+/// too late.
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const KEEPALIVE_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
 /// Times and limits. The Python `Config` documents each and holds the defaults.
 #[derive(Clone, Debug)]
 pub struct Tuning {
@@ -84,6 +90,11 @@ impl Tuning {
     /// The longest pause between two attempts to dial a peer.
     pub fn redial_max(&self) -> Duration {
         (2 * self.election_timeout).clamp(Duration::from_millis(100), Duration::from_secs(2))
+    }
+
+    /// How often a node sends something on each connection to a peer: twice in an election timeout, within bounds.
+    pub fn keepalive_interval(&self) -> Duration {
+        (self.election_timeout / 2).clamp(KEEPALIVE_INTERVAL_MIN, KEEPALIVE_INTERVAL_MAX)
     }
 
     /// The time between two ticks.

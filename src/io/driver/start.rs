@@ -234,6 +234,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let advertise = options.advertise.clone().or_else(|| options.members.get(&options.id).cloned());
     let mut members = Members::new(record, held, advertise.unwrap_or_default(), options.members.clone());
     members.max_entry_bytes = options.tuning.max_entry_bytes;
+    members.keepalive_interval = options.tuning.keepalive_interval();
     members.groups.insert(engine.group());
     if members.formation.is_formed() {
         members.formation.set_membership(engine.membership().clone(), engine.is_voter());

@@ -12,12 +12,6 @@ use crate::node::Tuning;
 use crate::system::clock;
 use crate::transport::snapshots::frames::PIECE_BYTES_MAX;
 
-/// How often a node sends something on each connection to a peer: twice in an election timeout, within these bounds. A
-/// connection is closed after a few intervals of silence. With a shorter interval, nodes under load would close working
-/// connections. With a longer one, a dead connection would be detected too late.
-const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_millis(500);
-const KEEPALIVE_INTERVAL_MAX: Duration = Duration::from_secs(5);
-
 /// The largest `max_entry_bytes` and `max_message_bytes` that Python's `Config` takes.
 const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 
@@ -158,16 +152,10 @@ impl NetworkOptions {
             sends_process_mark: tuning.release_locks_on_exit,
             redial_max: tuning.redial_max(),
             now: clock::now,
-            keepalive_interval: (tuning.election_timeout / 2).clamp(KEEPALIVE_INTERVAL_MIN, KEEPALIVE_INTERVAL_MAX),
+            keepalive_interval: tuning.keepalive_interval(),
             client_connections_max: tuning.max_clients,
             client_connections_per_address_max: tuning.max_clients_per_address,
             ..Default::default()
         }
-    }
-
-    /// [`Self::keepalive_interval`], for the handshake. Never 0, which would mean that the node sends no keepalive
-    /// frames.
-    pub(super) fn keepalive_interval_ms(&self) -> u32 {
-        u32::try_from(self.keepalive_interval.as_millis()).unwrap_or(u32::MAX).max(1)
     }
 }

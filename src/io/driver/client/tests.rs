@@ -590,6 +590,20 @@ fn a_client_refused_by_all_stops_with_the_reason() {
 }
 
 #[test]
+fn the_handshake_on_a_unix_socket_has_the_keepalive_interval() {
+    run(async {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("clients");
+        let options = NetworkOptions { keepalive_interval: Duration::from_millis(25), ..NetworkOptions::default() };
+        let host = Host::start(1, &Rc::new(Cluster::default()), options);
+        host.serve_at(&path);
+        let mut stream = tokio::net::UnixStream::connect(&path).await.unwrap();
+        let handshake = crate::transport::client::handshake::handshake_with_host(&mut stream, CLUSTER, false);
+        assert_eq!(handshake.await.unwrap().0.keepalive_interval_ms, 25);
+    });
+}
+
+#[test]
 fn clients_on_the_same_machine_connect_through_a_unix_socket() {
     run(async {
         let directory = tempfile::tempdir().unwrap();

@@ -4,14 +4,14 @@
 use std::io;
 
 use crate::messages::handshake::{
-    decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate, HandshakeOffer,
-    Hello, Refusal, Role,
+    check_non_node, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer, encode_refusal, Gate,
+    HandshakeOffer, Hello, Refusal, Role,
 };
 use crate::messages::wire::{FrameKind, WireError};
 use crate::transport::client::duplex::ClientStream;
 use crate::transport::common::process::OwnMark;
 use crate::transport::framing::frames::{read_handshake, FrameError};
-use crate::transport::handshake::io::{check_tool, Handshake};
+use crate::transport::handshake::io::Handshake;
 use crate::transport::tls::certificate::Rights;
 use crate::transport::tls::stream::send;
 
@@ -79,7 +79,7 @@ pub(in crate::transport) async fn handshake_with_local_client(
     let offer = decode_offer(kind, &body)?;
     let ours = Hello { role: Role::Client, ..gate.hello(0) };
     let checked = match offer.hello.role {
-        Role::Client => check_tool(&ours, &offer, true, gate),
+        Role::Client => check_non_node(&ours, &offer, true, gate),
         other => {
             let reason = format!("this socket is for clients, not for {other:?}");
             Err(Refusal::new(crate::messages::RefusalCode::Role, reason))

@@ -9,8 +9,8 @@ use tokio::net::TcpStream;
 
 use crate::engine::NodeId;
 use crate::messages::handshake::{
-    check_non_node_hello, check_peer_hello, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer,
-    encode_refusal, Gate, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
+    check_non_node, check_peer, decode_answer, decode_offer, decode_refusal, encode_confirm, encode_offer,
+    encode_refusal, HandshakeOffer, Hello, Refusal, RefusalCode, Role,
 };
 use crate::messages::wire::{FrameKind, WireError, HEADER_LEN};
 use crate::transport::common::process::{LocalProcess, OwnMark};
@@ -116,9 +116,7 @@ async fn dial_on_stream(
     // A certificate that is only for clients or tools must not answer as a node.
     rights.check(Role::Peer, &format!("the certificate of node {peer}")).map_err(refused)?;
     let own_process = create_own_mark(peers, role);
-    let (keepalive_interval_ms, process) =
-        (peers.options.keepalive_interval_ms(), own_process.as_ref().map(|own| own.mark));
-    let ours = Hello { role, keepalive_interval_ms, process, ..peers.gate.hello(peer) };
+    let ours = Hello { role, process: own_process.as_ref().map(|own| own.mark), ..peers.gate.hello(peer) };
     send(stream, &encode_offer(FrameKind::Hello, &HandshakeOffer::new(ours.clone()))?).await?;
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
@@ -178,14 +176,13 @@ async fn accept_on_stream(
         role if role.is_non_node() => HandshakeError::Tool(refusal),
         _ => HandshakeError::ByUs { peer: from, refusal },
     };
-    let keepalive_interval_ms = peers.options.keepalive_interval_ms();
-    let ours = || Hello { role, keepalive_interval_ms, ..gate.hello(from) };
+    let ours = || Hello { role, ..gate.hello(from) };
     let check = async {
         // The gate, which decides whether a peer may connect, also stores data about the peer. It must not do so for a
         // dialer that merely claims to be a node, so the certificate is checked first.
         let rights = check_certificate(stream, &offer.hello, peers)?;
         let version = match role.is_non_node() {
-            true => check_tool(&ours(), &offer, is_local, gate)?,
+            true => check_non_node(&ours(), &offer, is_local, gate)?,
             false => check_node(&ours(), &offer, peers).await?,
         };
         Ok((version, rights))
@@ -269,29 +266,14 @@ fn check_dialled_id(peer: NodeId, theirs: &Hello) -> Result<(), Refusal> {
 }
 
 async fn check_node(ours: &Hello, theirs: &HandshakeOffer, peers: &Peers) -> Result<u8, Refusal> {
-    let gate = &peers.gate;
-    gate.notice(&theirs.hello);
-    let version = theirs.common_version()?;
-    check_peer_hello(ours, &theirs.hello)?;
-    gate.admit(&theirs.hello)?;
+    let gate = &*peers.gate;
+    let version = check_peer(ours, theirs, gate)?;
     // No record can become durable between the check and the wait, because both run on this thread.
     while !gate.has_recorded(&theirs.hello) {
         peers.record_durable.notified().await;
     }
     // Checked again, because the peer may have restarted and connected anew meanwhile.
     gate.admit(&theirs.hello)?;
-    Ok(version)
-}
-
-pub(in crate::transport) fn check_tool(
-    ours: &Hello,
-    theirs: &HandshakeOffer,
-    is_local: bool,
-    gate: &dyn Gate,
-) -> Result<u8, Refusal> {
-    let version = theirs.common_version()?;
-    check_non_node_hello(ours.from, &theirs.hello)?;
-    gate.admit_non_node(&theirs.hello, is_local)?;
     Ok(version)
 }
 

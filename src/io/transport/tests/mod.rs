@@ -78,15 +78,17 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
     }
 }
 
-/// Like [`hello`], with the keepalive interval that the network adds.
+/// Like [`hello`], with the default keepalive interval.
 fn expected_hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
-    Hello { keepalive_interval_ms: NetworkOptions::default().keepalive_interval_ms(), ..hello(from, to, boot) }
+    let keepalive_interval_ms = NetworkOptions::default().keepalive_interval.as_millis() as u32;
+    Hello { keepalive_interval_ms, ..hello(from, to, boot) }
 }
 
 struct TestGate {
     me: NodeId,
     boot: u64,
     cluster: String,
+    keepalive_interval: Duration,
     /// Ids that are refused.
     refused: RefCell<Vec<NodeId>>,
     /// If set, every snapshot is refused with this refusal.
@@ -96,7 +98,8 @@ struct TestGate {
 
 impl Gate for TestGate {
     fn hello(&self, to: NodeId) -> Hello {
-        Hello { cluster: self.cluster.clone(), ..hello(self.me, to, self.boot) }
+        let keepalive_interval_ms = self.keepalive_interval.as_millis() as u32;
+        Hello { cluster: self.cluster.clone(), keepalive_interval_ms, ..hello(self.me, to, self.boot) }
     }
 
     fn admit(&self, hello: &Hello) -> Result<(), Refusal> {
@@ -161,6 +164,7 @@ impl NodeConfig {
             me: self.id,
             boot: self.boot,
             cluster: self.cluster.to_owned(),
+            keepalive_interval: self.options.keepalive_interval,
             refused: RefCell::default(),
             snapshot_refusal: RefCell::default(),
             admit_calls: Cell::new(0),

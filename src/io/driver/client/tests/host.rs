@@ -62,7 +62,8 @@ impl Cluster {
     }
 }
 
-struct ClientsOnlyGate(NodeId, Rc<Cluster>);
+/// A host's id, its cluster, and its keepalive interval.
+struct ClientsOnlyGate(NodeId, Rc<Cluster>, std::time::Duration);
 
 impl Gate for ClientsOnlyGate {
     fn hello(&self, to: NodeId) -> Hello {
@@ -80,7 +81,7 @@ impl Gate for ClientsOnlyGate {
             advertise: String::new(),
             formation: Vec::new(),
             durable_state: DurableState { term: self.1.term.get(), ..DurableState::default() },
-            keepalive_interval_ms: 0,
+            keepalive_interval_ms: self.2.as_millis() as u32,
             max_entry_bytes: 0,
             serves_groups: true,
             has_channels: !self.1.is_former.get(),
@@ -153,7 +154,7 @@ impl Host {
         let network = Network::start(
             listener,
             id,
-            Rc::new(ClientsOnlyGate(id, cluster.clone())),
+            Rc::new(ClientsOnlyGate(id, cluster.clone(), options.keepalive_interval)),
             options,
             events.clone(),
             snapshots,
