@@ -28,7 +28,8 @@ pub use self::messages::{
 };
 use self::results::Results;
 pub use self::status::{
-    ClientCommandMetrics, NodeMetrics, PeerStatus, PeerTraffic, Progress, Roaming, SnapshotCounts, Status,
+    ClientCommandMetrics, LeaderAbsence, LeaderWatch, NodeMetrics, PeerStatus, PeerTraffic, Progress, Roaming,
+    SnapshotCounts, Status,
 };
 pub use crate::engine::coordination::{ClaimAnswer, ClaimId, CoordinationAction, HeldClaim, ListedTimer};
 pub use crate::engine::{AppliedCommand, CallEnd, Failure, Leadership, Token, WatchUntil};

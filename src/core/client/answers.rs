@@ -4,9 +4,11 @@ use prost::Message as _;
 
 use super::calls::{PendingCall, Question};
 use super::in_flight::InFlight;
+use super::leaderless::NUDGE;
 use super::link::{Connection, Host, Link};
 use super::roaming::{judge_trial, says_no_copy, CATCH_UP};
 use super::session::{Client, HEARTBEAT};
+use super::sessionless::SESSIONLESS;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::{epoch, NodeId};
 use crate::former::{self, locks_unsupported};
@@ -69,6 +71,7 @@ impl<C: Connection> Client<C> {
                 host.is_resumed = self.session.id != 0;
                 self.rest.is_resting = is_attached;
                 (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
+                host.is_nudged = false;
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
                 if host.address.is_local() {
                     self.on_return();
@@ -94,10 +97,13 @@ impl<C: Connection> Client<C> {
                 self.hosts.follow_redirect(addresses.lines().map(|address| Address::Tcp(printable(address))).collect());
                 return Err(reason);
             }
-            // Answers that belong to an expired session. Before the first session, only stale queries are sent.
-            _ if !host.is_open
-                && !matches!(answer, Reply::Answered { call, .. } if (1..=host.stale_sent_through).contains(&call)) => {
+            Reply::Answered { call, index, answer } if call & SESSIONLESS != 0 => {
+                if self.accepts_without_session(host, index) {
+                    self.handle_call_answer(host, call & !SESSIONLESS, index, answer);
+                }
             }
+            // Answers that belong to an expired session.
+            _ if !host.is_open => {}
             Reply::Outcome { number, index, outcome } => self.handle_outcome(number, index, outcome),
             Reply::WithoutResult { number, index } => {
                 if let Some(proposal) = self.proposals.take(number, self.now_ns) {
@@ -128,15 +134,10 @@ impl<C: Connection> Client<C> {
                 self.handle_heartbeat_answer(host);
                 self.handle_status(host, answer);
             }
-            Reply::Answered { call, index, answer } => {
-                if let Some(call) = self.calls.take(call, self.now_ns) {
-                    if matches!(call.question, Question::Query { .. }) {
-                        host.health.stuck_at = None;
-                    }
-                    self.deliveries.advance(index);
-                    self.handle_call_answer(call, index, answer);
-                }
+            Reply::Answered { call: NUDGE, .. } | Reply::Failed { call: NUDGE, problem: ReadFailure::TimedOut, .. } => {
+                host.is_nudged = false;
             }
+            Reply::Answered { call, index, answer } => self.handle_call_answer(host, call, index, answer),
             Reply::Failed { call: HEARTBEAT, .. } => self.handle_heartbeat_answer(host),
             // This host cannot answer. The call stays pending, and is sent again to the next host.
             Reply::Failed { problem: ReadFailure::Elsewhere, .. } => host.health.cannot_serve = true,
@@ -158,6 +159,7 @@ impl<C: Connection> Client<C> {
             }
             Reply::Leadership { term, leader, address } => {
                 host.unsettled_at.get_or_insert(self.now);
+                host.knows_no_leader = leader == 0;
                 self.check_epoch(term, host);
                 self.handle_leadership(term, leader, address, host);
             }
@@ -265,7 +267,12 @@ impl<C: Connection> Client<C> {
         self.deliveries.push_result(AppliedCommand { index, term: self.leadership.term, command, token: Some(token) });
     }
 
-    fn handle_call_answer(&mut self, call: PendingCall, index: u64, answer: &[u8]) {
+    fn handle_call_answer(&mut self, host: &mut Host, number: u64, index: u64, answer: &[u8]) {
+        let Some(call) = self.calls.take(number, self.now_ns) else { return };
+        if matches!(call.question, Question::Query { .. }) {
+            host.health.stuck_at = None;
+        }
+        self.deliveries.advance(index);
         let token = call.token;
         let completion = match call.question {
             Question::Barrier => Some(Completion::Ended(token, CallEnd::Barrier(index))),
@@ -325,6 +332,7 @@ impl<C: Connection> Client<C> {
     fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
         let Ok(status) = Status::decode(answer) else { return };
         host.lists_locks = Some(status.lists_locks);
+        host.knows_no_leader &= status.leader == 0;
         if !status.lists_locks {
             for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::Locks { .. })) {
                 self.fail(call.token, locks_unsupported(host.id));

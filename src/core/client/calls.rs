@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
+use super::sessionless::SESSIONLESS;
 use crate::engine::command::CommandKind;
 use crate::engine::send_budget::RequestTimes;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
@@ -220,15 +221,16 @@ impl Calls {
         too_long
     }
 
-    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session. Returns
-    /// the number of the last call.
-    pub fn send_stale_queries(&self, after: u64, mut put: impl FnMut(&ClientRequest<'_>)) -> u64 {
+    /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session.
+    /// `is_local` says whether it is behind a local socket. Returns the number of the last call.
+    pub fn send_stale_queries(&self, after: u64, is_local: bool, mut put: impl FnMut(&ClientRequest<'_>)) -> u64 {
         for (number, call) in self.pending.range(after.saturating_add(1)..) {
-            let request = ClientRequest::Ask { call: *number, timeout_ms: u64::MAX, ask: call.question.ask() };
+            let request =
+                ClientRequest::Ask { call: number | SESSIONLESS, timeout_ms: u64::MAX, ask: call.question.ask() };
             // The host's limit is not known yet. Longer queries wait for the session.
             let is_stale = match call.question {
                 Question::Query { is_stale, .. } => is_stale,
-                Question::LocalQuery { is_stale, .. } => is_stale && self.has_local_host,
+                Question::LocalQuery { is_stale, .. } => is_stale && is_local,
                 _ => false,
             };
             if is_stale && request.size() <= request_bytes_max(0) {

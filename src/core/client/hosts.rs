@@ -108,6 +108,11 @@ impl Hosts {
         }
     }
 
+    /// Lets the next attempt begin at once, at the first address that the application has given.
+    pub fn begin_with_first(&mut self, now: Duration) {
+        (self.next, self.due) = (0, now);
+    }
+
     /// Keeps only the addresses that the application has given.
     pub fn forget_added(&mut self) {
         self.addresses.truncate(self.given_count);

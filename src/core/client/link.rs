@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use super::sessionless::Sessionless;
 use crate::engine::membership::RECOVERY_SHIFT;
 use crate::engine::{epoch, NodeId};
 use crate::messages::client::ClientRequest;
@@ -182,8 +183,12 @@ pub struct Host {
     pub keepalive_interval: Duration,
     /// Whether the host can list the holders of locks; `None` until it has reported that.
     pub lists_locks: Option<bool>,
-    /// The stale queries up to this call number were sent without a session.
-    pub stale_sent_through: u64,
+    /// See [`super::sessionless`].
+    pub sessionless: Sessionless,
+    /// Whether the host has last reported that it knows no leader.
+    pub knows_no_leader: bool,
+    /// Whether a read barrier is pending whose only purpose is to make the host's replica look for a leader.
+    pub is_nudged: bool,
 }
 
 /// The health of a host, from which the client decides whether it needs another one.
@@ -228,8 +233,17 @@ impl Host {
 
     /// When the connection is closed if nothing arrives; `None` if no answer is due.
     pub fn silence_deadline(&self, silence_timeout: Duration) -> Option<Duration> {
-        let waiting_since = if self.is_open { self.unanswered_since } else { Some(self.since) };
-        waiting_since.map(|since| since + silence_timeout)
+        let kept_at = self.sessionless.kept_at.filter(|_| !self.is_open);
+        self.waiting_since().map(|since| kept_at.map_or(since, |at| at.max(since)) + silence_timeout)
+    }
+
+    /// Since when the client has waited for the session, or for the answer to a heartbeat.
+    pub fn waiting_since(&self) -> Option<Duration> {
+        if self.is_open {
+            self.unanswered_since
+        } else {
+            Some(self.since)
+        }
     }
 }
 
@@ -272,7 +286,9 @@ impl<C: Connection> Link<C> {
             hang_timeout,
             keepalive_interval,
             lists_locks: None,
-            stale_sent_through: 0,
+            sessionless: Sessionless::default(),
+            knows_no_leader: false,
+            is_nudged: false,
         };
         Self { connection, host }
     }

@@ -12,6 +12,8 @@
 //! | `answers` | handles the host's answers |
 //! | `rest` | ends the session of an unused group, and opens the next one |
 //! | `roaming` | a worker uses other members while its own node cannot serve it |
+//! | `leaderless` | holds proposals back while the host knows no leader |
+//! | `sessionless` | stale queries while there is no session |
 //! | `deliveries` | the results and other completions for the application |
 //! | `link` | connections to hosts |
 //! | `hosts` | which node to dial next, and when |
@@ -23,11 +25,13 @@ mod calls;
 mod deliveries;
 mod hosts;
 mod in_flight;
+mod leaderless;
 mod link;
 mod proposals;
 mod rest;
 mod roaming;
 mod session;
+mod sessionless;
 mod settings;
 mod status;
 

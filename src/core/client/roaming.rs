@@ -4,11 +4,13 @@
 //! session. Any answer shows that the node has a leader, has caught up, and that its application runs. Another member
 //! must also answer that it runs the worker's code (rule W1). The old connection stays until the new one has the
 //! session, so a false alarm delays no call.
+//!
+//! A worker gets its terms only if the cluster has admitted its node, and loses them at a refusal (rule W4).
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::link::{Connection, Host, Link, ReachedNode};
+use super::link::{Connection, Host, Link, Links, ReachedNode};
 use super::session::Client;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
@@ -20,6 +22,8 @@ use crate::port::Roaming;
 /// The call numbers of a trial, and of the barrier of rule W2. The application's calls have lower ones.
 const TRIAL: u64 = 1 << 61;
 pub(super) const CATCH_UP: u64 = TRIAL + 1;
+
+const NOT_ADMITTED: &str = "the cluster does not admit this worker's node, so the worker uses no other member";
 
 /// The encoded result `true`.
 const YES: &[u8] = b"\0\xc3";
@@ -47,6 +51,11 @@ impl Roamer {
         self.terms.as_deref().filter(|_| !self.lacks_own_copy)
     }
 
+    /// Whether the worker may use no other member any more, not even for a group of which its node has no copy.
+    fn is_confined(&self) -> bool {
+        self.terms.as_ref().is_some_and(|terms| terms.lineage == 0)
+    }
+
     pub fn roams(&self) -> bool {
         self.terms().is_some()
     }
@@ -67,6 +76,29 @@ impl<C: Connection> Client<C> {
         if self.roamer.roams() {
             self.hosts.forget_added();
         }
+        if self.roamer.is_confined() {
+            self.leave_other_members();
+        } else if self.settings.group.is_none() {
+            self.try_own_node_next();
+        }
+    }
+
+    fn leave_other_members(&mut self) {
+        self.links.next_host.take_if(|next| !next.host.address.is_local());
+        if self.links.host.as_ref().is_some_and(|link| !link.host.address.is_local()) {
+            self.handle_host(Err(NOT_ADMITTED.to_owned()));
+        }
+    }
+
+    /// New terms come from a node that runs. A worker that nothing serves turns to it at once: in an outage, each
+    /// attempt to reach another member may take seconds, and its own node could answer stale queries meanwhile.
+    fn try_own_node_next(&mut self) {
+        let Links { host, next_host, dialling } = &mut self.links;
+        let has_prospect = host.iter().chain(&*next_host).any(|link| link.host.is_open || link.host.address.is_local());
+        if !has_prospect && !dialling.as_ref().is_some_and(Address::is_local) {
+            (*next_host, *dialling) = (None, None);
+            self.hosts.begin_with_first(self.now);
+        }
     }
 
     /// Lets the next attempts include the other members.
@@ -79,7 +111,7 @@ impl<C: Connection> Client<C> {
     /// When the host becomes overdue. The first session of a group may wait for that group's first election.
     pub(super) fn overdue_at(&self) -> Option<Duration> {
         let can_be_overdue = self.roamer.roams() && (self.session.has_started || self.settings.group.is_none());
-        self.links.host.as_ref().filter(|_| can_be_overdue)?.host.silence_deadline(OVERDUE_AFTER)
+        self.links.host.as_ref().filter(|_| can_be_overdue)?.host.waiting_since().map(|since| since + OVERDUE_AFTER)
     }
 
     /// Notes whether the host is overdue, and ends an attempt to replace it that has lost its purpose.
@@ -121,6 +153,9 @@ impl<C: Connection> Client<C> {
 
     /// Rule W1: why the handshake rules a node out. In another cluster, the session's id may be another client's.
     pub(super) fn why_unfit(&self, address: &Address, reached: &ReachedNode) -> Option<&'static str> {
+        if self.roamer.is_confined() && !address.is_local() {
+            return Some(NOT_ADMITTED);
+        }
         let terms = self.roamer.terms().filter(|_| !address.is_local())?;
         if reached.lineage != terms.lineage || reached.recoveries < self.session.recoveries {
             return Some("it is not in the cluster of this worker's node");

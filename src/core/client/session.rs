@@ -20,7 +20,7 @@ use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
 use crate::node::ClockReading;
-use crate::port::{CallEnd, Completion, Failure, Fatal, Leadership, Proposal, Request, Status, Token};
+use crate::port::{CallEnd, Completion, Failure, Fatal, LeaderWatch, Leadership, Proposal, Request, Status, Token};
 
 /// The call number of heartbeats, which ask for the host's status. The application's calls have other numbers.
 pub const HEARTBEAT: u64 = 0;
@@ -50,6 +50,7 @@ pub struct Client<C> {
     pub(super) calls: Calls,
     pub(super) deliveries: Deliveries,
     pub(super) leadership: Leadership,
+    pub(super) leader_watch: LeaderWatch,
     pub(super) failures: DialFailures,
     /// If the client is closing: the deadline of pending calls.
     close_deadline_ns: Option<u64>,
@@ -112,6 +113,7 @@ impl<C: Connection> Client<C> {
             calls: Calls::default(),
             deliveries: Deliveries::default(),
             leadership: Leadership::default(),
+            leader_watch: LeaderWatch::default(),
             failures: DialFailures::default(),
             close_deadline_ns: None,
             is_close_announced: false,
@@ -150,6 +152,7 @@ impl<C: Connection> Client<C> {
         let is_dial_due = self.next_dial_at().is_some_and(|due| self.now >= due);
         let address = if is_dial_due { self.dial(self.now) } else { None };
         self.send();
+        self.watch_leader();
         address
     }
 
@@ -216,6 +219,7 @@ impl<C: Connection> Client<C> {
                 (token, deadline_ns, Question::LocalQuery { is_stale, payload })
             }
             Request::Roam(terms) => return self.set_roaming(&terms),
+            Request::Seen(index) => return self.deliveries.advance(index),
             Request::Wait { token, payload } => (token, None, Question::Wait { payload }),
             Request::CancelWait { token } => {
                 if let (Some(call), Some(link)) = (self.calls.cancel_wait(token), &mut self.links.host) {
@@ -328,6 +332,9 @@ impl<C: Connection> Client<C> {
             |link: &Link<C>| format!("node {} has opened no session yet: is there a leader?", link.host.id);
         match (&self.links.host, &self.failures.last_error) {
             (Some(link), _) if link.host.is_waking => no_session(link),
+            (Some(link), _) if link.host.is_open && link.host.knows_no_leader => {
+                format!("node {} knows no leader: is a majority of the voters running?", link.host.id)
+            }
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
             (_, Some(error)) => format!("no node was reached: {error}"),
             (Some(link), None) => no_session(link),
@@ -343,17 +350,21 @@ impl<C: Connection> Client<C> {
     fn check_hosts(&mut self, now: Duration, is_reading: bool) {
         let timeout = self.settings.silence_timeout;
         let is_silent = |link: &Link<C>| link.host.silence_deadline(timeout).is_some_and(|end| now >= end);
+        let no_session = || format!("it did not open a session within {timeout:?}: is there a leader?");
         if self.links.next_host.as_ref().is_some_and(is_silent) {
-            self.handle_next_host(Err(format!("it did not open a session within {timeout:?}: is there a leader?")));
+            self.handle_next_host(Err(no_session()));
         }
         match &mut self.links.host {
             Some(link) if !is_reading && link.host.is_open => link.host.unanswered_since = None,
+            Some(link) if is_silent(link) && link.host.is_open => {
+                self.handle_host(Err(format!("it has sent nothing for {timeout:?}")));
+            }
             Some(link) if is_silent(link) => {
-                let reason = match link.host.is_open {
-                    true => format!("it has sent nothing for {timeout:?}"),
-                    false => format!("it did not open a session within {timeout:?}: is there a leader?"),
-                };
-                self.handle_host(Err(reason));
+                let address = link.host.address.clone();
+                match self.keep_own_node() {
+                    true => self.handle_dial_failure(&address, &no_session(), now),
+                    false => self.handle_host(Err(no_session())),
+                }
             }
             _ => {}
         }
@@ -551,7 +562,7 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    fn handle_host(&mut self, received: Result<(), String>) {
+    pub(super) fn handle_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.host.take() else { return };
         match received.and_then(|()| self.handle_answers(&mut link)) {
             Ok(()) => self.links.host = Some(link),
@@ -575,7 +586,10 @@ impl<C: Connection> Client<C> {
     fn handle_host_lost(&mut self, link: &Link<C>, reason: &str) {
         let (now, id, address) = (self.now, link.host.id, &link.host.address);
         if !link.host.is_open {
-            return self.handle_dial_failure(address, reason, now);
+            self.handle_dial_failure(address, reason, now);
+            // A worker's own node answers stale queries meanwhile.
+            self.links.host = self.links.next_host.take_if(|next| next.host.address.is_local());
+            return;
         }
         self.hosts.record_host_lost(link.host.since, now);
         self.failures.last_error = Some(format!("{address}: {reason}"));
@@ -595,6 +609,7 @@ impl<C: Connection> Client<C> {
     /// Encodes unsent proposals and calls, and writes them to the host.
     fn send(&mut self) {
         self.has_more = false;
+        self.send_without_session();
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
@@ -613,8 +628,13 @@ impl<C: Connection> Client<C> {
                     link.put(&proposal.request(number, false));
                 }
             }
-            while !self.rest.is_resting {
-                let Some((number, proposal)) = self.proposals.send_next(is_free(link), now_ns) else { break };
+            let may_propose = !self.rest.is_resting && !link.host.knows_no_leader;
+            if !may_propose && !self.rest.is_resting && self.settings.group.is_some() && self.proposals.len() > 0 {
+                link.nudge();
+            }
+            while let Some((number, proposal)) =
+                may_propose.then(|| self.proposals.send_next(is_free(link), now_ns)).flatten()
+            {
                 let bytes = proposal.command.payload().len();
                 if bytes as u64 > link.host.payload_bytes_max {
                     let reason = format!(
@@ -643,14 +663,6 @@ impl<C: Connection> Client<C> {
             }
             let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
             link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or(self.now));
-        } else if !self.session.has_started
-            && self.settings.group.is_none()
-            && !self.roamer.is_away_at(&link.host.address)
-        {
-            // A session needs a majority, and a stale query does not. Once the client has had a session, its queries
-            // wait for it: the host then has caught up with all that this client has seen.
-            let after = link.host.stale_sent_through;
-            link.host.stale_sent_through = self.calls.send_stale_queries(after, |request| link.put(request));
         }
         let (is_cut_short, flushed) = (!is_free(link), link.connection.flush());
         // A refused proposal has used the budget until now.
@@ -732,7 +744,8 @@ impl<C: Connection> Client<C> {
         let mut until = now + Duration::from_nanos(deadline_ns.saturating_sub(now_ns)).min(WAIT_MAX);
         for link in self.links.host.iter().chain(&self.links.next_host) {
             let heartbeat = self.heartbeat_at(&link.host);
-            until = heartbeat.into_iter().chain(link.host.silence_deadline(timeout)).fold(until, Duration::min);
+            let others = [link.host.silence_deadline(timeout), link.host.sessionless.next_timer(now)];
+            until = heartbeat.into_iter().chain(others.into_iter().flatten()).fold(until, Duration::min);
         }
         let overdue_at = self.overdue_at().filter(|at| *at > now);
         self.next_dial_at().into_iter().chain(self.rest_at()).chain(overdue_at).fold(until, Duration::min)

@@ -31,7 +31,7 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 const RENEWAL_TIMEOUT_NS: u64 = 5_000_000_000;
 
 /// The timeout of the read barrier before a session is resumed. Without it, barriers of clients that have disconnected
-/// could pile up.
+/// could pile up. For a connected client, the barrier is repeated.
 const RESUME_TIMEOUT_NS: u64 = 60_000_000_000;
 
 /// How many times the sessions of connected clients are renewed within the shortest time to live among them.
@@ -709,6 +709,10 @@ impl HostedClients {
         match (call, failure) {
             // The node closes. The client sends the call to another node.
             (_, Failure::Closed | Failure::ClosedUnsent) => {}
+            // A worker keeps its connection through an outage of any length.
+            (call @ ClientCall::Resume { .. }, Failure::TimedOut | Failure::TimedOutUnsent { .. }) => {
+                self.catch_up_for(context, call);
+            }
             (ClientCall::Open { connection } | ClientCall::Resume { connection, .. }, _) => {
                 self.reopen_later(connection)
             }

@@ -18,8 +18,15 @@ impl Node {
     pub fn handle(&mut self, event: NetworkEvent, routes: &dyn Routes) {
         self.reporting.is_status_changed |= !event.is_routine();
         let formed = self.members.borrow().formation.is_formed();
+        if let NetworkEvent::Refused { peer, by_us: false, code, .. } = &event {
+            // Any process that dials in can name any id, so only members are kept.
+            if code.denies_membership() && self.replica.engine.membership().members.contains_key(peer) {
+                self.reporting.refusing_peers.insert(*peer);
+            }
+        }
         match event {
             NetworkEvent::Up { peer, hello, .. } => {
+                self.reporting.refusing_peers.remove(&peer);
                 self.closing.closed_peers.remove(&peer);
                 self.groups.survey.reset_peer(peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");

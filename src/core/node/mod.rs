@@ -219,6 +219,8 @@ struct Reporting {
     is_status_changed: bool,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter<Duration>,
+    /// The peers behind [`Status::is_refused`](crate::port::Status::is_refused).
+    refusing_peers: BTreeSet<NodeId>,
 }
 
 impl Node {
@@ -255,7 +257,11 @@ impl Node {
             admin_calls: AdminCalls::default(),
             snapshot_files: SnapshotFiles::default(),
             closing: Closing::default(),
-            reporting: Reporting { is_status_changed: true, log_limiter: LogLimiter::default() },
+            reporting: Reporting {
+                is_status_changed: true,
+                log_limiter: LogLimiter::default(),
+                refusing_peers: BTreeSet::new(),
+            },
         };
         let holds_back = node.restraint().is_some();
         node.members.borrow_mut().formation.hold_back(holds_back);

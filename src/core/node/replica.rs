@@ -256,6 +256,7 @@ impl Replica {
             | Request::ReportMemory { .. }
             | Request::KeepSession
             | Request::Roam(_)
+            | Request::Seen(_)
             | Request::Follow => {}
             #[cfg(feature = "testing")]
             Request::Unguarded(message) => self.engine.step_unchecked(*message),

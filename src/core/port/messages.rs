@@ -190,6 +190,8 @@ pub enum Request {
     KeepSession,
     /// Clients only: from now on, use other members while the node behind the local socket cannot serve.
     Roam(std::sync::Arc<super::Roaming>),
+    /// Clients only: the application has read a node's copy directly, up to this index (rule W2).
+    Seen(u64),
     /// As a [`Request::Query`] of the replicated objects, which is sent only through a local socket (rule W3).
     LocalQuery {
         /// The pending call.

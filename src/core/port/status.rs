@@ -12,12 +12,43 @@ use crate::messages::MemoryReport;
 /// Which members a worker may use in place of its own node.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Roaming {
-    /// The [`Status::lineage`] of its own node.
+    /// The [`Status::lineage`] of its own node; 0 if the worker may no longer use any other member (rule W4).
     pub lineage: u128,
     /// The addresses of that node's peers.
     pub peers: Vec<String>,
     /// A query that a member's application must answer with `true`.
     pub question: Vec<u8>,
+}
+
+/// A time in which a node or a client knows no leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderAbsence {
+    /// When it began, on the clock of the calls' deadlines.
+    pub since_ns: u64,
+    /// Whether it has lasted since the start.
+    pub is_first: bool,
+}
+
+/// Follows whether a leader is known.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaderWatch {
+    absence: Option<LeaderAbsence>,
+    has_known_leader: bool,
+}
+
+impl LeaderWatch {
+    /// Notes whether a leader is known now. Returns whether that has changed the [absence](Self::absence).
+    pub fn note(&mut self, knows_leader: bool, now_ns: u64) -> bool {
+        self.has_known_leader |= knows_leader;
+        let new = LeaderAbsence { since_ns: now_ns, is_first: !self.has_known_leader };
+        let absence = (!knows_leader).then(|| self.absence.unwrap_or(new));
+        std::mem::replace(&mut self.absence, absence) != absence
+    }
+
+    /// `None` while a leader is known.
+    pub fn absence(&self) -> Option<LeaderAbsence> {
+        self.absence
+    }
 }
 
 /// The status of a node, as of the last iteration of the driver's loop.
@@ -93,6 +124,10 @@ pub struct Status {
     pub roaming: Option<std::sync::Arc<Roaming>>,
     /// Nodes only: the number that identifies the cluster; 0 until that has formed.
     pub lineage: u128,
+    /// Nodes only: whether a peer takes this node for a copy or a former member, and has not admitted it since (rule W4).
+    pub is_refused: bool,
+    /// Since when the first group has had no known leader; `None` while it has one.
+    pub leader_absence: Option<LeaderAbsence>,
     /// Metrics.
     pub measured: NodeMetrics,
 }

@@ -518,12 +518,21 @@ impl Core {
     }
 
     /// For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
-    /// this `lineage`, and answers `question` with True.
+    /// this `lineage`, and answers `question` with True. With a `lineage` of 0, use no other member any more.
     #[pyo3(signature = (lineage: "int", peers: "list[str]", question: "bytes"))]
     fn roam(&self, lineage: u128, peers: Vec<String>, question: Vec<u8>) -> PyResult<()> {
         self.check_owner()?;
         if let Some(port) = self.port.get() {
             port.inbox.request(Request::Roam(Arc::new(Roaming { lineage, peers, question })));
+        }
+        Ok(())
+    }
+
+    /// For clients: no later query is answered from a state before `index`, which this process has read directly.
+    fn note_seen(&self, index: u64) -> PyResult<()> {
+        self.check_process()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::Seen(index));
         }
         Ok(())
     }
@@ -874,6 +883,21 @@ impl Core {
     fn lineage(&self) -> PyResult<u128> {
         self.check_process()?;
         Ok(self.port.get().map_or(0, |port| port.status.lock().lineage))
+    }
+
+    /// For nodes: whether a peer refuses this node as a copy, or as a former member.
+    #[getter]
+    fn is_refused(&self) -> PyResult<bool> {
+        self.check_process()?;
+        Ok(self.port.get().is_some_and(|port| port.status.lock().is_refused))
+    }
+
+    /// For how many seconds no leader has been known, and whether that is so since the start. None while one is known.
+    #[getter]
+    fn leader_absence(&self) -> PyResult<Option<(f64, bool)>> {
+        self.check_process()?;
+        let Some(absence) = self.port.get().and_then(|port| port.status.lock().leader_absence) else { return Ok(None) };
+        Ok(Some((now_ns().saturating_sub(absence.since_ns) as f64 / 1e9, absence.is_first)))
     }
 
     /// For clients: whether the session was last opened through a `client_socket`, and not through TCP.

@@ -273,6 +273,7 @@ impl Echo {
                 | Request::Follow
                 | Request::KeepSession
                 | Request::Roam(_)
+                | Request::Seen(_)
                 | Request::PrepareToClose
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.

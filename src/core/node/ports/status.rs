@@ -8,7 +8,7 @@ use crate::engine::{EngineStatus, GroupId, NodeId, FIRST_GROUP};
 use crate::messages::MemoryReport;
 use crate::node::{Replica, Routes, Tuning};
 use crate::port::measures::{Limit, Refusals};
-use crate::port::{LogCounters, NodeMetrics, PeerStatus, PeerTraffic, Status};
+use crate::port::{LeaderWatch, LogCounters, NodeMetrics, PeerStatus, PeerTraffic, Status};
 use crate::storage::LogStats;
 
 /// What a node's network contributes to its status.
@@ -36,6 +36,7 @@ pub trait Transport {
 pub(super) struct StatusState {
     pub measured: NodeMetrics,
     pub log: LogStats,
+    pub leader: LeaderWatch,
     /// Peers whose replicated state differs from this node's, with a description.
     pub differences: BTreeMap<NodeId, String>,
     /// See [`Request::ReportUnswitched`](crate::port::Request::ReportUnswitched).
@@ -105,6 +106,7 @@ impl PortService<'_> {
             lineage: members.lineage(),
             boot: members.record.boot,
             address: members.advertise.clone(),
+            is_refused: engine.peers.iter().any(|(id, _)| self.node.reporting.refusing_peers.contains(id)),
             out_of_reach,
             certificates_expire_s,
             certificates_trouble,
@@ -211,6 +213,7 @@ impl PortService<'_> {
             self.ports.reported.measured.elections += 1;
             tracing::info!(node = self.node.id, term = engine.term, "node {} starts an election", self.node.id);
         }
+        self.ports.reported.leader.note(engine.leader.is_some(), self.node.now.clock.boottime_ns);
         self.ports.reported.measured.snapshots = self.node.first().snapshots;
         self.ports.reported.measured.client_sessions = engine.clients as u64;
         self.ports.reported.measured.clients = self.network.client_connections() as u64;
@@ -265,6 +268,7 @@ impl PortService<'_> {
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {
+            status.leader_absence = self.ports.reported.leader.absence();
             status.group_health = self.node.group_health();
             status.copies_index = self.node.copies_index();
             status.memory = self.network.memory();
