@@ -99,6 +99,8 @@ class RemoteRoute(Route):
         self.objects: dict[str, Replicated] = {}
         self.log_here: Log | None = None
         """That of the node behind this client's socket, while it runs on this event loop."""
+        self._seen_here = 0
+        """The index of the last read that went straight to that node's copy."""
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
         self._generations = Generations(self._introduce, self._forget_methods)
@@ -286,7 +288,16 @@ class RemoteRoute(Route):
     def _answers_here(self, core: Core, index: int) -> Answering | None:
         """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
         log = self.log_here
-        return log.route.answers_at(index) if log is not None and core.has_local_host else None
+        if log is None or not core.has_local_host or (answers := log.route.answers_at(index)) is None:
+            return None
+        self._seen_here = log.route.started_core().applied
+        return answers
+
+    def forget_log_here(self) -> None:
+        """The node has ended. The next one answers stale reads only once it has got as far as the direct reads here."""
+        self.log_here = None
+        if self.core is not None and self._seen_here:
+            self.core.note_seen(self._seen_here)
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]

@@ -1,1 +1,1 @@
-"""What differs between Unix and Windows for several modules: `files`, `serving`, `signals`, and calls of `windows`."""
+"""What differs between Unix and Windows for several modules: `files`, `machine`, `serving`, `signals`, `windows`."""

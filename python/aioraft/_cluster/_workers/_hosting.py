@@ -11,12 +11,13 @@ from typing import Any, Final
 
 from ..._config import parse_address, parse_ip
 from ..._core import Core
-from ..._errors import NodeClosedError, RemovedError
+from ..._errors import NodeClosedError, RemovedError, SupersededError
 from ..._runtime import runtime
 from ..._runtime._pacing import wait_uninterrupted
 from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._questions import HasCode, Operate
 from .._notice import Notice
+from ._admission import Admission
 from ._declaration import Build
 from ._environment import member_of
 from ._machine_run import MachineRun
@@ -40,6 +41,7 @@ class Hosting:
         self._must_move: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
+        self._admission = Admission(settings)
         self._removal: str | None = None
         # This run may begin before a worker has read them.
         former = Notice.read(settings["data_dir"])
@@ -79,6 +81,9 @@ class Hosting:
                 self._publish()
                 on_poll()
             running.result()
+        except (RemovedError, SupersededError):
+            self._admission.delete()
+            raise
         except asyncio.CancelledError:
             if self._seat.card.has_started:
                 self._run.lend_if_last(self._seat.name, self.standing)
@@ -113,6 +118,10 @@ class Hosting:
         """Also during the start: `aioraft status` says why a node waits."""
         with contextlib.suppress(NodeClosedError, OSError):  # the next poll tries again
             listen, status = self.node.address, self.node.status()
+            if self.node._log.core().is_refused:
+                self._admission.delete()
+            elif any(it.connected for it in status.peers):
+                self._admission.record()
             notice = Notice(
                 card=self._seat.name,
                 cluster=self.node.cluster,

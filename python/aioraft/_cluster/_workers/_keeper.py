@@ -167,7 +167,8 @@ class Keeper:
                 if isinstance(error, FatalError) and self._blocks_log(error):
                     await self._end_process(error)
                 self._report(error)
-            self._hosting = self._session.log_here = None
+            self._hosting = None
+            self._session.forget_log_here()
             self._bell.close()
             self._seat.leave()
             await asyncio.sleep(2 * _POLL_S)  # the worker that has asked comes first
@@ -316,7 +317,8 @@ class Keeper:
             self.failure = self._callers_loop.create_future()
 
     def _on_end(self, task: asyncio.Task[None]) -> None:
-        self._hosting = self._session.log_here = None
+        self._hosting = None
+        self._session.forget_log_here()
         self._bell.close()
         self._seat.close()
         self._run.close()

@@ -1,12 +1,14 @@
 """Gives a worker's client the members that it may use in place of its own node (src/core/client/roaming.rs).
 
-They come from the node's last `Notice`, so a worker that starts while its node is down has them too.
+They come from the node's last `Notice`, so a worker that starts while its node is down has them too. It gets
+them only while the node's `Admission` is valid.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 from ..._errors import ReadTimeoutError
 from ..._runtime._other_loops import post_soon
@@ -14,6 +16,7 @@ from ..._runtime._pacing import Deadline
 from ..._session._session import Session
 from ..._wire._questions import HasCode, encode_question
 from .._notice import Notice
+from ._admission import Admission
 from ._declaration import Build
 
 _REFRESH_S: Final = 1.0
@@ -25,12 +28,19 @@ class AwayError(ReadTimeoutError):
 
 
 class Roaming:
-    def __init__(self, session: Session, build: Build, data_dir: str) -> None:
-        """Begin in the loop of the started `session`. This ends with it."""
-        self._session, self._build, self._data_dir = session, build, data_dir
+    def __init__(self, session: Session, build: Build, settings: Mapping[str, Any]) -> None:
+        """Begin in the loop of the started `session`. This ends with it. `settings` are those of the machine's node."""
+        self._session, self._build, self._data_dir = session, build, settings["data_dir"]
+        self._admission = Admission(settings)
         self._loop = asyncio.get_running_loop()
         self._terms: tuple[int, list[str], bytes] | None = None
-        self._repeat()
+        self._node_run = ""
+        """Tells one run of the node from the next. A worker that nothing serves turns to a new one at once."""
+        self._was_admitted = False
+        self._is_new = True
+        """True for a second. A member that was removed while it was down learns that now, and deletes its record."""
+        self.refresh()
+        self._loop.call_later(_REFRESH_S, self._repeat)
 
     def refresh(self) -> None:
         """Any thread may call this."""
@@ -38,12 +48,20 @@ class Roaming:
             post_soon(self._loop, self.refresh)
         elif self._session.is_open and (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
             self._build.refresh()
-            terms = notice.lineage, notice.peers, encode_question(HasCode(self._build.code))
-            if terms != self._terms:
-                self._terms = terms
+            terms = *self._members_to_use(notice), encode_question(HasCode(self._build.code))
+            if (terms, notice.secret) != (self._terms, self._node_run):
+                self._terms, self._node_run = terms, notice.secret
                 self._session.started_core().roam(*terms)
 
+    def _members_to_use(self, notice: Notice) -> tuple[int, list[str]]:
+        """Return their lineage and addresses. A lineage of 0 makes the worker leave those that it uses already."""
+        if self._admission.is_valid():
+            self._was_admitted = True
+            return notice.lineage, [] if self._is_new else notice.peers
+        return 0 if self._was_admitted else notice.lineage, []
+
     def _repeat(self) -> None:
+        self._is_new = False
         if self._session.is_open:
             self._loop.call_later(_REFRESH_S, self._repeat)
             self.refresh()

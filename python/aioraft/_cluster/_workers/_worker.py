@@ -83,7 +83,9 @@ class Worker(Client, ChangesMembers):
         data_dir, addresses, cluster = found.data_dir, found.addresses, found.cluster
         unfit = None if data_dir is None else why_unfit(data_dir, found, is_main=declaration.is_main)
         if unfit and data_dir and (notice := Notice.read(data_dir)):
-            addresses, cluster = [f"unix:{notice.socket}"], notice.cluster
+            cluster = notice.cluster
+            if notice.is_current(data_dir):  # that of a copied directory never is, and names the live node's socket
+                addresses = [f"unix:{notice.socket}"]
         if self._closing or (found, addresses, cluster) != (self._environment, self._addresses, self._cluster):
             self._addresses, self._cluster = _check_addresses(addresses), check_cluster(cluster)
             self._environment, self._config, self._closing = found, found.config, True
@@ -95,8 +97,8 @@ class Worker(Client, ChangesMembers):
                 await self._take_part(found.node, deadline)
             connected = self._start_for_stale_queries()
             self._address = ", ".join(self._addresses)
-            if data_dir and found.has_peers and not unfit:
-                self._roaming = Roaming(self._session, Build(declaration), data_dir)
+            if found.node is not None and found.has_peers and not unfit:
+                self._roaming = Roaming(self._session, Build(declaration), found.node)
             await asyncio.wait([connected], timeout=deadline.seconds())
             if found.node is not None and found.has_peers and not unfit:
                 _check_member(found.node, is_connected=connected.done())

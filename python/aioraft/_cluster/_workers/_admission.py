@@ -1,0 +1,70 @@
+"""`Admission`: the record that a peer has admitted this machine's node. Only with it do workers use other members.
+
+A copy of a data directory names the members of the live cluster. Those refuse its node, but a worker would turn to them
+before that: its node may still be loading. So the record says where the admitted node ran, and is void anywhere else
+(rule W4).
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import pathlib
+from collections.abc import Mapping
+from typing import Any
+
+from ..._runtime import runtime
+from ..._system.machine import hardware_addresses
+from .._notice import FOLDER
+from ._environment import member_of
+
+
+class Admission:
+    def __init__(self, settings: Mapping[str, Any]) -> None:
+        """`settings` are the arguments of the machine's `Node`, whose data directory exists."""
+        data_dir = os.path.realpath(settings["data_dir"])
+        self._path = pathlib.Path(data_dir, FOLDER, "admitted")
+        self._hardware = hardware_addresses()
+        own_entry = settings.get("members", {}).get(settings.get("id"))
+        self._place = {
+            # A copy that is moved to the original's path has another inode.
+            "directory": [data_dir, _inode_of(data_dir)],
+            "host": runtime.host(),
+            "member": member_of(settings),
+            "addresses": [settings.get("listen"), settings.get("advertise"), own_entry],
+        }
+        self._is_recorded = False
+
+    def is_valid(self) -> bool:
+        """Whether there is a record, and it was made for this directory, machine and address."""
+        try:
+            found = json.loads(self._path.read_bytes())
+            place, hardware = found["place"], set(found["hardware"])
+        except (OSError, ValueError, TypeError, KeyError):
+            return False
+        # A cloned machine may keep its name, but not its network cards. A real one may gain or lose a card.
+        is_same_hardware = hardware == self._hardware or not hardware.isdisjoint(self._hardware)
+        return is_same_hardware and bool(place == self._place)
+
+    def record(self) -> None:
+        """Call this whenever a peer is connected. If the disk is full, the next call tries again."""
+        if self._is_recorded:
+            return
+        with contextlib.suppress(OSError):
+            partial = self._path.with_suffix(".part")
+            partial.write_bytes(json.dumps({"place": self._place, "hardware": sorted(self._hardware)}).encode())
+            partial.replace(self._path)
+            self._is_recorded = True
+
+    def delete(self) -> None:
+        self._is_recorded = False
+        with contextlib.suppress(OSError):
+            self._path.unlink()
+
+
+def _inode_of(path: str) -> int:
+    try:
+        return os.stat(path).st_ino
+    except OSError:
+        return 0
