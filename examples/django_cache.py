@@ -4,6 +4,8 @@ CACHES = {"default": {"BACKEND": "django_cache.ClusterCache", "LOCATION": "node-
 
 The nodes need a dictionary for it, which evicts what was written longest ago:
 `Node(..., objects={"django": Dict[bytes](max_bytes=256 << 20)})`.
+
+`"OPTIONS": {"timeout": 2}` bounds each call, in seconds. Once the cluster is known to be down, calls fail at once.
 """
 
 import contextlib
@@ -39,30 +41,39 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
-        self._items = connected(location).object(Dict[bytes], "django")
+        self._cluster = connected(location)
+        self._dict = self._cluster.object(Dict[bytes], "django")
+        self._wait: aioraft.Timeout = params.get("OPTIONS", {}).get("timeout", aioraft.DEFAULT_TIMEOUT)
+
+    @property
+    def _items(self) -> aioraft.sync.Dict[bytes]:
+        self._cluster.check_leader()  # in an outage, no thread of the server waits for the deadline
+        return self._dict
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
-        found = self._items.get(self.make_and_validate_key(key, version))
+        found = self._items.get(self.make_and_validate_key(key, version), timeout=self._wait)
         return default if found is None else loads(found)
 
     def set(self, key: str, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
-            self._items.delete(name)
+            self._items.delete(name, timeout=self._wait)
         else:
-            self._items.put(name, dumps(value), ttl)
+            self._items.put(name, dumps(value), ttl, timeout=self._wait)
 
     def has_key(self, key: str, version: int | None = None) -> bool:
-        return self._items.ttl(self.make_and_validate_key(key, version)) is not None
+        return self._items.ttl(self.make_and_validate_key(key, version), timeout=self._wait) is not None
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         by_name = {self.make_and_validate_key(key, version): key for key in keys}
-        return {by_name[name]: loads(found) for name, found in self._items.get_many([*by_name]).items()}
+        found = self._items.get_many([*by_name], timeout=self._wait)
+        return {by_name[name]: loads(data) for name, data in found.items()}
 
     def set_many(self, data: dict[str, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[str]:
         if (ttl := self._ttl(timeout)) is None or ttl > 0:
             with contextlib.suppress(aioraft.ProposalTooLargeError):  # then one by one
-                self._items.update({self.make_and_validate_key(key, version): dumps(data[key]) for key in data}, ttl)
+                items = {self.make_and_validate_key(key, version): dumps(data[key]) for key in data}
+                self._items.update(items, ttl, timeout=self._wait)
                 return []
         return list(super().set_many(data, timeout, version))
 
@@ -70,18 +81,19 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
             return not self.has_key(key, version)
-        return self._items.compare_and_set(name, None, dumps(value), ttl)
+        return self._items.compare_and_set(name, None, dumps(value), ttl, timeout=self._wait)
 
     def touch(self, key: str, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, ttl = self.make_and_validate_key(key, version), self._ttl(timeout)
         if ttl is not None and ttl <= 0:
-            return self._items.delete(name)
-        return self._items.expire(name, ttl)
+            return self._items.delete(name, timeout=self._wait)
+        return self._items.expire(name, ttl, timeout=self._wait)
 
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         """Add to a whole number. No worker's addition is lost, and the number keeps its expiry."""
         try:
-            return self._items.increment(self.make_and_validate_key(key, version), delta, create=False)
+            name = self.make_and_validate_key(key, version)
+            return self._items.increment(name, delta, create=False, timeout=self._wait)
         except aioraft.ApplyError as error:
             is_missing = isinstance(error.__cause__, KeyError)
             raise ValueError(f"Key {key!r} not found" if is_missing else str(error.__cause__)) from error
@@ -92,10 +104,10 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return total
 
     def delete(self, key: str, version: int | None = None) -> bool:
-        return self._items.delete(self.make_and_validate_key(key, version))
+        return self._items.delete(self.make_and_validate_key(key, version), timeout=self._wait)
 
     def clear(self) -> None:
-        self._items.clear()
+        self._items.clear(timeout=self._wait)
 
     def _ttl(self, timeout: Any) -> float | None:
         ttl: float | None = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

@@ -7,6 +7,9 @@ limiter = Limiter(get_remote_address, storage_uri="aioraft://limits", storage_op
 
 Importing this module registers the schemes. The rest of the URI names the `Dict`. Windows end by the expiry of its
 keys, so the workers' clocks need not agree.
+
+The option `timeout` bounds each call, in seconds. In an outage, calls fail at once (`Calls.check_leader`), so that the
+limiter's own fallback can take over.
 """
 
 # The library documents the methods.
@@ -26,9 +29,10 @@ from limits.aio import storage as awaited
 from . import sync
 from ._cluster._calls import Calls
 from ._cluster._workers._keeper import may_run_node_here
+from ._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ._errors import ConfigError, RaftError, ReentrantCallError
 from ._runtime._inside import outside_of_transactions
-from ._runtime._reaching import SyncCalls, on_loop_of, unwrapped
+from ._runtime._reaching import on_loop_of, unwrapped
 from ._transactions._transaction import Transaction
 from .objects import Dict
 
@@ -106,6 +110,10 @@ class _Keys:
         return self._prefix + key.encode("unicode_escape").decode()
 
 
+def _checked(timeout: Timeout) -> Timeout:
+    return timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+
+
 def _name_in(uri: str) -> str:
     return uri.partition("://")[2] or "limits"
 
@@ -119,12 +127,18 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
     STORAGE_SCHEME = ["aioraft"]  # noqa: RUF012
 
     def __init__(
-        self, uri: str, node: sync.Calls[Any] | None = None, key_prefix: str = "LIMITS", wrap_exceptions: bool = False
+        self,
+        uri: str,
+        node: sync.Calls[Any] | None = None,
+        key_prefix: str = "LIMITS",
+        wrap_exceptions: bool = False,
+        timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> None:
         if not isinstance(node, sync.Calls):
             raise ConfigError('aioraft:// blocks, and needs storage_options={"node": aioraft.sync.Node.from_env(...)}')
         super().__init__(uri, wrap_exceptions)
         self._node, self._dict, self._prefix = node, node.object(Dict[int], _name_in(uri)), f"{key_prefix}:"
+        self._timeout = _checked(timeout)
 
     @property
     def _counts(self) -> sync.Dict[int]:
@@ -133,19 +147,20 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
                 "aioraft:// would block the event loop that must answer it: put slowapi's decorator on a plain `def`, "
                 "which may be a dependency of the route (docs/guide/fastapi.md), or use async+aioraft://"
             )
+        self._node.check_leader()
         return self._dict
 
     @outside_of_transactions()
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return self._counts.increment(self._key(key), amount, expiry)
+        return self._counts.increment(self._key(key), amount, expiry, timeout=self._timeout)
 
     @outside_of_transactions()
     def get(self, key: str) -> int:
-        return self._counts.get(self._key(key)) or 0
+        return self._counts.get(self._key(key), timeout=self._timeout) or 0
 
     @outside_of_transactions()
     def get_expiry(self, key: str) -> float:
-        return (self._counts.ttl(self._key(key)) or 0) + time.time()
+        return (self._counts.ttl(self._key(key), timeout=self._timeout) or 0) + time.time()
 
     def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         return self._transact(_acquire_moving, key, limit, expiry, amount)
@@ -167,12 +182,12 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
 
     @outside_of_transactions()
     def reset(self) -> int:
-        return self._counts.delete_prefix(self._prefix)
+        return self._counts.delete_prefix(self._prefix, timeout=self._timeout)
 
     @outside_of_transactions()
     def check(self) -> bool:
         with contextlib.suppress(RaftError):
-            self._counts.size()
+            self._counts.size(timeout=self._timeout)
             return True
         return False
 
@@ -186,7 +201,7 @@ class Storage(_Keys, blocking.Storage, blocking.MovingWindowSupport, blocking.Sl
             except StopIteration as end:
                 return cast("T", end.value)
 
-        return self._node.transact(rate_limit, self._counts)
+        return self._node.transact(rate_limit, self._counts, timeout=self._timeout)
 
 
 class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.SlidingWindowCounterSupport):
@@ -200,12 +215,13 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         node: Calls[Any] | sync.Calls[Any] | None = None,
         key_prefix: str = "LIMITS",
         wrap_exceptions: bool = False,
+        timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> None:
         if not isinstance(node, Calls | sync.Calls):
             raise ConfigError("async+aioraft:// needs the option node=, with a node, client or group")
         super().__init__(uri, wrap_exceptions)
-        self._node: Calls[Any] | SyncCalls = node
-        self._name, self._prefix = _name_in(uri), f"{key_prefix}:"
+        self._node: Calls[Any] | sync.Calls[Any] = node
+        self._name, self._prefix, self._timeout = _name_in(uri), f"{key_prefix}:", _checked(timeout)
         _ = self._counts  # checks the name
 
     @property
@@ -214,17 +230,18 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         return Dict[int].on(node, self._name)
 
     async def _call(self, action: Callable[[Dict[int]], Awaitable[T]]) -> T:
+        self._node.check_leader()
         with outside_of_transactions():
             return await on_loop_of(self._node, lambda _: action(self._counts))
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        return await self._call(lambda counts: counts.increment(self._key(key), amount, expiry))
+        return await self._call(lambda counts: counts.increment(self._key(key), amount, expiry, timeout=self._timeout))
 
     async def get(self, key: str) -> int:
-        return await self._call(lambda counts: counts.get(self._key(key))) or 0
+        return await self._call(lambda counts: counts.get(self._key(key), timeout=self._timeout)) or 0
 
     async def get_expiry(self, key: str) -> float:
-        return (await self._call(lambda counts: counts.ttl(self._key(key))) or 0) + time.time()
+        return (await self._call(lambda counts: counts.ttl(self._key(key), timeout=self._timeout)) or 0) + time.time()
 
     async def acquire_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         return await self._transact(_acquire_moving, key, limit, expiry, amount)
@@ -245,11 +262,11 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
         await self._transact(_clear, key)
 
     async def reset(self) -> int:
-        return await self._call(lambda counts: counts.delete_prefix(self._prefix))
+        return await self._call(lambda counts: counts.delete_prefix(self._prefix, timeout=self._timeout))
 
     async def check(self) -> bool:
         with contextlib.suppress(RaftError):
-            await self._call(lambda counts: counts.size())
+            await self._call(lambda counts: counts.size(timeout=self._timeout))
             return True
         return False
 
@@ -262,5 +279,6 @@ class AsyncStorage(_Keys, awaited.Storage, awaited.MovingWindowSupport, awaited.
             except StopIteration as end:
                 return cast("T", end.value)
 
+        self._node.check_leader()
         with outside_of_transactions():
-            return await on_loop_of(self._node, lambda node: node.transact(rate_limit))
+            return await on_loop_of(self._node, lambda node: node.transact(rate_limit, timeout=self._timeout))

@@ -109,6 +109,23 @@ def test_the_cache_evicts_and_takes_many_keys(node: aioraft.sync.Node[Never], mo
     assert [key for key in "abcdk" if cache.has_key(key)] == ["d", "k"]
 
 
+def test_the_cache_has_a_timeout_and_fails_at_once_in_an_outage(
+    node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(EXAMPLES)
+    cache = importlib.import_module("django_cache").ClusterCache(node.address, {"OPTIONS": {"timeout": 0.5}})
+    cache.set("key", 1)
+    node.close()
+
+    def fails_without_a_call() -> bool:
+        with pytest.raises(TimeoutError) as failure:
+            cache.get("key")
+        return "the call was not made" in str(failure.value)
+
+    assert not fails_without_a_call()
+    wait_until(fails_without_a_call, "the cluster counts as down")
+
+
 def test_what_django_expects_of_a_cache(node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(EXAMPLES)
     cache = importlib.import_module("django_cache").ClusterCache(node.address, {"TIMEOUT": 1})

@@ -5,9 +5,10 @@ from __future__ import annotations
 import abc
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Final, Generic, Literal, Self, TypeVar, TypeVarTuple, Unpack, overload
 
 from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
 from .._core import Core
@@ -17,6 +18,7 @@ from .._errors import (
     LockLostError,
     NodeClosedError,
     OutcomeUnknownError,
+    ProposalTimeoutError,
     RaftError,
     ReadTimeoutError,
     SnapshotError,
@@ -51,6 +53,9 @@ from ..objects._classes._replicated import Replicated, check_object_name
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
 R = TypeVar("R")
+
+_OUTAGE_ELECTIONS: Final = 4
+"""An election begins within two election timeouts, and a split vote may need a second one."""
 
 
 class ProposeOptions(Writes, total=False):
@@ -530,6 +535,26 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
             ) from error
 
     # Status, metrics and settings
+
+    def check_leader(self) -> None:
+        """Raise `ProposalTimeoutError` if the cluster has had no known leader for longer than an election explains.
+
+        That is four election timeouts, or `Config.propose_timeout` if there has been none since the start. Call it
+        before a call that blocks a server: in an outage, the request then fails at once, and not at its deadline. Never
+        waits, and may be called from any thread.
+        """
+        core = self._log.nearest.of_first_group.core
+        if core is None or (absence := core.leader_absence) is None:
+            return
+        seconds, is_first = absence
+        patience_s = _OUTAGE_ELECTIONS * self._config.election_timeout
+        if is_first:
+            patience_s = max(patience_s, self._config.propose_timeout or math.inf)
+        if seconds >= patience_s:
+            raise ProposalTimeoutError(
+                f"no leader has been known for {seconds:.0f} s, so the call was not made: is a majority of the voters "
+                "running?"
+            )
 
     def status(self) -> Status:
         """Return this node's role, indexes and counters. Never waits, and may be called from any thread.

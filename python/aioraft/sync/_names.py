@@ -243,6 +243,11 @@ class Calls(ReachedProxy, Generic[R]):
     ) -> None:
         self.close()
 
+    def check_leader(self) -> None:
+        """As `aioraft.Calls.check_leader`. It also raises while a client that has failed to connect tries again."""
+        self._per_process.runner().check_connection()
+        self._unwrapped().check_leader()
+
     cluster = value(_client.Client, lambda calls: calls.cluster)
     config = value(_client.Client, lambda calls: calls.config)
     ready = blocking(_Calls.ready)

@@ -19,6 +19,7 @@ import contextlib
 import contextvars
 import functools
 import inspect
+import math
 import re
 import sys
 import threading
@@ -28,7 +29,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, cast
 
 from .._core import CallQueue
-from .._errors import NodeClosedError, RaftError, ReentrantCallError
+from .._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._inside import DIRECT_CALLS
@@ -89,6 +90,14 @@ class Runner:
         self.thread = LoopThread(self._aclose)
         self.is_open = not connects
         self._opening: asyncio.Task[None] | None = None
+        self._unreachable_until = -math.inf
+        """After an attempt to connect has timed out, the cluster counts as unreachable until this time."""
+
+    def check_connection(self) -> None:
+        """On any thread: raise if the cluster counts as unreachable. The next attempt then runs with nobody waiting."""
+        if not self.is_open and runtime.monotonic() < self._unreachable_until:
+            self.thread.post(self._try_again)
+            raise ProposalTimeoutError("this client has failed to connect, and tries again, so the call was not made")
 
     def run(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
         """Call `action` with the target of `proxy`. This method and those below run on the loop's thread."""
@@ -114,16 +123,25 @@ class Runner:
     async def _open(self) -> None:
         """Connect the client. All threads share one attempt."""
         if not self.is_open:
-            if self._opening is None:
-                self._opening = asyncio.create_task(self._connect())
-                ignore_failure(self._opening)
-            await asyncio.shield(self._opening)  # if one thread is interrupted, the others still wait
+            await asyncio.shield(self._attempt())  # if one thread is interrupted, the others still wait
+
+    def _attempt(self) -> asyncio.Task[None]:
+        if self._opening is None:
+            self._opening = asyncio.create_task(self._connect())
+            ignore_failure(self._opening)
+        return self._opening
+
+    def _try_again(self) -> None:
+        if not self.is_open and not self.thread.is_over:
+            self._unreachable_until = math.inf
+            self._attempt()
 
     async def _connect(self) -> None:
         try:
             await self.service.start()
             self.is_open = True
-        except BaseException:
+        except BaseException as error:
+            self._unreachable_until = runtime.monotonic() + WAIT_S if isinstance(error, TimeoutError) else -math.inf
             self.service = self._make()  # a client whose start has failed cannot be started again
             raise
         finally:

@@ -17,6 +17,7 @@ from aioraft.objects import Dict, Topic
 from aioraft.testing import Cluster
 from deployments import Deployment
 from machines import Kept
+from processes import reserved_addresses
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -69,6 +70,41 @@ async def test_a_limit_holds_for_all_nodes_together(strategy, later):
         await cluster.advance(7201)
         assert await storages[0].reset() == 0
     assert not await storages[0].check()
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window"])
+async def test_a_limit_has_a_timeout_and_fails_at_once_in_an_outage(strategy):
+    async with Cluster(3, objects={"limits": Dict[int]()}) as cluster:
+        storage = limits.storage.storage_from_string("async+aioraft://", node=cluster.nodes[0], timeout=0.5)
+        limiter, clock = limits.aio.strategies.STRATEGIES[strategy](storage), asyncio.get_running_loop().time
+        assert await limiter.hit(FIVE)
+        for node in cluster.nodes[1:]:
+            await node.aclose()
+        for expected_s in (0.5, 0):
+            began = clock()
+            with pytest.raises(aioraft.RaftError):
+                await limiter.hit(FIVE)
+            assert clock() - began == pytest.approx(expected_s, abs=0.05)
+            await asyncio.sleep(8)
+        assert not await storage.check()
+
+
+async def test_the_blocking_storage_fails_at_once_while_its_client_tries_to_connect_again(tmp_path):
+    with reserved_addresses(1) as at:
+        client = aioraft.sync.connect(at[1], timeout=0.5)
+        storage = limits.storage.storage_from_string("aioraft://limits", node=client)
+        try:
+            with pytest.raises(aioraft.ReadTimeoutError):
+                await asyncio.to_thread(storage.get, "ann")
+            with pytest.raises(aioraft.ProposalTimeoutError, match="tries again"):
+                storage.get("ann")
+            async with aioraft.Node(id=1, members=at, data_dir=tmp_path, objects={"limits": Dict[int]()}):
+                while not await asyncio.to_thread(storage.check):
+                    await asyncio.sleep(0.05)
+                assert await asyncio.to_thread(storage.incr, "ann", 60) == 1
+        finally:
+            await asyncio.to_thread(client.close)
 
 
 async def test_the_blocking_storage_works_on_threads_and_refuses_the_nodes_loop(tmp_path, monkeypatch):
