@@ -187,11 +187,13 @@ def _answer_errors(outer: Any, seen: set[int]) -> None:
     if hasattr(app, "build_middleware_stack"):
         if app.middleware_stack is None:  # Starlette makes it only when the first event or request arrives
             app.middleware_stack = app.build_middleware_stack()
-        for layer in _layers(app.middleware_stack):  # another layer, such as tracing, may come first
-            if isinstance(layer, starlette.ServerErrorMiddleware):
-                if layer.handler is None and not isinstance(layer.app, _ErrorMiddleware):
-                    layer.app = _ErrorMiddleware(layer.app)
-                break
+        layers = _layers(app.middleware_stack)
+        answering = [layer for layer in layers if isinstance(layer, starlette.ServerErrorMiddleware)]
+        # Tracing wraps the stack in a second such layer. An error reaches the innermost one first, which answers it.
+        if answering:
+            innermost = answering[-1]
+            if innermost.handler is None and not isinstance(innermost.app, _ErrorMiddleware):
+                innermost.app = _ErrorMiddleware(innermost.app)
     # Newer versions of FastAPI do not copy the routes of an included router.
     with_included = getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", iter)
     for route in with_included(app.routes):

@@ -15,6 +15,7 @@ from fastapi import APIRouter, FastAPI, Request, routing
 from fastapi.middleware.cors import CORSMiddleware
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import PlainTextResponse, StreamingResponse
+from starlette.middleware.errors import ServerErrorMiddleware
 
 import aioraft
 import aioraft.aiohttp
@@ -257,3 +258,22 @@ async def test_applications_in_an_included_router_and_behind_socketio_answer_too
     async with aioraft.asgi.lifespan(alone())(app), httpx2.AsyncClient(transport=httpx2.ASGITransport(app)) as browser:
         assert (await browser.get("http://localhost/behind/")).status_code == 503
         assert (await browser.get("http://localhost/v1/included/")).status_code == (503 if includes_mounts else 404)
+
+
+def trace(app: FastAPI) -> None:
+    """Build the stack as OpenTelemetry's `FastAPIInstrumentor` does: its own layer between two that answer 500."""
+    build = app.build_middleware_stack
+    app.build_middleware_stack = lambda: ServerErrorMiddleware(GZipMiddleware(build()))
+
+
+@pytest.mark.parametrize("has_own_handler", [False, True])
+async def test_a_traced_application_answers_as_an_untraced_one(has_own_handler: bool) -> None:
+    app = FastAPI()
+    app.get("/")(raising(of(aioraft.ReadTimeoutError), of(aioraft.OutcomeUnknownError)))
+    if has_own_handler:
+        app.add_exception_handler(Exception, lambda *_: PlainTextResponse("", status_code=418))
+    trace(app)
+    transport = httpx2.ASGITransport(app, raise_app_exceptions=False)
+    async with aioraft.asgi.lifespan(alone())(app), httpx2.AsyncClient(transport=transport) as browser:
+        statuses = [(await browser.get("http://localhost/")).status_code for _ in range(2)]
+    assert statuses == ([418, 418] if has_own_handler else [503, 504])
