@@ -48,6 +48,13 @@ LONG_NAMES: Final = {short: long for long, short in SHORT_NAMES.items()}
 _KUBERNETES_VARIABLE: Final = re.compile(r".*_(SERVICE_(HOST|PORT(_.+)?)|PORT(_\d+_(TCP|UDP|SCTP)(_.+)?)?)")
 """Kubernetes sets such variables in pods, for a Service whose name begins with "aioraft-serve". They are ignored."""
 
+_COMMENT: Final = re.compile(r"\s#|#\s")
+"""After a value in quotes, systemd drops the space before the "#"."""
+
+_SUBSTITUTION: Final = re.compile(r"\$(\{[^}]*\}|\([^)]*\)|[A-Za-z_]\w*)|`[^`]+`")
+
+_IF_IN_USE: Final = ". If a node has run with this value, its name and the path of its data must stay the same"
+
 _OPTIONAL_CONFIG_KEYS: Final = frozenset(
     field.name for field in dataclasses.fields(Config) if "None" in str(field.type)
 )
@@ -96,8 +103,31 @@ def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any
                 f"did you mean {near[0]}?" if near else f"it must be {VARIABLE_PREFIX}, a section and a key of the file"
             )
             raise ConfigError(f"the environment has {variable}: {hint}")
-        sections.setdefault(section, {})[key] = _read_variable(variable, section, key, text)
+        value = _read_variable(variable, section, key, text)
+        # A number or a flag was parsed as TOML, which drops a comment.
+        if isinstance(value, str | list | dict):
+            warn_if_unprocessed(variable, text, is_secret=key == "token")
+        sections.setdefault(section, {})[key] = value
     return sections
+
+
+def warn_if_unprocessed(variable: str, text: str, *, is_secret: bool = False) -> None:
+    """Warn of what a shell would have removed or replaced. systemd and `docker run --env-file` do neither.
+
+    The value stays as it is: a node that has run with it would get another name, or another directory.
+    """
+    if _COMMENT.search(text):
+        warn_of_usage(
+            f"{variable} has a comment, which counts as a part of its value: put it on its own line{_IF_IN_USE}",
+            UserWarning,
+        )
+    # A random secret may contain a "$". `strip_token` warns of one that is nothing but a variable.
+    elif not is_secret and (found := _SUBSTITUTION.search(text)):
+        warn_of_usage(
+            f"{variable} has {found[0]}, which no shell has replaced, so it counts as it is written: write the plain "
+            f"value{_IF_IN_USE}",
+            UserWarning,
+        )
 
 
 def unquote(text: str) -> str:
@@ -143,12 +173,6 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
     text = unquote(typed)
     if not text and section in ("node", "tls", "config"):
         raise _empty_error(variable)
-    if key in ("name", "cluster", "zone") and re.search(r"\s#", text):
-        # It stays in the value: a node that has run with it would become another one.
-        warn_of_usage(
-            f"{variable} has a comment, which counts as a part of its value: for a new node, put it on its own line",
-            UserWarning,
-        )
     if key == "seeds":
         return split_list(variable, text)
     if key == "members":

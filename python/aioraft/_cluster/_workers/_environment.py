@@ -24,6 +24,7 @@ from .._settings import (
     parse_environment,
     split_list,
     variable_name,
+    warn_if_unprocessed,
 )
 from .._start import founder_count
 from ._socket import socket_path
@@ -84,7 +85,9 @@ def read_environment(defaults: Defaults) -> Environment:
     of_variables = node_arguments(given.get("node", {}))
     node = _applicable(defaults, of_variables) | of_variables
     has_peers = ("members" in node or "seeds" in node) and not is_apart
-    if not is_apart:
+    if is_apart:
+        warn_if_unprocessed(CONNECT, variables[CONNECT])
+    else:
         _check_identity(node, variables, has_peers=has_peers)
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
