@@ -446,6 +446,14 @@ def founder_count(seeds: object, given: int | None) -> int | None:
     return 3 if given is None and len(_as_list(seeds)) != 1 else given
 
 
+def is_among_founders(name: str, seeds: Sequence[str], expect: int | None, advertise: str | None) -> bool:
+    """Whether a node is one of the seeds that form the cluster. The arguments must have passed `check_seeds`."""
+    if expect is None:
+        return False
+    own_address = _own_address(name, seeds, advertise)
+    return any(_is_same_address(own_address, founder) for founder in seeds[:expect])
+
+
 def check_seeds(
     name: object, seeds: object, expect: object, *, advertise: str | None, listen: object, cluster: str, config: Config
 ) -> Seeds:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import logging
 import time
@@ -9,6 +10,7 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
+from .._cluster._workers import Worker
 from .._core import recorded
 from .._errors import NodeClosedError, RaftError
 from .._runtime import runtime
@@ -47,6 +49,15 @@ def start_soon(method: weakref.WeakMethod[Callable[[], None]], data_dir: str | N
         return False
 
     runtime.start_thread("aioraft-start", run)
+
+
+def explain_first_timeout(worker: Worker, error: RaftError) -> None:
+    """Add to the timeout of a first call that the cluster may wait for processes which have made none."""
+    with contextlib.suppress(RaftError):  # it has not connected
+        if worker.status().leader is not None:
+            return
+    hint = "If another machine's process only imports its node, call node.start() there, so that it takes part"
+    error.args = (f"{error}. {hint}", *error.args[1:])
 
 
 def _is_of_member(data_dir: str) -> bool:

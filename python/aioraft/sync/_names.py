@@ -40,7 +40,7 @@ from ..objects._classes._blocking import Blocking
 from ..objects._classes._options import Reads
 from ..objects._classes._replicated import Replicated, find_on, is_declared, members_of
 from ..objects._tables._scan import Scan
-from ._background_start import start_soon
+from ._background_start import explain_first_timeout, start_soon
 from ._handlers import run_loop
 from ._process import process_state
 from ._reached import ReachedProxy
@@ -463,12 +463,18 @@ class Worker(Client):
             if has_peers or declaration.data_dir is not None:  # the master may have started the node
                 start_soon(start)
 
-        super(Client, self).__init__(PerProcess(make, connects=True, on_use=close_at_sigterm if has_peers else None))
+        if has_peers:
+            per_process = PerProcess(make, connects=True, on_use=close_at_sigterm, explain=explain_first_timeout)
+        else:
+            per_process = PerProcess(make, connects=True)
+        super(Client, self).__init__(per_process)
         close_with_server()
         if is_master():
             declaration.master_pid = os.getpid()
             in_each_worker(begin_worker)
             self._per_process.runner().thread.on_start = lambda: before_unsafe_fork(self._per_process.disconnect)
+        elif declaration.environment().names_founder:  # the other founders wait for it, whatever this process does
+            start_soon(start)
         elif has_peers:
             start_soon(start, declaration.environment().data_dir)
 

@@ -25,7 +25,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Generator, Iterator
 from queue import Empty, SimpleQueue
-from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
 from .._core import CallQueue
 from .._errors import NodeClosedError, RaftError, ReentrantCallError
@@ -76,15 +76,24 @@ class Service(Protocol):
     async def aclose(self) -> None: ...
 
 
+Explain: TypeAlias = Callable[[Any, RaftError], None]
+"""Gets a `Service` and the error of its call, and may add to the error's message."""
+
+
 class Runner:
     """A client or a node in one process, with the thread of its event loop."""
 
-    def __init__(self, make: Callable[[], Service], *, connects: bool, on_use: Callable[[], None] | None) -> None:
-        """`connects` is true for a client: it is started by its first call. `on_use` precedes the first call."""
+    def __init__(
+        self, make: Callable[[], Service], *, connects: bool, on_use: Callable[[], None] | None, explain: Explain | None
+    ) -> None:
+        """`connects` is true for a client: it is started by its first call. `on_use` precedes the first call, and
+        `explain` follows if that call times out.
+        """
         check_threads()
         self._make = make
         self._is_client = connects
         self._on_use = on_use
+        self._explain = explain
         self.service = make()
         self.thread = LoopThread(self._aclose)
         self.is_open = not connects
@@ -94,7 +103,16 @@ class Runner:
         """Call `action` with the target of `proxy`. This method and those below run on the loop's thread."""
         if self._on_use is not None:
             self._note_use()
+            return self._run_first(proxy, action)
         return action(proxy._target(self)) if self.is_open else self._open_and_run(proxy, action)
+
+    async def _run_first(self, proxy: Proxy, action: Callable[[Any], Any]) -> Any:
+        try:
+            return await self._open_and_run(proxy, action)
+        except RaftError as error:
+            if self._explain is not None and isinstance(error, TimeoutError):
+                self._explain(self.service, error)
+            raise
 
     def _note_use(self) -> None:
         on_use, self._on_use = self._on_use, None
@@ -138,10 +156,15 @@ class PerProcess:
     """Holds the `Runner` of this process, and makes another one in each forked child."""
 
     def __init__(
-        self, make: Callable[[], Service], *, connects: bool, on_use: Callable[[], None] | None = None
+        self,
+        make: Callable[[], Service],
+        *,
+        connects: bool,
+        on_use: Callable[[], None] | None = None,
+        explain: Explain | None = None,
     ) -> None:
         self._runners = KeyedCache[Runner]()
-        self._make = functools.partial(Runner, make, connects=connects, on_use=on_use)
+        self._make = functools.partial(Runner, make, connects=connects, on_use=on_use, explain=explain)
         self.runner()  # checks the arguments
 
     def runner(self) -> Runner:

@@ -1,13 +1,14 @@
 """`from_env` leaves a program its signals, its forks and its threads, and makes no script a member."""
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
 
 import pytest
 
-from processes import DEADLINE_S
+from processes import DEADLINE_S, reserved_addresses
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork")
 
@@ -49,12 +50,62 @@ def has_closed():
     return not any(it.endswith(".card") for it in os.listdir("data/processes"))
 
 
-def test_an_import_starts_a_server_or_a_member_but_no_script_and_handles_no_signal():
-    imported = "node = member(); wait_for_background_start()\n"
-    assert run(imported) == 0
+def importing(settings):
+    return f"""
+aioraft.sync._background_start._DELAY_S = 0
+aioraft._cluster._workers._worker._START_S = 0.1
+node = aioraft.sync.Node.from_env(data_dir="data", config=aioraft.Config(close_timeout=0.1), {settings})
+wait_for_background_start()
+"""
+
+
+@pytest.fixture
+def addresses():
+    with reserved_addresses(4) as reserved:
+        yield [*reserved.values()]
+
+
+@pytest.mark.slow
+def test_an_import_starts_a_server_or_a_member_but_no_script_and_handles_no_signal(addresses):
+    own, seed = addresses[:2]
+    joining = importing(f"name='job', seeds=[{seed!r}], advertise={own!r}")
+    assert run(joining) == 0
     assert os.listdir() == []
-    assert run(f"server = socket.create_server(('127.0.0.1', 0))\n{imported}assert runs_node()") == 0
-    assert run(f"{imported}assert runs_node() and not ctypes.pythonapi.PyOS_getsig(15)") == 0
+    assert run(f"server = socket.create_server(('127.0.0.1', 0))\n{joining}assert runs_node()") == 0
+    assert run(IN_USE) == 0
+    assert run(f"{joining}assert runs_node() and not ctypes.pythonapi.PyOS_getsig(15)") == 0
+
+
+@pytest.mark.parametrize(("place", "is_founder"), [("members", True), (2, True), (3, False)])
+def test_an_import_starts_a_founder_that_listens_on_no_socket(place, is_founder, addresses):
+    if place == "members":
+        settings = f"id=1, members={dict(enumerate(addresses, 1))}"
+    else:
+        settings = f"name='job', seeds={addresses}, advertise={addresses[place]!r}"
+    assert run(f"{importing(settings)}assert not ctypes.pythonapi.PyOS_getsig(15)") == 0
+    assert os.path.exists("data") == is_founder
+
+
+@pytest.mark.slow
+def test_the_timeout_of_a_first_call_names_start_only_without_a_leader(addresses):
+    program = f"""{importing(f"id=1, members={dict(enumerate(addresses, 1))}")}
+try:
+    node.read_barrier(timeout=0.1)
+except aioraft.ReadTimeoutError as error:
+    assert "node.start()" in str(error)
+    sys.exit(7)
+"""
+    assert run(program) == 7
+    shutil.rmtree("data")
+    program = f"""{IN_USE}
+with node.lock("export"):
+    try:
+        member().lock("export", timeout=0.1).__enter__()
+    except aioraft.LockTimeoutError as error:
+        assert "node.start()" not in str(error)
+        sys.exit(7)
+"""
+    assert run(program) == 7
 
 
 def test_sigterm_closes_a_member_that_a_thread_uses_while_the_main_thread_is_in_c():

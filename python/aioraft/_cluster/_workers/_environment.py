@@ -26,7 +26,7 @@ from .._settings import (
     variable_name,
     warn_if_unprocessed,
 )
-from .._start import founder_count
+from .._start import founder_count, is_among_founders
 from ._socket import socket_path
 
 CONNECT: Final = "AIORAFT_CONNECT"
@@ -71,6 +71,16 @@ class Environment:
     @property
     def data_dir(self) -> str | None:
         return None if self.node is None else str(self.node["data_dir"])
+
+    @property
+    def names_founder(self) -> bool:
+        """Whether the settings list this node among those without which the cluster does not form."""
+        node = self.node
+        if node is None or not self.has_peers:
+            return False
+        if "seeds" not in node:  # it is one of the `members`
+            return True
+        return is_among_founders(node["name"], node["seeds"], node["bootstrap_expect"], node.get("advertise"))
 
 
 def own_variables() -> dict[str, str]:
