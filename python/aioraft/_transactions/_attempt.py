@@ -19,6 +19,7 @@ from .._errors import (
 )
 from .._log._log import Log
 from .._log._route import Call, Route, not_sent_error
+from .._memory import UNCHECKED_BYTES, check_read
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
 from .._runtime._tracing import tracing
@@ -113,6 +114,10 @@ class Attempt:
         self.methods: list[Method] = []
         self.steps_of: dict[str, OwnSteps] = {}
         self.step_bytes = 0
+        self.result_bytes = 0
+        """The sum of the results of its reads, encoded."""
+        self._checked_bytes = 0
+        """The part of that sum for which the memory was checked."""
         self.calls = 0
         """How many calls were made, and have not ended."""
         self._line: list[asyncio.Future[None] | None] = []
@@ -251,8 +256,14 @@ class Attempt:
         if error is not None:
             error = error_of(error) if type(error) is bytes else error
             raise revive(error, signature.raises) if call.is_query and not step_count else self.failed_step_error(error)
+        self.result_bytes += len(result)
         if len(result) > SHORT_ANSWER_BYTES:
             signature.check_answer(result)
+            self._checked_bytes += len(result)
+        elif self.result_bytes > self._checked_bytes + UNCHECKED_BYTES:
+            # The function may keep all its results, so many short ones count as a long one (rule B2).
+            check_read(self.result_bytes - self._checked_bytes)
+            self._checked_bytes = self.result_bytes
         try:
             return signature.read(result)
         except UnreadableValueError as unreadable:

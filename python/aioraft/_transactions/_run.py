@@ -31,6 +31,7 @@ from .._log._fences import Holding, claim_of
 from .._log._lines import Line, Turn
 from .._log._log import Log
 from .._log._route import Compound
+from .._memory import UNCHECKED_BYTES
 from .._runtime import runtime
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
@@ -57,6 +58,7 @@ from ..objects._tables._history import shortened
 from ._attempt import Attempt, Conflict, Wanted
 from ._direct import DirectCalls
 from ._marks import Marks, as_read, digest_fingerprint, marks_of_function
+from ._result_size import is_longer_than
 from ._transaction import Transaction
 
 _log: Final = logging.getLogger("aioraft.objects")
@@ -307,12 +309,13 @@ class Run:
 
     async def _propose(self, age: tuple[int, int], result: object) -> Decision:
         attempt, route, index = self._attempt, self._log.current(), self._attempt.index or 0
-        reads, key, kept = [*attempt.reads], None, None
+        reads, key, kept, shape = [*attempt.reads], None, None, b""
         if self._key is not None:
             key = RequestKey(self._key.digest, await route.key_lifetime(self._deadline))
-            kept, shape = _encode_result(
-                self.function, result, (self._log.config.max_entry_bytes - attempt.step_bytes) // 2
-            )
+            # A result made of long reads is not kept. Encoding it to find that out would take its size once more.
+            if attempt.result_bytes <= UNCHECKED_BYTES or not is_longer_than(result, UNCHECKED_BYTES):
+                room_bytes = (self._log.config.max_entry_bytes - attempt.step_bytes) // 2
+                kept, shape = _encode_result(self.function, result, room_bytes)
             reads.append(as_read(self._key.marks.stored, self._key.digest, shape))
         commit = Commit(next(self._log.numbers), index, reads, attempt.steps, age, self._favour_s(), key, kept)
         after = index or route.started_core().applied

@@ -5,15 +5,20 @@ import dataclasses
 import json
 import tracemalloc
 
+import msgspec
+import pydantic
 import pytest
 from aiohttp import test_utils, web
 
 import aioraft
 from aioraft import MemoryLimitError
+from aioraft._cli._server._app import _error_middleware
 from aioraft._cli._server._keys import key_routes
 from aioraft._cli._server._objects import object_routes
+from aioraft._cli._server._transaction import transaction_routes
 from aioraft._codec._values import encoder
 from aioraft._memory import _process, _system
+from aioraft._transactions._result_size import is_longer_than
 from aioraft.objects import Dict, List, Map, Queue, Set, watch_query
 from aioraft.objects._queues._running_job import _is_lack_of_room
 from aioraft.objects._tables import _listing
@@ -164,6 +169,68 @@ async def test_the_routes_send_long_results_in_pieces():
                 assert (response.content_length, await response.json() == ROWS) == (None, True)
             response, expected = await http.get("/keys?values=false"), json.dumps(sorted(KEYS))
             assert (response.content_length, await response.text()) == (len(expected), expected)
+
+
+async def test_the_results_of_a_transaction_over_http_count_together(leave_free):
+    read = {"object": "it", "call": "get", "with": {"key": "long"}}
+    write = {"object": "it", "call": "put", "with": {"key": "done", "value": "yes"}}
+    async with Deployment(None, it=Dict[str]) as cluster:
+        await cluster[1].put("long", value := "x" * 100_000)
+        app = web.Application(middlewares=[_error_middleware])
+        app.add_routes(transaction_routes(cluster.nodes[0], {"it": cluster[1]}))
+        async with test_utils.TestClient(test_utils.TestServer(app)) as http:
+            leave_free(20)
+            response = await http.post("/transaction", json={"then": [write, *[read] * 100]})
+            assert (response.status, await cluster[1].get("done")) == (507, None)
+            response = await http.post("/transaction", json={"then": [write, *[read] * 20]})
+            assert response.content_length is None, "it is sent in pieces"
+            assert await response.json() == {"succeeded": True, "results": [None, *[value] * 20]}
+
+
+async def test_the_short_results_of_a_transaction_count_together(leave_free):
+    async def read(t, rows, count):
+        return [await t.on(rows).get("short") for _ in range(count)]
+
+    async with Deployment(None, it=Dict[str]) as cluster, cluster.connect() as client:
+        await cluster[1].put("short", "x" * 15_000)
+        leave_free(4)
+        for calls in (cluster.nodes[0], client):
+            rows = Dict[str].on(calls, "it")
+            assert len(await calls.transact(read, rows, 10)) == 10
+            with pytest.raises(MemoryLimitError):
+                await calls.transact(read, rows, 100)
+
+
+async def test_a_key_makes_no_copy_of_a_long_result_and_keeps_a_short_one():
+    async def read(t, summary):
+        await t.on(rows).put("done", "yes")
+        return summary([await t.on(rows).get("long") for _ in range(40)])
+
+    async with Deployment(None, it=Dict[str]) as cluster:
+        node, rows = cluster.nodes[0], cluster[1]
+        await rows.put("long", "x" * (MIB // 4))
+        tracemalloc.start()
+        try:
+            assert len(await node.transact(read, list, key="all")) == 40
+            assert tracemalloc.get_traced_memory()[1] < 15 * MIB
+        finally:
+            tracemalloc.stop()
+        assert [await node.transact(read, len, key="count") for _ in range(2)] == [40, 40]
+
+
+@pytest.mark.parametrize(
+    "record",
+    [
+        dict,
+        dataclasses.make_dataclass("Report", ["pages"], slots=True),
+        msgspec.defstruct("Report", ["pages"]),
+        pydantic.create_model("Report", pages=(list, ...)),
+    ],
+)
+async def test_a_long_result_is_noticed_inside_of_records(record):
+    result = (record(pages=["x" * 400, b"x" * 400]),)
+    assert is_longer_than(result, 800)
+    assert not is_longer_than(result, 900)
 
 
 @pytest.mark.nightly

@@ -13,7 +13,19 @@ _PIECE_BYTES: Final = 256 << 10
 
 def json_in_pieces(result: Any, encode: Callable[[Any], bytes], *, comma: bytes, end: bytes = b"") -> web.Response:
     """Return a response with `encode(result) + end`. `comma` is what `encode` puts between two items."""
-    pieces = _pieces(result, encode, comma, end)
+    return _response(encode_in_pieces(result, encode, comma=comma, end=end))
+
+
+def encoded_json_in_pieces(encoded: bytes) -> web.Response:
+    """Return a response with a line of JSON. A server would copy a long body that it is given as a whole."""
+    if len(encoded) < _PIECE_BYTES:
+        return _response(iter([encoded + b"\n"]))
+    slices = (encoded[start : start + _PIECE_BYTES] for start in range(0, len(encoded), _PIECE_BYTES))
+    return _response(chain(slices, [b"\n"]))
+
+
+def _response(pieces: Iterator[bytes]) -> web.Response:
+    """A first piece that is short must be the only one."""
     first = next(pieces)
 
     async def stream() -> AsyncIterator[bytes]:
@@ -23,7 +35,7 @@ def json_in_pieces(result: Any, encode: Callable[[Any], bytes], *, comma: bytes,
     return web.Response(body=first if len(first) < _PIECE_BYTES else stream(), content_type="application/json")
 
 
-def _pieces(result: Any, encode: Callable[[Any], bytes], comma: bytes, end: bytes) -> Iterator[bytes]:
+def encode_in_pieces(result: Any, encode: Callable[[Any], bytes], *, comma: bytes, end: bytes = b"") -> Iterator[bytes]:
     if (kind := result.__class__) not in (dict, list):
         yield encode(result) + end
         return

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, Final, cast
 
 import msgspec
@@ -18,7 +18,7 @@ from aioraft.objects import Dict, Replicated
 from aioraft.objects._classes._signature import Signature
 
 from .._data._kinds import make_served
-from ._long_json import json_in_pieces
+from ._long_json import encode_in_pieces, json_in_pieces
 from ._openapi import INT_MAX, INT_MIN, duration_arguments, public_methods
 from ._requests import bool_parameter, check_parameter_names, int_parameter, read_body
 from ._settings import (
@@ -74,7 +74,7 @@ def _command_handler(
         if not isinstance(given, dict):
             raise web.HTTPBadRequest(text=f"the body must be a JSON object of arguments: {_arguments_hint(signature)}")
         arguments = read_arguments(signature, cast("dict[str, Any]", given))
-        return json_response(await call_method(call, arguments))
+        return json_in_pieces(await _result_of(call, arguments), _encode_result, comma=b",", end=b"\n")
 
     return handle
 
@@ -139,9 +139,9 @@ def read_arguments(signature: Signature, given: dict[str, Any]) -> dict[str, Any
     return arguments
 
 
-async def call_method(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any]) -> bytes:
-    """Return the result as JSON."""
-    return _encode_result(await _result_of(call, arguments))
+async def call_method(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any]) -> Iterator[bytes]:
+    """Return the result as pieces of JSON, which are encoded as they are taken."""
+    return encode_in_pieces(await _result_of(call, arguments), _encode_result, comma=b",")
 
 
 async def _result_of(call: Callable[..., Awaitable[Any]], arguments: dict[str, Any], **options: bool) -> Any:
@@ -159,10 +159,6 @@ def _with_names(result: Any) -> Any:
 
 def refusal_of(error: TypeError, arguments: dict[str, Any]) -> web.HTTPError:
     return (web.HTTPConflict if _is_too_large(arguments) else web.HTTPBadRequest)(text=str(error))
-
-
-def json_response(encoded: bytes) -> web.Response:
-    return web.Response(body=encoded + b"\n", content_type="application/json")
 
 
 def _is_too_large(arguments: dict[str, Any]) -> bool:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, Any
 
 import msgspec
 from aiohttp import web
 
 import aioraft
+from aioraft._memory import UNCHECKED_BYTES, check_read
 from aioraft.objects import Replicated
 
-from ._objects import call_method, json_response, read_arguments, read_json, refusal_of
+from ._long_json import encoded_json_in_pieces
+from ._objects import call_method, read_arguments, read_json, refusal_of
 from ._openapi import CALLS_MAX, RELATIONS, public_methods
 
 _FEW = msgspec.Meta(max_length=CALLS_MAX)
@@ -49,7 +51,7 @@ def transaction_routes(node: aioraft.Node[Any], objects: Mapping[str, Replicated
             _check(call, objects)
         key = asked.key if isinstance(asked.key, str) else None
         try:
-            return json_response(
+            return encoded_json_in_pieces(
                 await node.transact(_run, asked, objects, key=key, fingerprint=asked.fingerprint or None)
             )
         except aioraft.NotCommittedError as error:
@@ -77,13 +79,43 @@ def _check(call: _Call, objects: Mapping[str, Replicated]) -> None:
         raise refusal_of(error, call.arguments) from None
 
 
+class _Text:
+    """JSON that is collected in pieces. It raises `MemoryLimitError` once their sum could not be joined (rule B2)."""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces: list[bytes] = []
+        self._size_bytes = 0
+        self.extend(pieces)
+
+    def extend(self, pieces: Iterable[bytes]) -> None:
+        for piece in pieces:
+            self._pieces.append(piece)
+            self._size_bytes += len(piece)
+            if self._size_bytes > UNCHECKED_BYTES:
+                check_read(self._size_bytes, is_long=True)
+
+    def join(self) -> bytes:
+        """Call this right after `extend`: during an `await`, other requests may take the memory."""
+        return b"".join(self._pieces)
+
+
 async def _run(t: aioraft.Transaction, asked: _Request, objects: Mapping[str, Replicated]) -> bytes:
-    async def result_of(call: _Call) -> bytes:
+    """Return the answer. It is complete before the commit, so nothing is written if it does not fit into memory."""
+
+    async def result_of(call: _Call) -> Iterator[bytes]:
         return await call_method(getattr(t.on(objects[call.target]), call.call), call.arguments)
 
-    holds = [_holds(msgspec.json.decode(await result_of(it)), it) for it in asked.comparisons]
-    results = [msgspec.Raw(await result_of(call)) for call in (asked.then if all(holds) else asked.otherwise)]
-    return msgspec.json.encode({"succeeded": all(holds), "results": results})
+    has_succeeded = True
+    for comparison in asked.comparisons:
+        result = _Text(await result_of(comparison)).join()
+        has_succeeded &= _holds(msgspec.json.decode(result), comparison)
+    answer = _Text([b'{"succeeded":', msgspec.json.encode(has_succeeded), b',"results":['])
+    for position, call in enumerate(asked.then if has_succeeded else asked.otherwise):
+        if position:
+            answer.extend([b","])
+        answer.extend(await result_of(call))
+    answer.extend([b"]}"])
+    return answer.join()
 
 
 def _holds(result: Any, comparison: _Comparison) -> bool:
