@@ -8,7 +8,7 @@ async def put(request: web.Request) -> web.Response:
 node = aioraft.Node(id=1, ...)
 app = web.Application()
 app.add_routes([web.put("/", put)])
-app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="loopback"))  # the dashboard, /raft/readyz, ...
+app.add_subapp("/raft", aioraft.aiohttp.admin(node, dashboard_port=9400))  # /raft/readyz, and the dashboard
 aioraft.aiohttp.setup(app, node)  # starts and closes the node with the application
 ```
 
@@ -143,6 +143,7 @@ def admin(
     origins: Iterable[str] = (),
     shows_values: bool = False,
     open_to: Literal["loopback", "anywhere"] | None = None,
+    dashboard_port: int | None = None,
 ) -> web.Application:
     """Return an application with the dashboard of `node`, for `app.add_subapp`.
 
@@ -158,9 +159,14 @@ def admin(
     | `/leader`, `/members`, `/snapshot`, `/retry` | POST, with `token` as bearer token; disabled if `token` is None |
     | `/rows` | likewise, and only with `shows_values`: keys, values, and the errors of failed jobs |
 
-    On a public port, pass `open_to="loopback"`: requests from other machines or through a proxy then need `token`,
-    except for `/healthz` and `/readyz`. With `"anywhere"`, every visitor reads the names of locks, groups and objects.
-    That is also so by default, with one warning in the log when a visitor may be a stranger.
+    On a public port, pass `dashboard_port=9400`. The mounted application then answers only `/healthz` and `/readyz`,
+    and requests with `token`. All paths are at http://127.0.0.1:9400/ while the server runs. The workers of a machine
+    share that port. While another program has it, the service runs without it, and logs a warning.
+
+    Without `dashboard_port`, `open_to` says who reads the names of locks, groups and objects. `"loopback"` admits the
+    requests that seem to come from this machine. That includes all visitors behind a local proxy that sends no
+    X-Forwarded-For, such as nginx by default. `"anywhere"` admits every visitor. That is also the default, with one
+    warning in the log when a visitor may be a stranger.
 
     The dashboard also reads the events of the other members. It finds a member's dashboard at the URL under the key
     `admin` in that member's metadata. Without that key, it appends its own path to the URL under the key `http`, as in
@@ -168,7 +174,7 @@ def admin(
     "https://raft.example.org", can read the answers. `node` may be a client or one of `aioraft.sync`, and need not be
     started yet. Raises `ConfigError`.
     """
-    endpoints = Admin(node, token, origins, shows_values, open_to)
+    endpoints = Admin(node, token, origins, shows_values, open_to, dashboard_port)
     app = web.Application()
 
     async def answer(request: web.Request) -> web.StreamResponse:
@@ -192,7 +198,10 @@ def admin(
 
     async def watch(_: web.Application) -> AsyncIterator[None]:
         Recorder.of(node)
-        yield
+        async with contextlib.AsyncExitStack() as stack:
+            if endpoints.own_port is not None:
+                await stack.enter_async_context(endpoints.own_port.serving())
+            yield
 
     async def end(_: web.Application) -> None:
         endpoints.end()

@@ -3,7 +3,7 @@
 ```python
 node = aioraft.Node(id=1, ...)
 app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
-app.mount("/raft", aioraft.asgi.admin(node, open_to="loopback"))  # the dashboard, /raft/readyz, ...
+app.mount("/raft", aioraft.asgi.admin(node, dashboard_port=9400))  # /raft/readyz, and the dashboard
 ```
 
 `examples/fastapi_flags.py` is a complete service.
@@ -16,13 +16,15 @@ import contextlib
 import copy
 import sys
 import urllib.parse
+import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, MutableMapping
-from typing import Any, Literal, TypeAlias, TypeVar, cast
+from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from ._cluster._calls import Calls
 from ._config import Duration, as_seconds, warn_if_milliseconds
 from ._runtime._reaching import SyncCalls, post_to
 from ._web._admin import Admin
+from ._web._dashboard_port import DashboardPort
 from ._web._messages import SLOW_READER_S, Answer, Request
 from ._web._recorder import Recorder
 from ._web._refusals import refusal_for
@@ -38,6 +40,10 @@ Message: TypeAlias = MutableMapping[str, Any]
 Receive: TypeAlias = Callable[[], Awaitable[Message]]
 Send: TypeAlias = Callable[[Message], Awaitable[None]]
 Application: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
+
+_dashboard_ports: Final = weakref.WeakValueDictionary[tuple[int, int], DashboardPort]()
+"""By the node's `id()` and the port, for `lifespan`: a mounted application gets no lifespan events of its own. If a
+factory makes the application several times, the newest one counts."""
 
 
 def lifespan(
@@ -78,6 +84,9 @@ def lifespan(
                 state = None if own is None else await stack.enter_async_context(own(app))
             if answers_errors:
                 _answer_errors(app, set())  # after `own`, which may mount applications
+            for own_port in list(_dashboard_ports.values()):
+                if own_port.node is node:
+                    await stack.enter_async_context(own_port.serving())
             handlers.callback(handle_signals_first(node, as_seconds(linger)))
             await stack.enter_async_context(running_tasks(node, background))
             yield state
@@ -92,12 +101,16 @@ def admin(
     origins: Iterable[str] = (),
     shows_values: bool = False,
     open_to: Literal["loopback", "anywhere"] | None = None,
+    dashboard_port: int | None = None,
 ) -> Application:
     """Return an ASGI application with the dashboard of `node`, for `app.mount`.
 
-    See `aioraft.aiohttp.admin` for its paths and arguments.
+    See `aioraft.aiohttp.admin` for its paths and arguments. `dashboard_port` listens only while the `lifespan` of the
+    same `node` runs.
     """
-    endpoints = Admin(node, token, origins, shows_values, open_to)
+    endpoints = Admin(node, token, origins, shows_values, open_to, dashboard_port)
+    if endpoints.own_port is not None:
+        _dashboard_ports[id(node), endpoints.own_port.port] = endpoints.own_port
 
     async def app(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "websocket":

@@ -26,6 +26,7 @@ from .._runtime._other_loops import on_loop
 from .._runtime._reaching import SyncCalls, post_to, unwrapped
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._contents import answer_objects
+from ._dashboard_port import DashboardPort
 from ._files import FILES, answer_file, answer_page
 from ._lists import answer_groups, answer_locks, answer_metrics
 from ._messages import Answer, Request, json_answer, text_answer
@@ -43,6 +44,9 @@ _RELAY_S: Final = 2.0
 _START_S: Final = 2.0
 """How long a request waits for a blocking client or worker, which it starts as any other call does."""
 
+_NOT_LOCAL: Final = "open this at 127.0.0.1 on its own machine, as through `ssh -L`, or send the token"
+_ONLY_PROBES: Final = "only healthz and readyz are here: open the dashboard_port on its own machine, or send the token"
+
 
 class Admin:
     """Answers requests about one node. It never raises: whatever the node's state is, there is an answer."""
@@ -54,6 +58,7 @@ class Admin:
         origins: Iterable[str],
         shows_values: bool = False,
         open_to: str | None = None,
+        dashboard_port: int | None = None,
     ) -> None:
         """`token` enables commands, and pages from `origins` may read the answers. Raises `ConfigError`."""
         if not isinstance(node, Calls | SyncCalls):
@@ -66,6 +71,12 @@ class Admin:
             raise ConfigError("shows_values=True needs a token=: without one, every visitor could read the data")
         if open_to not in (None, "loopback", "anywhere"):
             raise ConfigError(f"open_to = {safe_repr(open_to)}: it must be 'loopback' or 'anywhere'")
+        self.own_port: DashboardPort | None = None
+        if dashboard_port is not None:
+            if open_to is not None:
+                raise ConfigError("with dashboard_port=, only this machine reaches the dashboard: leave out open_to=")
+            self.own_port = DashboardPort(node, dashboard_port, self._answer_on_own_port)
+            open_to = "loopback"
         self._shows_values, self._open_to = shows_values, open_to
         self._origins = frozenset(_check_origin(one) for one in origins)
         if isinstance(worker := self._calls, Worker):
@@ -80,17 +91,27 @@ class Admin:
         return self._calls._node_or_self()
 
     async def answer(self, request: Request) -> Answer:
-        """Call this in the web server's loop."""
+        """Answer a request to the place where this is mounted. Call this in the web server's loop."""
+        if self.own_port is None:
+            return await self._answer_visitor(request, is_trusted=is_local(request), refusal=_NOT_LOCAL)
+        # Nothing in a request proves that no proxy has sent it.
+        return await self._answer_visitor(request, is_trusted=False, refusal=_ONLY_PROBES)
+
+    async def _answer_on_own_port(self, request: Request) -> Answer:
+        """A page of another site can reach this port too, through a host name that resolves to 127.0.0.1."""
+        return await self._answer_visitor(request, is_trusted=is_local(request), refusal=_NOT_LOCAL)
+
+    async def _answer_visitor(self, request: Request, *, is_trusted: bool, refusal: str) -> Answer:
         is_probe = request.path in ("healthz", "readyz")
-        is_known = is_local(request) or (self._token is not None and has_token(request.headers, self._token))
+        is_known = is_trusted or (self._token is not None and has_token(request.headers, self._token))
         is_barred = self._open_to == "loopback" and not is_known
         if is_barred and not is_probe:
-            return text_answer(403, "open this at 127.0.0.1 on its own machine, as through `ssh -L`, or send the token")
+            return text_answer(403, refusal)
         if self._open_to is None and not (is_known or is_probe) and may_be_stranger(request):
             self._open_to = "anywhere"
             _log.warning(
                 "the dashboard was reached through a proxy or from a public address, and shows every visitor the names "
-                'of locks, groups and objects: block its path there, or mount it as admin(node, open_to="loopback"). '
+                "of locks, groups and objects: block its path there, or mount it as admin(node, dashboard_port=9400). "
                 'If it is protected already, pass open_to="anywhere"'
             )
         if isinstance(self._given, SyncCalls):
