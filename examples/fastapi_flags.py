@@ -5,7 +5,7 @@ uvicorn --app-dir examples fastapi_flags:app --workers 4    # or several
 curl -X PUT 'localhost:8000/flags/new-checkout?on=true'
 curl localhost:8000/flags/new-checkout
 
-For three machines, set the variables in docs/guide/production.md. The dashboard is at http://127.0.0.1:8000/raft/.
+For three machines, set the variables in docs/guide/production.md. The dashboard is at http://127.0.0.1:9400/.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ flags = Dict[bool]()
 node = aioraft.Node.from_env(objects={"flags": flags})
 
 app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
-app.mount("/raft", aioraft.asgi.admin(node, open_to="loopback"))
+app.mount("/raft", aioraft.asgi.admin(node, dashboard_port=9400))
 
 
 @app.get("/flags/{name}")

@@ -16,7 +16,7 @@ node = aioraft.Node(
     members=members,
     data_dir=f"data/shop-{number}",
     objects={"prices": prices},
-    metadata={"http": f"http://127.0.0.1:{8080 + number}"},  # where the dashboard finds this node
+    metadata={"http": f"http://127.0.0.1:{9400 + number}"},  # where the dashboard finds this node
 )
 
 
@@ -31,6 +31,6 @@ async def get(request: web.Request) -> web.Response:
 
 app = web.Application()
 app.add_routes([web.put("/prices/{item}", put), web.get("/prices", get)])
-app.add_subapp("/raft", aioraft.aiohttp.admin(node, open_to="loopback"))  # the dashboard
+app.add_subapp("/raft", aioraft.aiohttp.admin(node, dashboard_port=9400 + number))  # probes, and the dashboard
 aioraft.aiohttp.setup(app, node)  # the node starts and closes with the service
 web.run_app(app, host="127.0.0.1", port=8080 + number)

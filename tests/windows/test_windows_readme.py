@@ -55,15 +55,17 @@ def test_another_process_takes_over_the_job(is_killed: bool) -> None:
 
 
 def test_the_shop_survives_its_leader_and_ends_at_ctrl_c() -> None:
-    with reserved_addresses(3) as web:
+    with reserved_addresses(3) as web, reserved_addresses(3) as dashboards:
         ports = {number: int(address.rpartition(":")[2]) for number, address in web.items()}
         assert "8080 + number" in SHOP
-        with three_consoles(f"PORTS = {ports}\n" + SHOP.replace("8080 + number", "PORTS[number]")) as consoles:
+        own_ports = {number: int(address.rpartition(":")[2]) for number, address in dashboards.items()}
+        program = SHOP.replace("8080 + number", "PORTS[number]").replace("9400 + number", "OWN_PORTS[number]")
+        with three_consoles(f"PORTS = {ports}\nOWN_PORTS = {own_ports}\n{program}") as consoles:
             for one in consoles:
                 one.wait_for("Running on")
             fetch(f"{web[1]}/prices/bolt", "PUT", b"0.25")
-            assert '<table id="nodes">' in fetch(f"{web[1]}/raft/")
-            leader = json.loads(fetch(f"{web[1]}/raft/status"))["leader"]
+            assert '<table id="nodes">' in fetch(f"{dashboards[1]}/")
+            leader = json.loads(fetch(f"{dashboards[1]}/status"))["leader"]
             consoles.pop(leader - 1).kill()
             first, second = (address for number, address in web.items() if number != leader)
             fetch(f"{first}/prices/nut", "PUT", b"0.5")

@@ -63,12 +63,15 @@ def test_its_figures_are_those_that_were_measured() -> None:
 @pytest.mark.asyncio
 @pytest.mark.skipif(shutil.which("curl") is None, reason="the README asks its service with curl")
 async def test_the_shop_example_serves_a_price_and_the_dashboard(tmp_path: pathlib.Path) -> None:
-    with reserved_addresses(3) as web:
+    with reserved_addresses(3) as web, reserved_addresses(3) as dashboards:
         ports = {number: int(address.rpartition(":")[2]) for number, address in web.items()}
         program = SHOP.replace("port=8080 + number", f"port={ports}[number]")
         assert program != SHOP
+        own_ports = {number: int(address.rpartition(":")[2]) for number, address in dashboards.items()}
+        program = program.replace("port=9400 + number", f"port={own_ports}[number]")
 
         def here(text: str) -> str:
+            text = re.sub(r"127\.0\.0\.1:940(\d)\b", lambda found: dashboards[int(found[1])], text)
             return re.sub(r"127\.0\.0\.1:808(\d)", lambda found: web[int(found[1])], text)
 
         async with running("examples/README.md", program, "examples/shop.py", tmp_path) as processes:

@@ -37,7 +37,7 @@ async def test_the_commands() -> None:
         url, *_ = [await stack.enter_async_context(served_by_aiohttp(node, token=TOKEN)) for node in nodes]
         await nodes[0].ready()
         for command in commands("docs/reference/web.md#the-admin-application"):
-            here = command.replace("http://127.0.0.1:8081/raft/", url).replace("127.0.0.1:7404", fourth)
+            here = command.replace("http://127.0.0.1:9400/", url).replace("127.0.0.1:7404", fourth)
             process = await asyncio.create_subprocess_shell(
                 here.replace("curl", "curl --silent --show-error --fail-with-body", 1),
                 env=os.environ | {"TOKEN": TOKEN},

@@ -49,8 +49,8 @@ GUNICORN = "gunicorn app:app -b 127.0.0.1:{port}"
 
 
 class Server:
-    def __init__(self, process: subprocess.Popen[bytes], address: str, log: pathlib.Path) -> None:
-        self.process, self.address, self.log = process, address, log
+    def __init__(self, process: subprocess.Popen[bytes], address: str, dashboard: str, log: pathlib.Path) -> None:
+        self.process, self.address, self.dashboard, self.log = process, address, dashboard, log
 
     def hosts(self) -> list[int]:
         """Return the processes that have run the node."""
@@ -77,10 +77,10 @@ class Server:
 @contextlib.contextmanager
 def serving(folder: pathlib.Path, code: str, command: str, **variables: str) -> Iterator[Server]:
     folder.mkdir(exist_ok=True)
-    (folder / "app.py").write_text(code + LOGGING)
     log = folder / "log"
-    with reserved_addresses(1) as addresses, log.open("wb") as output:
-        port = addresses[1].rpartition(":")[2]
+    with reserved_addresses(2) as addresses, log.open("wb") as output:
+        port, dashboard_port = (address.rpartition(":")[2] for address in addresses.values())
+        (folder / "app.py").write_text(code.replace("port=9400", f"port={dashboard_port}") + LOGGING)
         process = subprocess.Popen(
             [sys.executable, "-m", *command.format(port=port).split()],
             cwd=folder,
@@ -91,7 +91,7 @@ def serving(folder: pathlib.Path, code: str, command: str, **variables: str) -> 
             start_new_session=True,
         )
         try:
-            yield Server(process, addresses[1], log)
+            yield Server(process, addresses[1], addresses[2], log)
             process.terminate()
             process.wait(DEADLINE_S)
         finally:
@@ -127,7 +127,9 @@ async def test_flags_in_one_process(tmp_path: pathlib.Path) -> None:
     with serving(tmp_path, FLAGS, UVICORN) as server:
         await server.call("PUT", "/flags/new?on=true")
         assert await server.call("GET", "/flags/new") == "true"
-        assert "<title>aioraft</title>" in await server.call("GET", "/raft/")
+        assert await server.call("GET", "/raft/healthz") == "alive\n"
+        async with request("GET", f"http://{server.dashboard}/") as response:
+            assert "<title>aioraft</title>" in await response.text()
 
 
 @pytest.mark.nightly

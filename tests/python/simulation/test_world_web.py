@@ -194,7 +194,7 @@ def test_the_tutorials_service_runs_with_its_dashboard_and_a_stand_in(service):
         sold = await node.objects["sold"].items()
         assert mails == {f"ann, seat {it} is yours" for it in sold}
         assert (await world.client.get("/seats")).json() == sold
-        assert (await world.client.get("/raft/status")).json()["leader"]
+        assert (await world.client.get("/raft/readyz")).text == "ready\n"
 
     world = World(1, app=app)
     assert len({world.run(seconds=5, visitor=visitor, check=check).digest for _ in range(2)}) == 1
