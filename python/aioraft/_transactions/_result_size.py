@@ -38,7 +38,8 @@ def _parts_of(value: Any) -> list[Collection[object]]:
     if isinstance(value, list | tuple | set | frozenset):
         return [cast("Collection[object]", value)]
     if hasattr(kind, "__pydantic_fields_set__"):
-        return [vars(value).values()]
+        fields = cast("dict[str, object]", value.__dict__)
+        return [fields.values()]
     if dataclasses.is_dataclass(kind):
         names = [field.name for field in dataclasses.fields(kind)]
     elif hasattr(kind, "__attrs_attrs__"):
