@@ -24,8 +24,9 @@ from .._settings import (
     parse_environment,
     split_list,
     variable_name,
+    warn_if_unprocessed,
 )
-from .._start import founder_count
+from .._start import founder_count, is_among_founders
 from ._socket import socket_path
 
 CONNECT: Final = "AIORAFT_CONNECT"
@@ -71,6 +72,16 @@ class Environment:
     def data_dir(self) -> str | None:
         return None if self.node is None else str(self.node["data_dir"])
 
+    @property
+    def names_founder(self) -> bool:
+        """Whether the settings list this node among those without which the cluster does not form."""
+        node = self.node
+        if node is None or not self.has_peers:
+            return False
+        if "seeds" not in node:  # it is one of the `members`
+            return True
+        return is_among_founders(node["name"], node["seeds"], node["bootstrap_expect"], node.get("advertise"))
+
 
 def member_of(settings: Mapping[str, Any]) -> str:
     """Return which member the arguments of a `Node` describe, for messages."""
@@ -89,7 +100,9 @@ def read_environment(defaults: Defaults) -> Environment:
     of_variables = node_arguments(given.get("node", {}))
     node = _applicable(defaults, of_variables) | of_variables
     has_peers = ("members" in node or "seeds" in node) and not is_apart
-    if not is_apart:
+    if is_apart:
+        warn_if_unprocessed(CONNECT, variables[CONNECT])
+    else:
         _check_identity(node, variables, has_peers=has_peers)
     if not has_peers:
         address = node.get("advertise") or node.get("listen", "127.0.0.1:0")
