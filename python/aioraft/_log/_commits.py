@@ -47,7 +47,7 @@ class Commits(AsyncIterator["Entry"]):
         """Whether the position has yet to be checked. This copy may lag, or the position is from another log."""
         self._commit_index: asyncio.Future[int] | None = None
         if self._is_ahead and asyncio._get_running_loop() is not None:
-            self._ask_for_commit_index()  # now, because a new cluster may soon pass the position
+            _ = self._ask_for_commit_index()  # now, because a new cluster may soon pass the position
 
     @property
     def position(self) -> int:

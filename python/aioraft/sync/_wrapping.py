@@ -152,7 +152,7 @@ class Runner:
     def _try_again(self) -> None:
         if not self.is_open and not self.thread.is_over:
             self._unreachable_until = math.inf
-            self._attempt()
+            _ = self._attempt()
 
     async def _connect(self) -> None:
         try:

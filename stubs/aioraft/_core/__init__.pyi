@@ -422,6 +422,16 @@ class Core:
         Return the peers whose event loop hangs. Never waits.
         """
     @property
+    def is_refused(self, /) -> bool:
+        """
+        For nodes: whether a peer refuses this node as a copy, or as a former member.
+        """
+    @property
+    def leader_absence(self, /) -> tuple[float, bool] | None:
+        """
+        For how many seconds no leader has been known, and whether that is so since the start. None while one is known.
+        """
+    @property
     def leadership(self, /) -> tuple[int, int, int | None, int | None]:
         """
         The last known leadership: (version, term, leader, leading term). The version counts the changes. The leading
@@ -448,6 +458,10 @@ class Core:
         """
         Return counters, latencies and queue lengths since the start, in the shape of `aioraft.Metrics`. A histogram is
         (bounds, counts, sum) in seconds, a snapshot in transfer (index, transferred bytes, total bytes). Never waits.
+        """
+    def note_seen(self, /, index: SupportsIndex) -> None:
+        """
+        For clients: no later query is answered from a state before `index`, which this process has read directly.
         """
     @property
     def obstacle(self, /) -> str | None:
@@ -533,7 +547,7 @@ class Core:
     def roam(self, /, lineage: "int", peers: "list[str]", question: "bytes") -> None:
         """
         For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
-        this `lineage`, and answers `question` with True.
+        this `lineage`, and answers `question` with True. With a `lineage` of 0, use no other member any more.
         """
     def set_alarm(self, /, at: "int | None") -> None:
         """

@@ -10,6 +10,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
+from aioraft._cluster._notice import Notice
 from aioraft._cluster._workers import _admission
 from aioraft._cluster._workers._admission import Admission
 from aioraft._runtime import runtime
@@ -58,6 +59,7 @@ async def live(tmp_path):
             await asyncio.gather(*(it.start() for it in workers))
             await live.first.objects["orders"].put("one", 1, timeout=DEADLINE_S)
             await until(lambda: live.has_record(3), "member 3 is admitted")
+            await until(lambda: getattr(Notice.read(tmp_path / "3"), "lineage", 0), "its workers know the cluster")
             await workers[2].aclose()
             yield live
         finally:
@@ -97,10 +99,11 @@ async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, n
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_a_script_on_a_cloned_machine_leaves_the_live_cluster_alone(live, load_for_ever, monkeypatch):
+async def test_a_script_on_a_cloned_machine_leaves_the_live_cluster_alone(live, load_for_ever, monkeypatch, caplog):
     monkeypatch.setattr(_admission, "hardware_addresses", lambda: frozenset({"02:00:00:00:00:99"}))
     load_for_ever()
     assert await live.survives(live.worker(3))
+    assert "uses no other member" in caplog.text
 
 
 @pytest.mark.slow

@@ -206,6 +206,10 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_all_nodes_report_a_replica_whose_state_differs",
         "test_a_difference_is_no_longer_reported_once_the_replicas_are_equal_again",
     ),
+    "`apply` raises for an entry on some nodes only": (
+        "test_a_command_that_only_one_build_applies_is_reported_also_if_none_follows",
+        "test_it_is_found_after_clean_restarts_and_shown_until_a_repair",
+    ),
     "a command of a ready-made object raises an exception that it should not": (
         "test_each_node_logs_an_unexpected_exception_of_our_command_once",
     ),

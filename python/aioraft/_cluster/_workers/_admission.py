@@ -26,13 +26,14 @@ class Admission:
         data_dir = os.path.realpath(settings["data_dir"])
         self._path = pathlib.Path(data_dir, FOLDER, "admitted")
         self._hardware = hardware_addresses()
-        own_entry = settings.get("members", {}).get(settings.get("id"))
+        members: Any = settings.get("members")
+        own_entry: Any = members.get(settings.get("id")) if hasattr(members, "get") else None
         self._place = {
             # A copy that is moved to the original's path has another inode.
             "directory": [data_dir, _inode_of(data_dir)],
             "host": runtime.host(),
             "member": member_of(settings),
-            "addresses": [settings.get("listen"), settings.get("advertise"), own_entry],
+            "addresses": [str(it) for it in (settings.get("listen"), settings.get("advertise"), own_entry)],
         }
         self._is_recorded = False
 

@@ -7,6 +7,7 @@ them only while the node's `Admission` is valid.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -22,6 +23,8 @@ from ._declaration import Build
 _REFRESH_S: Final = 1.0
 _POLL_S: Final = 0.05
 
+_log: Final = logging.getLogger("aioraft.node")
+
 
 class AwayError(ReadTimeoutError):
     """The worker is served, but not by its own node."""
@@ -36,7 +39,7 @@ class Roaming:
         self._terms: tuple[int, list[str], bytes] | None = None
         self._node_run = ""
         """Tells one run of the node from the next. A worker that nothing serves turns to a new one at once."""
-        self._was_admitted = False
+        self._was_admitted = self._has_warned = False
         self._is_new = True
         """True for a second. A member that was removed while it was down learns that now, and deletes its record."""
         self.refresh()
@@ -58,6 +61,13 @@ class Roaming:
         if self._admission.is_valid():
             self._was_admitted = True
             return notice.lineage, [] if self._is_new else notice.peers
+        if notice.peers and not (self._is_new or self._has_warned) and self._session.started_core().obstacle:
+            self._has_warned = True
+            _log.warning(
+                "this worker waits for its own node, and uses no other member: none has admitted that node from this "
+                "directory (%s), machine and address",
+                self._data_dir,
+            )
         return 0 if self._was_admitted else notice.lineage, []
 
     def _repeat(self) -> None:
