@@ -38,7 +38,7 @@ impl<C: Connection> Client<C> {
             for answer in read_answers(body) {
                 let answer = answer.map_err(|error| error.to_string())?;
                 match was_on_trial {
-                    true => judge_trial(answer, host)?,
+                    true => judge_trial(answer, host, self.roamer.member())?,
                     false => self.handle_answer(answer, host)?,
                 }
             }

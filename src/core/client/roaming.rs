@@ -10,20 +10,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message as _;
+
 use super::link::{Connection, Host, Link, Links, ReachedNode};
 use super::session::Client;
 use crate::engine::command::CommandKind;
-use crate::engine::epoch;
+use crate::engine::{epoch, NodeId};
 use crate::ids::FIRST_GROUP;
+use crate::messages::admin::Status;
 use crate::messages::client::{ClientRead, ClientRequest, Reply};
 use crate::messages::Address;
 use crate::port::Roaming;
 
 /// The call numbers of a trial, and of the barrier of rule W2. The application's calls have lower ones.
 const TRIAL: u64 = 1 << 61;
-pub(super) const CATCH_UP: u64 = TRIAL + 1;
+const TRIAL_MEMBERS: u64 = TRIAL + 1;
+pub(super) const CATCH_UP: u64 = TRIAL + 2;
 
-const NOT_ADMITTED: &str = "the cluster does not admit this worker's node, so the worker uses no other member";
+pub(super) const NOT_ADMITTED: &str =
+    "this machine's node was removed, or the cluster refuses it as a copy, so its workers use no other member";
 
 /// The encoded result `true`.
 const YES: &[u8] = b"\0\xc3";
@@ -52,8 +57,13 @@ impl Roamer {
     }
 
     /// Whether the worker may use no other member any more, not even for a group of which its node has no copy.
-    fn is_confined(&self) -> bool {
+    pub fn is_confined(&self) -> bool {
         self.terms.as_ref().is_some_and(|terms| terms.lineage == 0)
+    }
+
+    /// The worker's own node, or 0.
+    pub fn member(&self) -> NodeId {
+        self.terms.as_ref().map_or(0, |terms| terms.member)
     }
 
     pub fn roams(&self) -> bool {
@@ -172,6 +182,9 @@ impl<C: Connection> Client<C> {
         let timeout_ms = u64::try_from(self.settings.silence_timeout.as_millis()).unwrap_or(u64::MAX);
         link.host.is_on_trial = true;
         link.put(&ClientRequest::Attach { group: FIRST_GROUP, seen: 0 });
+        if terms.member != 0 && !link.host.address.is_local() {
+            link.put(&ClientRequest::Ask { call: TRIAL_MEMBERS, timeout_ms, ask: ClientRead::Status });
+        }
         link.put(&ClientRequest::Ask { call: TRIAL, timeout_ms, ask });
     }
 
@@ -190,12 +203,17 @@ pub(super) fn says_no_copy(reason: &str) -> bool {
     ["has no copy", "has moved", "has stopped, because"].iter().any(|words| reason.contains(words))
 }
 
-/// Handles an answer of a node on trial.
+/// Handles an answer of a node on trial. `member` is the worker's own node.
 ///
 /// # Errors
 /// Why the node has failed it.
-pub(super) fn judge_trial(answer: Reply<'_>, host: &mut Host) -> Result<(), String> {
+pub(super) fn judge_trial(answer: Reply<'_>, host: &mut Host, member: NodeId) -> Result<(), String> {
     match answer {
+        // Rule W4: a node that was removed while it was down, and cannot start, never learns of that.
+        Reply::Answered { call: TRIAL_MEMBERS, answer, .. } => {
+            let is_listed = Status::decode(answer).is_ok_and(|status| status.peers.iter().any(|it| it.id == member));
+            is_listed.then_some(()).ok_or_else(|| format!("this worker's node, {member}, is not among its members"))
+        }
         Reply::Answered { call: TRIAL, answer, .. } if answer == YES || host.address.is_local() => {
             host.is_on_trial = false;
             Ok(())

@@ -10,7 +10,7 @@ use super::in_flight::InFlight;
 use super::link::{Connection, DialError, Link, LinkEvent, LinkId, Links, ReachedNode};
 use super::proposals::{PendingProposal, Proposals};
 use super::rest::Rest;
-use super::roaming::Roamer;
+use super::roaming::{Roamer, NOT_ADMITTED};
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::NodeId;
@@ -336,6 +336,7 @@ impl<C: Connection> Client<C> {
                 format!("node {} knows no leader: is a majority of the voters running?", link.host.id)
             }
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
+            _ if self.roamer.is_confined() => NOT_ADMITTED.to_owned(),
             (_, Some(error)) => format!("no node was reached: {error}"),
             (Some(link), None) => no_session(link),
             (None, None) => "no node has been reached yet".to_owned(),

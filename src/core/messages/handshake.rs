@@ -178,9 +178,10 @@ impl RefusalCode {
     ];
 
     /// Whether the refused node's data directory is a copy or outdated, or its member was removed. Other refusals are
-    /// about settings, certificates or load, or come from a peer whose log is behind.
+    /// about settings, certificates or load, or come from a peer whose log is behind. [`Self::Identity`] does not count:
+    /// a peer whose own disk was wiped sends it to every member.
     pub fn denies_membership(self) -> bool {
-        matches!(self, Self::Identity | Self::Boot | Self::Forgotten | Self::Removed | Self::Incarnation)
+        matches!(self, Self::Boot | Self::Forgotten | Self::Removed | Self::Incarnation)
     }
 
     fn number(self) -> u16 {

@@ -14,6 +14,8 @@ use crate::messages::MemoryReport;
 pub struct Roaming {
     /// The [`Status::lineage`] of its own node; 0 if the worker may no longer use any other member (rule W4).
     pub lineage: u128,
+    /// The id of that node; 0 if it is unknown. A member that does not list it as a peer is not used.
+    pub member: NodeId,
     /// The addresses of that node's peers.
     pub peers: Vec<String>,
     /// A query that a member's application must answer with `true`.

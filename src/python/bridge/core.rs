@@ -518,12 +518,12 @@ impl Core {
     }
 
     /// For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
-    /// this `lineage`, and answers `question` with True. With a `lineage` of 0, use no other member any more.
-    #[pyo3(signature = (lineage: "int", peers: "list[str]", question: "bytes"))]
-    fn roam(&self, lineage: u128, peers: Vec<String>, question: Vec<u8>) -> PyResult<()> {
+    /// this `lineage`, knows `member`, and answers `question` with True. With a `lineage` of 0, use none any more.
+    #[pyo3(signature = (lineage: "int", peers: "list[str]", member: "int", question: "bytes"))]
+    fn roam(&self, lineage: u128, peers: Vec<String>, member: u64, question: Vec<u8>) -> PyResult<()> {
         self.check_owner()?;
         if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Roam(Arc::new(Roaming { lineage, peers, question })));
+            port.inbox.request(Request::Roam(Arc::new(Roaming { lineage, member, peers, question })));
         }
         Ok(())
     }

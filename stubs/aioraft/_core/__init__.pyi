@@ -544,10 +544,10 @@ class Core:
         Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
         index of that state once it is durable.
         """
-    def roam(self, /, lineage: "int", peers: "list[str]", question: "bytes") -> None:
+    def roam(self, /, lineage: "int", peers: "list[str]", member: "int", question: "bytes") -> None:
         """
         For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
-        this `lineage`, and answers `question` with True. With a `lineage` of 0, use no other member any more.
+        this `lineage`, knows `member`, and answers `question` with True. With a `lineage` of 0, use none any more.
         """
     def set_alarm(self, /, at: "int | None") -> None:
         """

@@ -88,13 +88,15 @@ async def test_the_worker_of_an_admitted_member_is_served_while_its_node_loads(l
 @pytest.mark.mostly_slow("loads")
 @pytest.mark.parametrize("node", ["loads", "is refused"])
 @pytest.mark.asyncio
-async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, node, load_for_ever):
+async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, node, load_for_ever, caplog):
     shutil.copytree(live.folder / "3", live.folder / "copy")
     async with live.worker(3) as original:
         await original.ready(timeout=DEADLINE_S)
+        assert "was copied or moved" not in caplog.text
         if node == "loads":
             load_for_ever()
         assert await live.survives(live.worker(3, data_dir=live.folder / "copy", members={3: live.spare}))
+        assert "was copied or moved" in caplog.text
 
 
 @pytest.mark.slow
@@ -120,6 +122,23 @@ async def test_a_member_that_was_removed_while_it_was_down_loses_its_record(live
     await live.first.remove(3, timeout=DEADLINE_S)
     assert await live.survives(live.worker(3))
     assert not live.has_record(3)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_a_removed_member_whose_node_never_hears_of_that_is_not_served(live, load_for_ever):
+    await live.first.remove(3, timeout=DEADLINE_S)
+    load_for_ever()
+    assert await live.survives(live.worker(3))
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_a_peer_with_a_wiped_disk_takes_no_record_from_the_others(live, caplog):
+    shutil.rmtree(live.folder / "3")
+    async with live.worker(3):
+        assert "refuse" in caplog.text  # the start has waited for five seconds
+        assert [live.has_record(it) for it in (1, 2, 3)] == [True, True, False]
 
 
 @pytest.mark.slow

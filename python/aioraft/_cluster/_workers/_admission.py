@@ -9,15 +9,23 @@ from __future__ import annotations
 
 import contextlib
 import json
+import logging
 import os
 import pathlib
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final, NamedTuple
 
 from ..._runtime import runtime
 from ..._system.machine import hardware_addresses
 from .._notice import FOLDER
 from ._environment import member_of
+
+_log: Final = logging.getLogger("aioraft.node")
+
+
+class _Record(NamedTuple):
+    place: dict[str, Any]
+    hardware: frozenset[str]
 
 
 class Admission:
@@ -39,14 +47,33 @@ class Admission:
 
     def is_valid(self) -> bool:
         """Whether there is a record, and it was made for this directory, machine and address."""
+        found = self._read()
+        return found is not None and found.place == self._place and self._is_same_hardware(found)
+
+    def warn_if_copied(self) -> None:
+        """Call this before the node starts. Peers cannot tell an up-to-date copy from a directory that has moved."""
+        found = self._read()
+        if found is None:
+            return
+        if found.place.get("directory") == self._place["directory"] and self._is_same_hardware(found):
+            return  # a container may get a new host name or address at each start
+        _log.warning(
+            "the data directory %s was copied or moved since its node last ran. If it is up to date, the cluster takes "
+            "this node for the member, and refuses the original: calls then change the live data. To try things on a "
+            "copy, restore a backup as a new cluster",
+            self._path.parent.parent,
+        )
+
+    def _read(self) -> _Record | None:
         try:
             found = json.loads(self._path.read_bytes())
-            place, hardware = found["place"], set(found["hardware"])
+            return _Record(dict(found["place"]), frozenset(found["hardware"]))
         except (OSError, ValueError, TypeError, KeyError):
-            return False
-        # A cloned machine may keep its name, but not its network cards. A real one may gain or lose a card.
-        is_same_hardware = hardware == self._hardware or not hardware.isdisjoint(self._hardware)
-        return is_same_hardware and bool(place == self._place)
+            return None
+
+    def _is_same_hardware(self, found: _Record) -> bool:
+        """A cloned machine may keep its name, but not its network cards. A real one may gain or lose a card."""
+        return found.hardware == self._hardware or not found.hardware.isdisjoint(self._hardware)
 
     def record(self) -> None:
         """Call this whenever a peer is connected. If the disk is full, the next call tries again."""

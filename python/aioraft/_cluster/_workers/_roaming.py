@@ -36,7 +36,7 @@ class Roaming:
         self._session, self._build, self._data_dir = session, build, settings["data_dir"]
         self._admission = Admission(settings)
         self._loop = asyncio.get_running_loop()
-        self._terms: tuple[int, list[str], bytes] | None = None
+        self._terms: tuple[int, list[str], int, bytes] | None = None
         self._node_run = ""
         """Tells one run of the node from the next. A worker that nothing serves turns to a new one at once."""
         self._was_admitted = self._has_warned = False
@@ -51,7 +51,7 @@ class Roaming:
             post_soon(self._loop, self.refresh)
         elif self._session.is_open and (notice := Notice.read(self._data_dir)) is not None and notice.lineage:
             self._build.refresh()
-            terms = *self._members_to_use(notice), encode_question(HasCode(self._build.code))
+            terms = *self._members_to_use(notice), notice.id, encode_question(HasCode(self._build.code))
             if (terms, notice.secret) != (self._terms, self._node_run):
                 self._terms, self._node_run = terms, notice.secret
                 self._session.started_core().roam(*terms)
