@@ -138,7 +138,7 @@ impl World {
                 process.queues.inbox.requests.push(Request::ApplicationAnswers(answers));
             }
             Completion::Replay { record, .. } => process.application.unchecked = record.check,
-            Completion::Restore { file } => self.restore(machine, process, file),
+            Completion::Restore { file, .. } => self.restore(machine, process, file),
             Completion::Ended(token, CallEnd::Barrier(index)) => {
                 process.application.barriers.push((index, token));
                 self.resolve_barriers(process);

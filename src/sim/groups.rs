@@ -341,7 +341,7 @@ impl World {
                 let digest = application.digest();
                 self.report(machine, &MachineEvent::GroupAppliedThrough { group, through, digest });
             }
-            Completion::Restore { file } => {
+            Completion::Restore { file, .. } => {
                 let index = file.name().index;
                 application.results.restore(&file.head().meta);
                 let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();

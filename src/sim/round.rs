@@ -345,10 +345,11 @@ impl World {
                 }
                 Output::Restore(name) => {
                     let file = self.machines[machine].storage.snapshots.open(&name).expect("the log names it");
+                    let source = process.node.source_of(&name);
                     process
                         .queues
                         .completions
-                        .push(ToApplication::Completion(name.group, Completion::Restore { file }));
+                        .push(ToApplication::Completion(name.group, Completion::Restore { file, source }));
                 }
                 Output::RemoveSnapshots { keep } => {
                     self.machines[machine].storage.snapshots.retain(&keep).expect("a simulated disk can remove files");

@@ -241,6 +241,7 @@ impl Node {
         let Some(replica) = self.replica_of(group) else { return self.log_unknown_group(from, group) };
         match replica.engine.handle_snapshot(from, message, name, meta) {
             Ok(()) => {
+                replica.last_received = Some((name.index, from));
                 self.replica.snapshots.installed += 1;
                 let SnapshotName { index, bytes, .. } = name;
                 tracing::info!(
@@ -256,6 +257,12 @@ impl Node {
             }
             Err(refused) => self.log_refused(from, group, kind, refused),
         }
+    }
+
+    /// The peer from which this snapshot has come, or 0 if this run has not received it (rule E16).
+    pub fn source_of(&self, name: &SnapshotName) -> NodeId {
+        let received = self.group(name.group).and_then(|replica| replica.last_received);
+        received.filter(|(index, _)| *index == name.index).map_or(0, |(_, source)| source)
     }
 
     /// A snapshot of the application has been written, or has failed.

@@ -11,7 +11,7 @@ use super::open_spans::OpenSpans;
 use super::{Output, Packet, Tuning, WriteTask};
 use crate::engine::membership::Change;
 use crate::engine::{
-    ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, Reader, Rejection, Token,
+    ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, NodeId, Reader, Rejection, Token,
 };
 use crate::messages::admin::LockList;
 use crate::messages::Rejected;
@@ -62,6 +62,8 @@ pub struct Replica {
     pub(super) results: Arc<Results>,
     /// Counts of snapshots.
     pub snapshots: SnapshotCounts,
+    /// The index of the last snapshot that a peer has sent, and that peer.
+    pub(super) last_received: Option<(u64, NodeId)>,
 }
 
 /// The application of a group on this node.
@@ -99,6 +101,7 @@ impl Replica {
             application_applied: 0,
             results,
             snapshots: SnapshotCounts::default(),
+            last_received: None,
         }
     }
 

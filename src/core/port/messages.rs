@@ -395,6 +395,8 @@ pub enum Completion {
     Restore {
         /// The snapshot.
         file: Arc<dyn SnapshotFile>,
+        /// The peer that has sent it in this run, or 0.
+        source: NodeId,
     },
     /// Answer a client's query with [`Request::ApplicationAnswers`].
     Query {

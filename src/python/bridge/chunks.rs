@@ -18,6 +18,8 @@ type Reader = Box<dyn Iterator<Item = Result<Vec<u8>, StorageError>> + Send>;
 pub struct Restoring {
     /// The snapshot.
     pub file: Arc<dyn SnapshotFile>,
+    /// The peer that has sent it, or 0.
+    pub source: u64,
     chunks: Option<Py<Chunks>>,
     /// The result of `aioraft._replica._snapshots.restore`, between two steps.
     steps: Option<Py<PyIterator>>,
@@ -25,8 +27,8 @@ pub struct Restoring {
 
 impl Restoring {
     /// Reads nothing before the first step.
-    pub fn new(file: Arc<dyn SnapshotFile>) -> Self {
-        Self { file, chunks: None, steps: None }
+    pub fn new(file: Arc<dyn SnapshotFile>, source: u64) -> Self {
+        Self { file, source, chunks: None, steps: None }
     }
 
     /// Returns whether this was the last step. `snapshots` is `aioraft._replica._snapshots`.

@@ -300,7 +300,9 @@ impl Drain<'_> {
                 }
                 Completion::Wait { token, payload } => self.core.machine.wait(this, token, payload)?,
                 Completion::Capture(capture) => self.capture(this, capture)?,
-                Completion::Restore { file } => backlog.restoring = self.restore(py, Box::new(Restoring::new(file)))?,
+                Completion::Restore { file, source } => {
+                    backlog.restoring = self.restore(py, Box::new(Restoring::new(file, source)))?;
+                }
                 Completion::Ended(token, CallEnd::Snapshot(index)) => {
                     self.end_call(py, token, self.core.qualify(index))
                 }
@@ -487,7 +489,7 @@ impl Drain<'_> {
         let head = rest.file.head();
         self.port.results.restore(&head.meta);
         self.port.cursor.set_applied(head.index);
-        self.core.machine.replay.on_restore(py, head.index).map(|()| None)
+        self.core.machine.replay.on_restore(py, head.index, rest.source).map(|()| None)
     }
 
     /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.

@@ -176,7 +176,7 @@ impl Echo {
             Ok((_listener, address)) => {
                 tracing::info!(%address, members = if self.is_single_member { 1 } else { 2 }, "the echo has started");
                 self.outputs.push(Completion::Listening { address });
-                self.outputs.extend(self.snapshots.newest.take().map(|file| Completion::Restore { file }));
+                self.outputs.extend(self.snapshots.newest.take().map(|file| Completion::Restore { file, source: 0 }));
                 self.publish_leadership();
                 self.serve();
             }

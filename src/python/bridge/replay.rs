@@ -129,12 +129,12 @@ impl Replay {
     }
 
     /// The snapshot at `index` was restored. If it is not older than the check, nothing is replayed. Fails if a test
-    /// finds that the snapshot has lost a part of the state.
-    pub fn on_restore(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
+    /// finds that the snapshot has lost a part of the state. `source` is the peer that has sent it, or 0.
+    pub fn on_restore(&self, py: Python<'_>, index: u64, source: u64) -> Result<(), ApplyFailed> {
         if index >= self.pending.load(Relaxed) {
             self.pending.store(0, Relaxed);
         }
-        call(py, &self.raised, "on_restore", (index,))?;
+        call(py, &self.raised, "on_restore", (index, source))?;
         let verdict = call(py, &self.check, "on_restore", (index, self.results.load(Relaxed)))?;
         match verdict.and_then(|verdict| verdict.extract::<String>().ok()) {
             Some(message) => Err(ApplyFailed { message, cause: None, stop: None }),

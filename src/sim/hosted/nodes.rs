@@ -167,7 +167,7 @@ impl World {
             Output::Restore(name) => {
                 let file = self.machines[machine].storage.snapshots.open(&name).expect("the log names it");
                 self.figures.restored += 1;
-                ports.deliver(name.group, Completion::Restore { file });
+                ports.deliver(name.group, Completion::Restore { file, source: process.node.source_of(&name) });
             }
             Output::CloseGroup { group, reason } => ports.close(group, reason),
             Output::MembersChanged => ports.outdate_status(),

@@ -131,6 +131,26 @@ async def test_it_is_found_after_clean_restarts_and_shown_until_a_repair(tmp_pat
         assert [node.state_machine.total for node in cluster.nodes] == [2] * 3
 
 
+async def test_it_outlasts_snapshots_that_the_equal_nodes_send_each_other(tmp_path):
+    config = aioraft.Config(snapshot_trail=0)
+    async with Cluster(3, builds(New, Old, Old, Old), data_dir=tmp_path, config=config) as cluster:
+        await cluster.nodes[0].propose_many([b"1", b"double"])
+        await until(lambda: all(differences(cluster)), "all nodes show the difference")
+        for away, sender in (2, 3), (3, 2):
+            await (await cluster.leader()).transfer_leader(sender)
+            await cluster.crash(away)
+            await cluster.nodes[sender - 1].propose_many([b"0"] * 10)
+            await cluster.nodes[sender - 1].snapshot()
+            await cluster.restart(away)
+            await compare(cluster)
+            assert cluster.nodes[away - 1]._log.route.copies.raised.history.source == sender
+            assert all(differences(cluster))
+        for node in cluster.nodes[:2]:
+            await node._core.repair(3, None)
+        await compare(cluster)
+        assert differences(cluster) == [None] * 3
+
+
 @pytest.mark.parametrize("total", [0, 1])
 async def test_a_build_with_a_digest_ends_it_if_the_states_are_equal(total, tmp_path):
     async with Cluster(3, builds(New, Old, Old, with_digest(New)), data_dir=tmp_path) as cluster:

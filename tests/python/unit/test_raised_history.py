@@ -13,8 +13,8 @@ def history(raised, since=0):
     return found
 
 
-def verdict(ours, theirs, index=1000, before=None, *, has_equal_digest=False):
-    return judge(before or Verdict(), index, ours, theirs, has_equal_digest=has_equal_digest)
+def verdict(ours, theirs, index=1000, before=None, *, has_equal_digest=False, differing=()):
+    return judge(before or Verdict(), index, ours, theirs, has_equal_digest=has_equal_digest, differing=differing)
 
 
 def test_the_first_entry_for_which_only_one_node_has_raised_is_named():
@@ -41,6 +41,8 @@ def test_a_difference_outlasts_a_crash_but_not_a_repair_or_an_equal_digest():
     found = verdict(ours, theirs, 10)
     assert verdict(ours.resumed(3, 20), theirs, 30, found).describe() == found.describe()
     assert verdict(ours, history([], since=20), 30, found).describe() is None
+    from_node_3 = history([], since=20)._replace(source=3)
+    assert verdict(ours, from_node_3, 30, found, differing=[2, 3]).describe() == found.describe()
     equal = verdict(ours, theirs, 30, found, has_equal_digest=True)
     assert equal.describe() is verdict(ours, theirs, 40, equal).describe() is None
 

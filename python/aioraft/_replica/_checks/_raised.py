@@ -15,7 +15,7 @@ import contextlib
 import json
 import weakref
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from ..._core import Core
@@ -40,6 +40,8 @@ class History(NamedTuple):
     gap_end: int = 0
     """What became of the entries after `gap_start`, through this one, is unknown: a run ended before it stored that."""
     recent_since: int = 0
+    source: int = 0
+    """The node that has sent the snapshot of `replaced_at`; 0 if that is unknown."""
     recent: tuple[int, ...] = ()
     """All indexes after `recent_since` at which `apply` has raised, except those in the gap."""
 
@@ -49,8 +51,8 @@ class History(NamedTuple):
 
     @classmethod
     def from_numbers(cls, numbers: Sequence[int]) -> History:
-        replaced_at, total_since, total, gap_start, gap_end, recent_since, *recent = numbers
-        return cls(replaced_at, total_since, total, gap_start, gap_end, recent_since, tuple(recent))
+        replaced_at, total_since, total, gap_start, gap_end, recent_since, source, *recent = numbers
+        return cls(replaced_at, total_since, total, gap_start, gap_end, recent_since, source, tuple(recent))
 
     def with_raised(self, index: int) -> History:
         recent_since, recent = self.recent_since, (*self.recent, index)
@@ -62,7 +64,7 @@ class History(NamedTuple):
         """Return the history of a run that applies the entries after `start`. This one is from the run before."""
         if start < max(self.total_since, self.recent_since):
             # The entries that will be applied again cannot be taken out of the sum.
-            return History(self.replaced_at, total_since=start, recent_since=start)
+            return History(self.replaced_at, total_since=start, recent_since=start, source=self.source)
         repeated = [index for index in self.recent if index > start]
         kept = tuple(index for index in self.recent if index <= start)
         if start <= known_through:
@@ -70,7 +72,7 @@ class History(NamedTuple):
         # There is room for one gap, so the list now begins after the former one.
         recent_since = max(self.recent_since, self.gap_end)
         kept = tuple(index for index in kept if index > recent_since)
-        return History(self.replaced_at, start, 0, known_through, start, recent_since, kept)
+        return History(self.replaced_at, start, 0, known_through, start, recent_since, self.source, kept)
 
     def knows(self, index: int) -> bool:
         """Whether `recent` says what became of this entry."""
@@ -103,8 +105,13 @@ class Verdict(NamedTuple):
         return f"where apply raised between entries {self.differs_after} and {self.differs_through}"
 
 
-def judge(before: Verdict, index: int, ours: History, theirs: History, *, has_equal_digest: bool) -> Verdict:
-    """Compare two histories as of the entry at `index`. A difference stays until it is known to be over."""
+def judge(
+    before: Verdict, index: int, ours: History, theirs: History, *, has_equal_digest: bool, differing: Container[int]
+) -> Verdict:
+    """Compare two histories as of the entry at `index`. A difference stays until it is known to be over.
+
+    `differing` has the peers from which this node is known to differ. A snapshot from one of them mends nothing.
+    """
     now = Verdict(index, ours.total_since, theirs.total_since, theirs.total - ours.total, before.equal_at)
     if has_equal_digest:
         return now._replace(equal_at=index)
@@ -122,7 +129,7 @@ def judge(before: Verdict, index: int, ours: History, theirs: History, *, has_eq
         agree_after = max(ours.recent_since, ours.gap_end, theirs.recent_since, theirs.gap_end)
 
     if before.differs_through:
-        is_repaired = max(ours.replaced_at, theirs.replaced_at) > before.differs_after
+        is_repaired = theirs.replaced_at > before.differs_after and theirs.source not in differing
         is_replayed_alike = agree_after <= before.differs_after  # a restart has applied the entry with other code
         if not (is_repaired or is_replayed_alike):
             return now._replace(differs_after=before.differs_after, differs_through=before.differs_through)
@@ -214,16 +221,22 @@ class RaisedEntries:
         """The next run may begin with this snapshot, and then needs the history up to here."""
         self.store()
 
-    def on_restore(self, index: int) -> None:
+    def on_restore(self, index: int, source: int) -> None:
+        """`source` is the peer that has sent the snapshot, or 0."""
         own_snapshot, self._own_snapshot = self._own_snapshot, 0
         if index == own_snapshot:
             return
-        had_difference = any(verdict.differs_through for verdict in self._verdicts.values())
-        self.history = History(replaced_at=index, total_since=index, recent_since=index)
-        self._verdicts = {}
+        differing = self._differing()
+        self.history = History(replaced_at=index, total_since=index, recent_since=index, source=source)
+        # A node that only catches up from a peer with the same state differs from the others as it did.
+        is_same_state = source != 0 and source not in differing
+        self._verdicts = {peer: self._verdicts[peer] for peer in differing if is_same_state}
         self.store()
-        if had_difference:  # the peers show it until they get this node's next report
+        if differing:  # the peers show it until they get this node's next report
             self._comparison.request()
+
+    def _differing(self) -> list[int]:
+        return [peer for peer, verdict in self._verdicts.items() if verdict.differs_through]
 
     def compare(
         self, peer: int, index: int, ours: History, theirs: History | None, *, has_equal_digest: bool
@@ -237,7 +250,7 @@ class RaisedEntries:
         if index <= max(before.compared_at, self.history.replaced_at):
             return before.describe()
         if theirs is not None:
-            verdict = judge(before, index, ours, theirs, has_equal_digest=has_equal_digest)
+            verdict = judge(before, index, ours, theirs, has_equal_digest=has_equal_digest, differing=self._differing())
         elif has_equal_digest:
             verdict = before._replace(compared_at=index, equal_at=index, differs_after=0, differs_through=0)
         else:

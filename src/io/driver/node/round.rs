@@ -111,7 +111,7 @@ impl Environment for Driver {
                 }
                 Output::Restore(name) => {
                     let file = self.data.snapshots.open(&name)?;
-                    self.ports.deliver(name.group, Completion::Restore { file });
+                    self.ports.deliver(name.group, Completion::Restore { file, source: self.node.source_of(&name) });
                 }
                 Output::CloseGroup { group, reason } => self.ports.close(group, reason),
                 Output::RemoveSnapshots { keep } => self.data.remove_snapshots(self.id, keep),
