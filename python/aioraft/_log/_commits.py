@@ -43,7 +43,7 @@ class Commits(AsyncIterator["Entry"]):
         self._position = after
         self._buffer: list[Entry] = []  # reversed: the next one is at the end
         self._is_reading = False
-        self._is_ahead = after > self._core.applied
+        self._is_ahead = after > self._core.applied and after > self._core.status()["commit"]
         """Whether the position has yet to be checked. This copy may lag, or the position is from another log."""
         self._commit_index: asyncio.Future[int] | None = None
         if self._is_ahead and asyncio._get_running_loop() is not None:

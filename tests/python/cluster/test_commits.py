@@ -144,6 +144,19 @@ async def test_a_position_of_another_cluster_is_refused_although_this_one_passes
         assert raised.value.restart == 0
 
 
+async def test_a_position_that_a_restarted_node_has_yet_to_replay_needs_no_leader(tmp_path: pathlib.Path) -> None:
+    config = aioraft.Config(max_unapplied_bytes=1 << 16)
+    async with Cluster(3, Adder, data_dir=tmp_path, config=config) as cluster:
+        await cluster.nodes[0].propose_many([b"1"] * 20_000)
+        position = cluster.nodes[0].status().applied - 100
+        await cluster.wait_agreement()
+        for node in cluster.nodes:
+            await node.aclose()
+        await cluster.restart(1)
+        assert cluster.nodes[0]._core.applied < position
+        assert (await anext(cluster.nodes[0].commits(after=position))).index > position
+
+
 async def test_a_position_ahead_of_a_node_that_is_cut_off_waits_without_a_deadline() -> None:
     async with Cluster(3, Adder) as cluster:
         leader = await cluster.leader()
