@@ -22,9 +22,9 @@ from aioraft.objects import Dict
 
 
 @functools.cache
-def connected(location: str) -> aioraft.sync.Client:
+def connected(location: str, timeout: float | None = 10) -> aioraft.sync.Client:
     """Return the client that all threads share. Django creates a `ClusterCache` for each thread."""
-    return aioraft.sync.connect(location.split(","))
+    return aioraft.sync.connect(location.split(","), timeout=timeout)
 
 
 def dumps(value: Any) -> bytes:
@@ -41,9 +41,9 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
-        self._cluster = connected(location)
+        self._wait: float | None = params.get("OPTIONS", {}).get("timeout", 10)
+        self._cluster = connected(location, self._wait)
         self._dict = self._cluster.object(Dict[bytes], "django")
-        self._wait: aioraft.Timeout = params.get("OPTIONS", {}).get("timeout", aioraft.DEFAULT_TIMEOUT)
 
     @property
     def _items(self) -> aioraft.sync.Dict[bytes]:
