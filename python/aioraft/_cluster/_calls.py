@@ -21,6 +21,7 @@ from .._errors import (
     ProposalTimeoutError,
     RaftError,
     ReadTimeoutError,
+    RemovedError,
     SnapshotError,
     WrongLoopError,
     describe_type,
@@ -133,6 +134,8 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         core = self._running
         if core is None or core.status()["role"] != "stopped" or rejoining.is_under_way:
             return None
+        if isinstance(core.stopped, RemovedError):
+            return f"{self._display_name} was removed from its cluster: end this process"
         # The error's own text may quote a command, and anybody may ask a probe.
         return f"{self._display_name} is stopped for good: see its log, and start the process again"
 
@@ -552,8 +555,8 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
             patience_s = max(patience_s, self._config.propose_timeout or math.inf)
         if seconds >= patience_s:
             raise ProposalTimeoutError(
-                f"no leader has been known for {seconds:.0f} s, so the call was not made: is a majority of the voters "
-                "running?"
+                f"no leader has been known for {seconds:.0f} s, so the call was not made: a majority of the voters is "
+                "down, cut off, or still loading"
             )
 
     def status(self) -> Status:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from .._codec._values import decoder, writer
-from .._errors import RemoteError
+from .._errors import RemoteError, safe_repr
 from .._state_machine import declared_errors, refusals
 
 
@@ -20,7 +20,10 @@ def is_declared(error: BaseException) -> bool:
 
 
 def describe(error: BaseException) -> dict[str, Any]:
-    """Return the classes, arguments and attributes of an exception, for JSON. Raises if one cannot be encoded."""
+    """Return the classes, arguments and attributes of an exception, for JSON.
+
+    A value that cannot be encoded is sent as its `repr`. Raises if it has a declared type.
+    """
     kind: Any = type(error)
     slots = [name for base in kind.__mro__ for name in _slots_of(base) if hasattr(error, name)]
     attributes = {name: getattr(error, name) for name in (*slots, *vars(error))}
@@ -40,7 +43,13 @@ def _slots_of(kind: type) -> list[str]:
 
 
 def _text(value: object, hint: Any) -> str:
-    return base64.b64encode(writer(hint)(value)).decode()
+    try:
+        encoded = writer(hint)(value)
+    except Exception:
+        if hint is not Any:
+            raise
+        encoded = writer(Any)(safe_repr(value))  # callers catch the class, so that must arrive
+    return base64.b64encode(encoded).decode()
 
 
 @functools.cache

@@ -262,3 +262,20 @@ def test_a_node_from_a_fixture_of_another_loop_names_the_loop_scope():
             with pytest.raises(aioraft.WrongLoopError, match="loop_scope"):
                 asyncio.run(call)
         of_fixture.run_until_complete(node.aclose())
+
+
+class Rejected(Exception):
+    pass
+
+
+class Picky(aioraft.StateMachine, raises=Rejected):
+    def apply(self, entry):
+        raise Rejected(7, range(3), "\udcff")
+
+
+@pytest.mark.asyncio
+async def test_a_refusal_with_arguments_that_cannot_be_encoded_keeps_its_class():
+    async with Cluster(1, Picky) as cluster, cluster.connect() as client:
+        with pytest.raises(aioraft.ApplyError) as raised:
+            await client.propose(b"")
+    assert (type(raised.value.__cause__), raised.value.__cause__.args) == (Rejected, (7, "range(0, 3)", "'\\udcff'"))
