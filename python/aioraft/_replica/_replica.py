@@ -120,7 +120,7 @@ class Replica(LocalRoute):
         if self.replay is not None:
             return await self.replay.wait()
         core = self.started_core()
-        snapshot_index = core.status()["snapshot_index"]
+        snapshot_index = plain_index(core.status()["snapshot_index"])
         while max(durable_index, plain_index(core.applied)) < snapshot_index:
             await core.wait_applied(core.applied)
 
