@@ -40,8 +40,6 @@ class Roaming:
         self._node_run = ""
         """Tells one run of the node from the next. A worker that nothing serves turns to a new one at once."""
         self._was_admitted = self._has_warned = False
-        self._is_new = True
-        """True for a second. A member that was removed while it was down learns that now, and deletes its record."""
         self.refresh()
         self._loop.call_later(_REFRESH_S, self._repeat)
 
@@ -60,21 +58,25 @@ class Roaming:
         """Return their lineage and addresses. A lineage of 0 makes the worker leave those that it uses already."""
         if self._admission.is_valid():
             self._was_admitted = True
-            return notice.lineage, [] if self._is_new else notice.peers
-        if notice.peers and not (self._is_new or self._has_warned) and self._session.started_core().obstacle:
-            self._has_warned = True
-            _log.warning(
-                "this worker waits for its own node, and uses no other member: none has admitted that node from this "
-                "directory (%s), machine and address",
-                self._data_dir,
-            )
+            return notice.lineage, notice.peers
         return 0 if self._was_admitted else notice.lineage, []
 
     def _repeat(self) -> None:
-        self._is_new = False
         if self._session.is_open:
             self._loop.call_later(_REFRESH_S, self._repeat)
             self.refresh()
+            self._warn_if_waiting()
+
+    def _warn_if_waiting(self) -> None:
+        """Only once the cluster has formed, which is when there are terms."""
+        if self._terms is None or self._was_admitted or self._has_warned or not self._session.started_core().obstacle:
+            return
+        self._has_warned = True
+        _log.warning(
+            "this worker waits for its own node, and uses no other member: none has admitted that node from this "
+            "directory (%s), machine and address",
+            self._data_dir,
+        )
 
 
 async def wait_for_own_node(session: Session, deadline: Deadline) -> None:
