@@ -11,5 +11,5 @@ def hardware_addresses() -> frozenset[str]:
     found: set[str] = set()
     for device in pathlib.Path("/sys/class/net").glob("*/device"):
         with contextlib.suppress(OSError):
-            found.add(device.with_name("address").read_text(encoding="ascii").strip())
+            found.add(device.with_name("address").read_bytes().decode(errors="replace").strip())
     return frozenset(found)

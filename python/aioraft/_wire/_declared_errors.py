@@ -22,18 +22,20 @@ def is_declared(error: BaseException) -> bool:
 def describe(error: BaseException) -> dict[str, Any]:
     """Return the classes, arguments and attributes of an exception, for JSON.
 
-    A value that cannot be encoded is sent as its `repr`. Raises if it has a declared type.
+    Raises if one cannot be encoded. In a state machine's refusal, the `repr` of a value without a type takes its place.
     """
     kind: Any = type(error)
     slots = [name for base in kind.__mro__ for name in _slots_of(base) if hasattr(error, name)]
     attributes = {name: getattr(error, name) for name in (*slots, *vars(error))}
     names = {id(value): name for name, value in attributes.items()}
+    as_refusal = [[base.__module__, base.__qualname__] for base in kind.__mro__ if base in refusals]
+    text = functools.partial(_text, may_replace=bool(as_refusal))
     return {
         "classes": [base.__qualname__ for base in kind.__mro__],
-        "refusals": [[base.__module__, base.__qualname__] for base in kind.__mro__ if base in refusals],
-        "attributes": {name: _text(value, _hints(kind).get(name, Any)) for name, value in attributes.items()},
+        "refusals": as_refusal,
+        "attributes": {name: text(value, _hints(kind).get(name, Any)) for name, value in attributes.items()},
         # An argument that is also an attribute gets the declared type of that attribute.
-        "args": [[names[id(it)], None] if id(it) in names else [None, _text(it, Any)] for it in error.args],
+        "args": [[names[id(it)], None] if id(it) in names else [None, text(it, Any)] for it in error.args],
     }
 
 
@@ -42,11 +44,11 @@ def _slots_of(kind: type) -> list[str]:
     return [name for name in ([slots] if isinstance(slots, str) else slots) if not name.startswith("__")]
 
 
-def _text(value: object, hint: Any) -> str:
+def _text(value: object, hint: Any, *, may_replace: bool) -> str:
     try:
         encoded = writer(hint)(value)
     except Exception:
-        if hint is not Any:
+        if hint is not Any or not may_replace:
             raise
         encoded = writer(Any)(safe_repr(value))  # callers catch the class, so that must arrive
     return base64.b64encode(encoded).decode()

@@ -8,7 +8,8 @@ use crate::ids::GroupId;
 /// Advice in errors: another process of the same application has probably started this node already.
 pub const MULTIPLE_WORKERS_ADVICE: &str =
     "where several processes serve one application, as the workers of a web server do, one \
-    process is the node, and the others connect to it: Node.from_env arranges that (docs/reference/workers.md)";
+    process is the node, and the others connect to it with aioraft.connect; Node.from_env \
+    arranges that by itself (docs/reference/workers.md)";
 
 /// An error of the log or of a snapshot file.
 ///
