@@ -7,10 +7,12 @@ import contextlib
 import dataclasses
 import pathlib
 from typing import Any
+from unittest import mock
 
 import pytest
 
 import aioraft
+from aioraft._session._session import Session
 from aioraft.objects import Dict, Objects
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
@@ -21,6 +23,9 @@ from rooms import Room
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
+
+KEEPS_LEADER = dataclasses.replace(TEST_CONFIG, election_timeout=1)
+"""A client sends commands only while its host knows a leader. With this, it does for a second after a partition."""
 
 ENDLESS_CLOSE = dataclasses.replace(TEST_CONFIG, close_timeout=10 * DEADLINE_S)
 """With this, a test fails if a closing node waits for any part of its `close_timeout`."""
@@ -64,8 +69,18 @@ async def test_a_burst_of_a_client_does_not_clog_a_slow_link(
             assert relay.carried_bytes < 500 * len(value)
 
 
+@contextlib.asynccontextmanager
+async def client_of_follower(cluster):
+    """It stays there. After a partition, its commands wait at that node, and reach no log."""
+    leader, make_core = await cluster.leader(), Session.make_core
+    follower = next(node for node in cluster.nodes if node is not leader)
+    with mock.patch.object(Session, "make_core", lambda *args, **_: make_core(*args, keeps_host=True)):
+        async with cluster.connect(follower.address) as client:
+            yield client
+
+
 async def test_a_node_drops_what_a_client_has_given_up_while_it_waits_for_a_lock(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
+    async with raft_cluster(3, Adder, config=KEEPS_LEADER) as cluster, client_of_follower(cluster) as client:
 
         def hosted_calls() -> int:
             return sum(node.metrics().clients.calls for node in cluster.nodes)
@@ -76,7 +91,6 @@ async def test_a_node_drops_what_a_client_has_given_up_while_it_waits_for_a_lock
 
         await client.propose(b"0")
         cluster.partition()
-        await until(lambda: all(node.status().leader is None for node in cluster.nodes), "no node has a leader")
         waiting = asyncio.create_task(take_lock())
         await until(lambda: hosted_calls() == 1, "a node has the request for the lock")
         calls = (client.propose(b"1", timeout=0.2) for _ in range(20))
@@ -88,11 +102,10 @@ async def test_a_node_drops_what_a_client_has_given_up_while_it_waits_for_a_lock
 
 
 async def test_a_node_drops_the_commands_of_a_client_that_is_gone(raft_cluster: RaftCluster) -> None:
-    async with raft_cluster(3, Adder, config=dataclasses.replace(TEST_CONFIG, close_timeout=0)) as cluster:
-        async with cluster.connect() as client:
+    async with raft_cluster(3, Adder, config=dataclasses.replace(KEEPS_LEADER, close_timeout=0)) as cluster:
+        async with client_of_follower(cluster) as client:
             await client.propose(b"0")
             cluster.partition()
-            await until(lambda: all(node.status().leader is None for node in cluster.nodes), "no node has a leader")
             calls = asyncio.gather(*(client.propose(b"1") for _ in range(20)), return_exceptions=True)
             await until(lambda: any(node.metrics().clients.calls == 20 for node in cluster.nodes), "a node has them")
         await calls

@@ -429,11 +429,11 @@ async def test_a_damaged_snapshot_is_not_restored(tmp_path: pathlib.Path, chance
         data[len(data) // 2] ^= 1
         file.write_bytes(data)
         await one.start()
-        await until(lambda: one.said(f"{file.name} is damaged"), "the node to notice")
-        await one.end()
+        assert await one.ended() == 1, "its start raises"
+        assert one.said(f"{file.name} is damaged")
         assert RESTORED not in one.stages
         # If `restore` had begun before the damage was read, the node logs its error too.
-        expected = r"Traceback.*\n( .*\n)+aioraft.FatalError: the snapshot cannot be read\n"
+        expected = r"Traceback.*\n( .*\n)+aioraft.FatalError: the snapshot .*cannot be (read|restored).*\n"
         one.log.write_text(re.sub(expected, "", one.log.read_text()))
 
 
