@@ -84,6 +84,22 @@ def test_w2_a_node_that_was_taken_over_answers_no_stale_read_from_before_what_th
     (scene := Scene()).play(script)
 
 
+def test_w2_stale_reads_wait_for_the_index_of_a_direct_read():
+    async def script():
+        host = scene.apps[scene.host]
+        await scene.host.call(host.tallies[0].get)
+        assert host.worker._session._seen_here
+        host.worker._session._seen_here += 100  # as if the next node did not know that these entries are committed
+        with scene.world.isolate(scene.machine):
+            await scene.host.call(scene.host.node.aclose)
+            await asyncio.sleep(5)
+            assert await scene.guest.call(lambda: scene.app.tallies[0].get(stale=True, timeout=1)) == 0
+            with pytest.raises(aioraft.ReadTimeoutError):
+                await scene.host.call(lambda: host.tallies[0].get(stale=True, timeout=1))
+
+    (scene := Scene()).play(script)
+
+
 @pytest.mark.parametrize("way", ["worker", "group", "node"])
 def test_check_leader_waits_through_an_election_and_raises_in_an_outage(way):
     async def is_down_within(seconds):
