@@ -1,8 +1,10 @@
 """`Admission`: the record that a peer has admitted this machine's node. Only with it do workers use other members.
 
-A copy of a data directory names the members of the live cluster. Those refuse its node, but a worker would turn to them
-before that: its node may still be loading. So the record says where the admitted node ran, and is void anywhere else
-(rule W4).
+A copy of a data directory names the members of the live cluster. They refuse the node of an outdated copy, but a worker
+would turn to them before that: its node may still be loading. So the record says where the admitted node ran, and is
+void anywhere else (rule W4).
+
+The record does not decide which nodes the peers admit. They admit an up-to-date copy, whose start only warns.
 """
 
 from __future__ import annotations
