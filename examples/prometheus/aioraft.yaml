@@ -14,6 +14,10 @@ groups:
         expr: max by (cluster, peer) (aioraft_peer_connected{node!~"client.*"}) == 0
         for: 1m
         annotations: {summary: "No node is connected to this member: it is down, cut off, or hangs. Start it again, or replace it."}
+      - alert: RaftMemberDoesNotCount
+        expr: max by (cluster, member, reason) (aioraft_member_impaired{reason!="disconnected"}) == 1
+        for: 5m
+        annotations: {summary: "This member is connected, but could not carry the cluster. Stop no other one: `aioraft status` says why."}
       - alert: RaftNodeStandsStill
         expr: aioraft_commit_index > aioraft_applied_index and changes(aioraft_applied_index[1m]) == 0
         for: 1m

@@ -23,7 +23,7 @@ from ._cluster._workers import Worker
 from ._errors import RaftError
 from ._runtime._reaching import SyncCalls, unwrapped
 from ._wire._metrics import Histogram, Metrics
-from ._wire._status import GroupHealth, MemoryStatus, Status
+from ._wire._status import GroupHealth, MemoryStatus, Status, impairments_of
 
 try:
     from prometheus_client.metrics_core import (
@@ -160,6 +160,24 @@ class _HistogramFamily:
         metric.add_metric(labels, buckets, histogram.sum_s)
 
 
+@dataclasses.dataclass(frozen=True, slots=True)
+class _ImpairmentFamily:
+    """A gauge with two labels of its own: a member, and why it does not work."""
+
+    name: str
+    text: str
+
+    def empty(self) -> Metric:
+        return GaugeMetricFamily(self.name, self.text, labels=[*_COMMON_LABELS, "member", "reason"])
+
+    def fill(self, metric: Metric, labels: list[str], status: Status, _: Metrics) -> None:
+        assert isinstance(metric, GaugeMetricFamily)  # noqa: S101 - what `empty` has made
+        if status.role in ("client", "closed", "stopped"):
+            return  # it knows nothing about the members
+        for member, impairment in impairments_of(status).items():
+            metric.add_metric([*labels, str(member), impairment], 1)
+
+
 def _gauge(name: str, text: str, value: Callable[[Status, Metrics], float]) -> _ScalarFamily:
     return _ScalarFamily(GaugeMetricFamily, name, text, None, lambda status, metrics: [("", value(status, metrics))])
 
@@ -226,7 +244,7 @@ def _voters(status: Status, _: Metrics) -> list[Sample]:
     return [("connected", connected), ("missing", status.voters - connected)]
 
 
-_FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
+_FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
     _gauge("aioraft_up", "1 while this node runs.", lambda status, _: status.role not in ("closed", "stopped")),
     _gauge("aioraft_is_leader", "1 while this node leads.", lambda status, _: status.role == "leader"),
     _gauge("aioraft_has_leader", "1 while this node knows of a leader.", lambda status, _: status.leader is not None),
@@ -238,8 +256,12 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily]] = [
     ),
     _node_gauge(
         "aioraft_failures_tolerated",
-        "Connected voters that may fail before the cluster, or its weakest group, can commit nothing.",
+        "Working voters that may fail before the cluster, or its weakest group, can commit nothing.",
         lambda status, _: status.failures_tolerated,
+    ),
+    _ImpairmentFamily(
+        "aioraft_member_impaired",
+        "1 for each member that does not count, by the reason: disconnected, hung disk, catching up or starting.",
     ),
     _node_gauge(
         "aioraft_certificates_expire_timestamp_seconds",

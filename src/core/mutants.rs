@@ -296,12 +296,18 @@ pub enum Mutant {
     NoLogBudget,
     /// The logs of all groups but the first are never compacted.
     CompactOnlyFirstGroup,
+    /// A leader whose disk hangs goes on leading (rule H1).
+    HungLeaderStays,
+    /// The election timeout runs while votes are being written (rule H2).
+    ImpatientElections,
+    /// Every connected voter counts towards the failures that the cluster tolerates (rule H3).
+    CountEveryConnection,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 135] = [
+    pub const ALL: [Self; 138] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -437,6 +443,9 @@ impl Mutant {
         Self::RestOnlyWithAll,
         Self::NoLogBudget,
         Self::CompactOnlyFirstGroup,
+        Self::HungLeaderStays,
+        Self::ImpatientElections,
+        Self::CountEveryConnection,
     ];
 }
 

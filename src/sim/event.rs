@@ -9,6 +9,7 @@ use super::network::MachineId;
 use super::objects::{Answer, Operation};
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{AppliedCommand, EngineProgress, GroupId, NodeId, Token};
+use crate::node::impairments::Impairment;
 
 /// How a call ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,6 +265,8 @@ pub struct FinalClusterState {
     pub in_lost_groups: BTreeSet<NodeId>,
     /// The most groups that any healthy node shows to operators as leaderless.
     pub shown_leaderless: u64,
+    /// Healthy machines, each with a healthy and connected member that its status does not count, and the reason.
+    pub shown_impaired: Vec<(MachineId, NodeId, Impairment)>,
     /// The logs on the healthy machines, unless they are never compacted by size.
     pub logs: Vec<FinalLog>,
 }

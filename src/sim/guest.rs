@@ -62,7 +62,7 @@ fn count_faults(plan: &Plan) -> Vec<(&'static str, u64)> {
 
 fn fault_name(fault: Fault) -> &'static str {
     match fault {
-        Fault::Crash { .. } => "crash",
+        Fault::Crash { .. } | Fault::DeployFaultyBuild { .. } | Fault::StopTolerated { .. } => "crash",
         Fault::Transfer { .. } => "leader transfer",
         Fault::Burst { .. } | Fault::Load { .. } => "burst",
         Fault::Close { .. } => "close",
@@ -74,7 +74,7 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::Loss { .. } => "lost messages",
         Fault::Break { .. } | Fault::Reset { .. } => "broken connection",
         Fault::Stall { .. } => "dead connection",
-        Fault::SlowDisk { .. } => "slow disk",
+        Fault::SlowDisk { .. } | Fault::HangDisk { .. } => "slow disk",
         Fault::FailDisk { .. } => "failed disk",
         Fault::Sleep { .. } | Fault::SetWallClock { .. } | Fault::SkipTime { .. } => "clock",
         Fault::Wipe { .. } | Fault::RollBack { .. } | Fault::Clone { .. } => "lost disk",

@@ -8,6 +8,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use super::clock::{Clock, MS, SECOND};
 use super::disk::Disk;
 use super::event::MachineEvent;
+use super::health::FOR_GOOD;
 use super::machine::{Machine, StorageImage};
 use super::network::{event_of_packet, route_changed_event, MachineId, Packet};
 use super::plan::{Crash, Fault, Forgery, Target, HEALED_AT};
@@ -92,6 +93,15 @@ impl World {
                 let machine = self.resolve(target);
                 self.machines[machine].faults.slow_disk = Some((fsync, self.now + lasts));
             }
+            Fault::HangDisk { target } => {
+                let machine = self.resolve(target);
+                self.machines[machine].faults.slow_disk = Some((FOR_GOOD, HEALED_AT));
+            }
+            Fault::DeployFaultyBuild { machine, refused_after } => {
+                self.deploy_faulty_build(machine, self.now + refused_after);
+                self.schedule(self.now + refused_after, ScheduledEvent::FaultEnds(number));
+            }
+            Fault::StopTolerated { asked } => self.stop_tolerated(asked),
             Fault::FailDisk { target, down } => {
                 let machine = self.update_process(target, |process| process.planned_end.down = down);
                 self.machines[machine].faults.disk_fails = self.machines[machine].process.is_some();
@@ -141,6 +151,7 @@ impl World {
             }
             Fault::Loss { .. } => self.network.loss_per_mille = 0,
             Fault::Clone { .. } => self.end_clones(),
+            Fault::DeployFaultyBuild { machine, .. } => self.kill(machine, FOR_GOOD),
             Fault::WrongMembers { target, .. } => {
                 let machine = self.resolve_fixed(target);
                 let machine_state = &self.machines[machine];

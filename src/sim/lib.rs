@@ -11,6 +11,7 @@
 //! | `wiring`, `network` | dialling, the handshake, and connections that keep their order until they break |
 //! | `disk` | disks that keep what was synced |
 //! | `costs` | the bandwidth of disks and links, runs under load, and idle runs |
+//! | `health` | machines that half work, and an operator who trusts the status |
 //! | `clock` | clocks that drift and jump |
 //! | `application`, `state`, `objects`, `workload` | the application, its state machine, the clients and their calls |
 //! | `lockers` | applications that use locks |
@@ -55,6 +56,7 @@ mod event_queue;
 mod group_remotes;
 mod groups;
 pub mod guest;
+mod health;
 #[cfg(feature = "mutants")]
 mod history;
 pub mod hosted;

@@ -200,6 +200,9 @@ impl World {
         let cursor = Arc::new(Cursor::at(applied));
         let mut node = Node::new(settings, replica, cursor.clone(), groups, members, self.moment(machine));
         node.handle_disk_usage(0, if self.plan.has_spare_disks { u64::MAX } else { 0 });
+        if self.has_sound_build(machine) {
+            node.handle_application_accepted();
+        }
         Ok(Box::new(Process { application, ..Process::new(pid, &options, node, (writer, reader), cursor, results) }))
     }
 

@@ -146,6 +146,8 @@ pub struct MachineFaults {
     pub slow_disk: Option<(Time, Time)>,
     /// Whether the next write fails.
     pub disk_fails: bool,
+    /// Until then it runs a build that is going to be refused.
+    pub build_refused_at: Option<Time>,
 }
 
 /// The state that a durable state machine has saved.

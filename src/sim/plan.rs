@@ -157,6 +157,12 @@ pub enum Fault {
     Stall { one: usize, other: usize },
     /// Each fsync takes this long.
     SlowDisk { target: Target, fsync: Time, lasts: Time },
+    /// No fsync ends any more, until everything is healed.
+    HangDisk { target: Target },
+    /// The machine is started again with a build that its checks refuse after a while. It then stays down.
+    DeployFaultyBuild { machine: usize, refused_after: Time },
+    /// The operator stops as many sound machines as the status of the node on `asked` tolerates. They stay down.
+    StopTolerated { asked: usize },
     /// The next write to the disk fails. Later the machine is repaired, and its node started again.
     FailDisk { target: Target, down: Time },
     /// The machine sleeps: its boottime jumps ahead.
@@ -328,6 +334,10 @@ pub struct Plan {
     pub scaling: Option<Scaling>,
     /// How much longer the snapshot of a group takes to arrive while machines are shut down.
     pub move_time: Time,
+    /// Whether snapshots that are sent during the faults arrive only at their end.
+    pub has_slow_snapshots: bool,
+    /// Set if a majority can always store and talk: the longest time in which no command may commit.
+    pub commit_within: Option<Time>,
     /// The faults, sorted by time.
     pub faults: Vec<ScheduledFault>,
 }
@@ -335,7 +345,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 38;
+pub const EDITION: u32 = 39;
 
 impl Plan {
     /// The plan of `seed`.
@@ -565,6 +575,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(38, 0x8a, 16) {
             plan = plain(3);
             plan.draw_returning_seeds(&mut rng);
+        } else if let Some(mut rng) = rare(39, 0x9e, 12) {
+            plan = plain(*pick(&mut rng, &[3, 3, 5]));
+            plan.draw_half_working_machines(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -1107,6 +1120,8 @@ impl Plan {
             keeps_leader: false,
             scaling: None,
             move_time: 0,
+            has_slow_snapshots: false,
+            commit_within: None,
             faults: draw_faults(&mut rng, nodes),
         }
     }

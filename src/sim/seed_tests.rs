@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
 use super::groups::BUSY_PAUSE;
-use super::plan::Plan;
+use super::plan::{Fault, Plan, Target};
 use super::run;
 use super::shrink::shrink;
 use super::world::{RunFigures, World};
@@ -188,7 +188,7 @@ fn deliberate_bugs_are_found() {
 
 #[test]
 fn m5_v4_seeds_return_to_their_cluster_and_get_its_votes() {
-    let returns = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SeedReturns { .. }));
+    let returns = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::SeedReturns { .. }));
     let scaled = (1..).map(Plan::new).filter(|plan| plan.scaling.is_some());
     let failed = scaled.take(rounds(1, 200)).filter_map(|it| Some((it.seed, run(&it, false).violation?)));
     assert_eq!(failed.collect::<Vec<_>>(), []);
@@ -229,7 +229,7 @@ fn v3_groups_that_are_slow_to_move_outlive_a_scale_down() {
 
 #[test]
 fn t1_locks_and_sessions_outlast_skipped_time() {
-    let skips = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, crate::plan::Fault::SkipTime { .. }));
+    let skips = |plan: &Plan| plan.faults.iter().any(|it| matches!(it.fault, Fault::SkipTime { .. }));
     for plan in (1..).map(Plan::new).filter(skips).take(rounds(1, 30)) {
         let violation = run(&plan, false).violation;
         assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
@@ -243,4 +243,32 @@ fn v3_a_drain_that_ends_at_its_deadline_strands_a_group() {
     let found = plans.find_map(|plan| run(&plan, false).violation);
     set_mutant(None);
     assert_eq!(found.map(|it| it.checker), Some("clean stops strand no group"));
+}
+
+/// The runs with machines that half work, and one of these faults.
+fn runs_with(is_fault: fn(&Fault) -> bool) -> impl Iterator<Item = Plan> {
+    let plans = (1..).map(Plan::new).filter(|plan| plan.commit_within.is_some());
+    plans.filter(move |plan| plan.faults.iter().any(|scheduled| is_fault(&scheduled.fault)))
+}
+
+#[test]
+fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
+    type IsFault = fn(&Fault) -> bool;
+    let faults_and_bugs: [(IsFault, Mutant); 5] = [
+        (|fault| matches!(fault, Fault::HangDisk { target: Target::LeaderOr(_) }), Mutant::HungLeaderStays),
+        (|fault| matches!(fault, Fault::SlowDisk { .. }), Mutant::ImpatientElections),
+        (|fault| matches!(fault, Fault::HangDisk { .. }), Mutant::CountEveryConnection),
+        (|fault| matches!(fault, Fault::DeployFaultyBuild { .. }), Mutant::CountEveryConnection),
+        (|fault| matches!(fault, Fault::Crash { .. }), Mutant::CountEveryConnection),
+    ];
+    for (is_fault, mutant) in faults_and_bugs {
+        on_all_processors(runs_with(is_fault).take(rounds(2, 60)), |plan| {
+            let violation = run(&plan, false).violation;
+            assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+        });
+        set_mutant(Some(mutant));
+        let found = runs_with(is_fault).take(10).find_map(|plan| run(&plan, false).violation);
+        set_mutant(None);
+        assert_eq!(found.map(|violation| violation.checker), Some("a working majority commits"), "{mutant:?}");
+    }
 }

@@ -377,7 +377,9 @@ impl World {
             return;
         }
         let (peer, recipient) = (connection.hellos[sender].from, connection.hellos[sender].to);
-        if self.network.loss_per_mille > 0 && self.rng.u32(0..1000) < self.network.loss_per_mille {
+        let is_lost = self.network.loss_per_mille > 0 && self.rng.u32(0..1000) < self.network.loss_per_mille;
+        // Nodes rely on TCP for these reports, and repeat them only on a new connection.
+        if is_lost && !matches!(packet, Packet::Groups(_)) {
             self.figures.lost += 1;
             return;
         }

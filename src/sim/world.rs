@@ -32,6 +32,7 @@ use crate::driver::options::JoinOptions;
 use crate::engine::command::Command;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::{self, Hello};
+use crate::node::impairments::Impairment;
 use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
 
@@ -532,8 +533,16 @@ impl World {
         let shown =
             healthy.iter().filter_map(|(machine, _)| self.machines[*machine].process.as_ref()?.node.group_health());
         let shown_leaderless = shown.map(|health| health.leaderless).max().unwrap_or(0);
+        let mut shown_impaired = Vec::new();
+        for &(machine, _) in &healthy {
+            let shown = self.impairments_shown_on(machine).into_iter();
+            let wrong =
+                shown.filter(|(id, impairment)| self.is_healthy(*id) && *impairment != Impairment::Disconnected);
+            shown_impaired.extend(wrong.map(|(id, impairment)| (machine, id, impairment)));
+        }
         FinalClusterState {
             logs,
+            shown_impaired,
             shown_leaderless,
             healthy,
             must_recover,

@@ -567,6 +567,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._inventory.attach()
             await replica.wait_for_state(durable_index)
             await replica.check_types()
+            replica.report_when_accepted()
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True

@@ -16,7 +16,7 @@ from .._errors import (
     ReadTimeoutError,
 )
 from .._log._claims import LockHolder, holder_from_core
-from .._wire._status import Status, describe_disconnected_peers, why_no_leader
+from .._wire._status import Status, describe_disconnected_peers, impairments_of, why_no_leader
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
 # when it has to say why the node is not ready.
@@ -37,6 +37,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
     trouble = (
         (obstacle and f"no node serves this client: {obstacle}")
         or _why_unavailable(status)
+        or ("hung disk" in impairments_of(status).values() and status.voters_trouble)
         or (status.difference and f"the copies of the state differ: {status.difference}")
         or (troubles and f"node {status.id} is not connected to {troubles}")
         or status.memory_trouble
@@ -52,6 +53,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         **dataclasses.asdict(status),
         "voters": status.voters,
         "voters_connected": status.voters_connected,
+        "voters_working": status.voters_working,
         "failures_tolerated": status.failures_tolerated,
     }
 

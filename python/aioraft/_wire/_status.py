@@ -20,6 +20,12 @@ PeerState: TypeAlias = Literal["probe", "replicate", "snapshot"]
 """How a leader sends its log to a follower. "probe": it looks for the last entry that both have. "replicate": it sends
 a stream of entries. "snapshot": it sends a snapshot."""
 
+Impairment: TypeAlias = Literal["disconnected", "hung disk", "catching up", "starting"]
+"""Why a member could not carry the cluster, so that `Status.failures_tolerated` does not count it. "disconnected": the
+node that is asked has no connection to it. "hung disk": one of its writes has taken ten election timeouts. "catching
+up": it has just returned and lacks entries, or it is five election timeouts behind, in the cluster's log or in a
+group's. "starting": it has yet to check its replay, or to try its new types on the stored values."""
+
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
@@ -41,6 +47,8 @@ class PeerStatus:
     """The highest index that is known to be on its disk; None unless this node leads."""
     state: PeerState | None
     """How this node sends it the log; None unless this node leads."""
+    impairment: Impairment | None = None
+    """Why it could not carry the cluster; None if it works. A client does not know that, and always has None."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,6 +201,10 @@ class Status:
     """The node's memory; None for a moment after its start, and in the status of a copy of a group."""
     memory_trouble: str | None = None
     """Which voters are short of memory, in one sentence, from a `MemoryStatus.fill` of 0.85 on."""
+    impairment: Impairment | None = None
+    """Why this node could not carry the cluster; None if it works. A node that has ended is "disconnected"."""
+    voters_trouble: str | None = None
+    """Which voters do not count although they are connected, and why; None in the status of a group."""
 
     @property
     def voters(self) -> int:
@@ -206,15 +218,24 @@ class Status:
         return (self.votes and is_running) + sum(peer.votes and peer.connected for peer in self.peers)
 
     @property
+    def voters_working(self) -> int:
+        """How many of the connected voters could carry the cluster: those without an `Impairment`."""
+        own = self.votes and self.role not in ("closed", "stopped") and self.impairment is None
+        return own + sum(peer.votes and peer.connected and peer.impairment is None for peer in self.peers)
+
+    @property
     def failures_tolerated(self) -> int:
-        """How many more voters may fail before the cluster, or its weakest group, stops; 0 also if one has stopped."""
+        """How many more working voters may fail before the cluster, or its weakest group, stops.
+
+        It is also 0 if one has stopped.
+        """
         in_groups = None if self.group_health is None else self.group_health.failures_tolerated
-        return failures_tolerated(self.voters, self.voters_connected, in_groups)
+        return failures_tolerated(self.voters, self.voters_working, in_groups)
 
 
-def failures_tolerated(voters: int, connected: int, in_groups: int | None) -> int:
-    """Return how many of the connected voters may fail while the rest are a majority, and at most `in_groups`."""
-    spare = max(0, connected - voters // 2 - 1)
+def failures_tolerated(voters: int, working: int, in_groups: int | None) -> int:
+    """Return how many of the working voters may fail while the rest are a majority, and at most `in_groups`."""
+    spare = max(0, working - voters // 2 - 1)
     return spare if in_groups is None else min(spare, in_groups)
 
 
@@ -228,6 +249,12 @@ def from_core(figures: dict[str, Any]) -> Status:
         group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),
     )
+
+
+def impairments_of(status: Status) -> dict[int, Impairment]:
+    """Return the members that do not work, which may include the node itself."""
+    of_peers = {peer.id: peer.impairment for peer in status.peers if peer.impairment is not None}
+    return of_peers if status.impairment is None else {status.id: status.impairment, **of_peers}
 
 
 def describe_disconnected_peers(status: Status) -> str:

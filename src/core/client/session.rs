@@ -250,6 +250,7 @@ impl<C: Connection> Client<C> {
             | Request::Replay(_)
             | Request::ReportDifference { .. }
             | Request::ReportUnswitched { .. }
+            | Request::ReportAccepted
             | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }
             | Request::OpenGroup { .. } => return,

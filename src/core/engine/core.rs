@@ -5,6 +5,7 @@ mod elections;
 mod exports;
 mod failures;
 mod held;
+mod hung_disks;
 #[cfg(feature = "sim")]
 mod inspect;
 mod installs;
@@ -71,8 +72,9 @@ const APPLIED_BYTES_PER_POLL: u64 = 512 << 10;
 /// The most Readies in one poll. The node handles new events before the next poll.
 const READIES_PER_POLL: usize = 64;
 
-/// After a write has taken this many election timeouts, a follower no longer answers heartbeats before it ends.
-const SLOW_WRITE_ELECTION_TIMEOUTS_MAX: usize = 10;
+/// A write *hangs* once it has taken this many election timeouts. A follower then no longer answers heartbeats before it
+/// ends, and a leader hands over (rule H1).
+pub const HUNG_WRITE_ELECTION_TIMEOUTS: usize = 10;
 
 /// What the disk has, and which Readies are not durable yet.
 #[derive(Debug, Default)]
@@ -99,6 +101,8 @@ struct Peers {
     pub connected: BTreeSet<NodeId>,
     /// The nodes whose application hangs, which may include this one (rule G11).
     pub hung: Vec<NodeId>,
+    /// The nodes whose disk hangs, which may include this one (rule H1).
+    pub hung_disks: Vec<NodeId>,
     /// The longest command that each peer accepts as the leader, if it has reported that.
     pub entry_limits: BTreeMap<NodeId, u64>,
     /// Commands that peers have forwarded since the last poll.
@@ -342,17 +346,23 @@ impl Engine {
     /// next long write.
     ///
     /// Such an answer claims only the term, which must be durable (rule P1). It also makes the leader send more
-    /// entries, so the answers end when too many wait for the disk, or when the disk seems to hang.
+    /// entries, so the answers end when too many wait for the disk, or when the disk hangs (rule H1). The node decides
+    /// that: this group's write may have to wait for another group's, so its own wait says little about the disk.
     fn answer_heartbeats_despite_write(&self, held: &mut Vec<Message>, immediate: &mut Vec<Message>) {
         let (Writes { queue, term_ready, snapshot_ready, .. }, settings) = (&self.writes, &self.settings);
-        let slow_ticks = settings.heartbeat_ticks..SLOW_WRITE_ELECTION_TIMEOUTS_MAX * settings.election_ticks;
-        if !slow_ticks.contains(&queue.waited_ticks())
-            || term_ready.or(*snapshot_ready).is_some()
+        if queue.waited_ticks() < settings.heartbeat_ticks {
+            return;
+        }
+        let is_answer = |message: &Message| message.msg_type == MessageType::MsgHeartbeatResponse as i32;
+        if self.has_hung_disk(self.id) {
+            // The hang may last for days, in which these answers would only pile up.
+            return held.retain(|message| !is_answer(message));
+        }
+        if term_ready.or(*snapshot_ready).is_some()
             || queue.bytes() > settings.max_message_bytes.saturating_mul(settings.max_inflight_messages as u64)
         {
             return;
         }
-        let is_answer = |message: &Message| message.msg_type == MessageType::MsgHeartbeatResponse as i32;
         let answers;
         (answers, *held) = std::mem::take(held).into_iter().partition::<Vec<_>, _>(is_answer);
         // The commit index may be beyond what is durable here.
@@ -429,8 +439,13 @@ impl Engine {
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
             return Err(DropReason::CannotCampaign);
         }
+        // An election is under way. The answer would leave only after this node's vote, and depose the winner (rule H2).
+        if message.msg_type == MessageType::MsgRequestPreVote as i32 && self.is_storing_vote_slowly() {
+            return Ok(());
+        }
         self.seek_leader();
         self.observe_vote_request(&message);
+        self.observe_vote_answer(&message);
         self.observe_rest_request(from, &mut message);
         if self.writes.room == LogRoom::Full && message.msg_type == MessageType::MsgAppend as i32 {
             return Ok(());

@@ -6,6 +6,7 @@ use super::appended::AppendedCommands;
 use super::applier::Origin;
 use super::changes::HeldChanges;
 use super::commit_broadcast::CommitBroadcast;
+use super::lag::Lag;
 use super::time::Timestamper;
 use super::{EngineSettings, NodeId};
 
@@ -33,6 +34,19 @@ pub struct LeaderState {
     /// Processes of peers that have exited. For each, this leader has appended the command that ends its claims: the
     /// locks that it held or waited for (rule L3).
     pub released: Vec<Origin>,
+    /// Which voters lack much of the log.
+    pub lag: Lag,
+    /// The write for which this leader waits.
+    pub slow_write: SlowWrite,
+}
+
+/// How a leader's own write compares with those of its followers (rule H1).
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SlowWrite {
+    /// The end of the log when the leader began to wait.
+    pub last_index: u64,
+    /// For how many ticks a majority without the leader has had the log up to there.
+    pub overtaken_ticks: usize,
 }
 
 /// An entry without content, which only advances replicated time.
@@ -56,6 +70,8 @@ impl LeaderState {
             broadcast: CommitBroadcast::new(settings.id),
             last_group_index: 0,
             released: Vec::new(),
+            lag: Lag::new(settings.election_ticks),
+            slow_write: SlowWrite::default(),
         }
     }
 }

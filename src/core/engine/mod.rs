@@ -18,8 +18,8 @@
 //! | [`tokens`] | fencing tokens that only grow, also after a restore |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
 //! | [`send_budget`] | how many bytes of commands may be in flight |
-//! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up` | the state of a leader |
-//! | `election_timeout`, `succession`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
+//! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up`, `lag` | the state of a leader |
+//! | `election_timeout`, `succession`, `slow_votes`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots` | when a snapshot is taken, and which one the node uses |
 //! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
 //! | [`formation`] | forming a cluster |
@@ -43,6 +43,7 @@ pub mod epoch;
 pub mod formation;
 pub mod group_table;
 pub mod keys;
+mod lag;
 mod leader_state;
 pub mod level;
 mod log_view;
@@ -56,6 +57,7 @@ pub mod replay;
 mod replicated;
 pub mod send_budget;
 mod session;
+mod slow_votes;
 mod snapshot_catch_up;
 mod snapshots;
 mod succession;
@@ -75,7 +77,7 @@ pub use self::calls::Waiter as Reader;
 pub use self::coordination::LOCK_LOST_REASON;
 pub use self::core::{
     lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, LogRoom, PeerProgress,
-    ReplicaUsage, SEEKING_ELECTION_TIMEOUTS,
+    ReplicaUsage, HUNG_WRITE_ELECTION_TIMEOUTS, SEEKING_ELECTION_TIMEOUTS,
 };
 #[cfg(feature = "sim")]
 pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};

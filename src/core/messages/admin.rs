@@ -479,10 +479,16 @@ crate::counter_table!(message_with_counters {
         /// The leader; 0 if none is known.
         #[prost(uint64, tag = "7")]
         pub leader: NodeId,
-        /// The problems that the node knows of: why there is no leader, why peers cannot reach this node, or what to do
-        /// about its certificates.
+        /// The problems that the node knows of: whose disk hangs, why there is no leader, why peers cannot reach this
+        /// node, or what to do about its certificates.
         #[prost(string, optional, tag = "8")]
         pub trouble: Option<String>,
+        /// The name of its [`Impairment`](crate::node::impairments::Impairment); `None` if it works, and from older builds.
+        #[prost(string, optional, tag = "44")]
+        pub impairment: Option<String>,
+        /// Which voters do not count although they are connected, and why.
+        #[prost(string, optional, tag = "45")]
+        pub voters_trouble: Option<String>,
         /// How its state differs from that of other nodes, if its application has found a difference.
         #[prost(string, optional, tag = "27")]
         pub difference: Option<String>,
@@ -561,6 +567,9 @@ pub struct ListedPeer {
     /// How the leader replicates to it: `"probe"`, `"replicate"` or `"snapshot"` (leader only).
     #[prost(string, optional, tag = "6")]
     pub state: Option<String>,
+    /// As [`Status::impairment`], for the peer.
+    #[prost(string, optional, tag = "7")]
+    pub impairment: Option<String>,
 }
 
 /// The members, in the state that the answering node has applied.
@@ -704,6 +713,7 @@ mod tests {
                 address,
                 connected,
                 state: trouble.clone(),
+                impairment: trouble.clone(),
                 trouble,
                 matched: connected.then_some(matched),
             };

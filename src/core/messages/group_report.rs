@@ -81,7 +81,7 @@ pub struct ReplicaHealth {
     /// The groups whose replica has known no leader for an election timeout, or reaches no majority.
     #[prost(uint64, repeated, tag = "2")]
     pub leaderless: Vec<GroupId>,
-    /// How many more voters the weakest group that the node leads may lose; `None` if it leads none.
+    /// How many more working voters the weakest group that the node leads may lose; `None` if it leads none.
     #[prost(uint64, optional, tag = "3")]
     pub failures_tolerated: Option<u64>,
     /// The groups whose replica has yet to receive the state. They are not in `failed`.
@@ -94,6 +94,15 @@ pub struct ReplicaHealth {
     /// Whether the node's application hangs (rule G11).
     #[prost(bool, tag = "6")]
     pub hangs: bool,
+    /// Whether a write to the node's disk hangs (rule H1).
+    #[prost(bool, tag = "7")]
+    pub has_hung_disk: bool,
+    /// Whether the node's application has yet to be accepted (rule H3).
+    #[prost(bool, tag = "8")]
+    pub is_starting: bool,
+    /// The voters that lack much of the log of a group that the node leads, which may be the first one (rule H3).
+    #[prost(uint64, repeated, tag = "9")]
+    pub lagging: Vec<NodeId>,
 }
 
 /// Older releases read an index from every Durable frame, and ignore what follows it.
@@ -108,8 +117,8 @@ impl GroupReport {
 
     /// The memory of its lists, without their texts.
     pub fn weight(&self) -> usize {
-        let ReplicaHealth { failed, leaderless, empty, growing, .. } = &self.health;
-        let ids = failed.len() + leaderless.len() + empty.len() + growing.len();
+        let ReplicaHealth { failed, leaderless, empty, growing, lagging, .. } = &self.health;
+        let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len();
         size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>()
     }
 

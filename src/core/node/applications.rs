@@ -103,6 +103,7 @@ impl Node {
                 self.roles.lends_vote |= lends_vote;
                 self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX), goes_on);
             }
+            Request::ReportAccepted if is_first => self.handle_application_accepted(),
             Request::PrepareToClose if is_first => self.closing.is_announced = true,
             Request::Close { drain } if is_first => self.handle_close(drain),
             Request::Close { .. } => {

@@ -29,6 +29,7 @@ impl Node {
                 self.reporting.refusing_peers.remove(&peer);
                 self.closing.closed_peers.remove(&peer);
                 self.groups.survey.reset_peer(peer);
+                self.await_first_reports(peer);
                 tracing::info!(node = self.id, peer, "connected to node {peer}");
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.inform_each(|replica| {
@@ -96,7 +97,10 @@ impl Node {
             NetworkEvent::Durable { from, group: LED_GROUPS, index: load } => {
                 self.groups.balance.set_peer_load(from, load)
             }
-            NetworkEvent::Groups { from, report } => self.groups.survey.handle_report(from, *report, self.now.uptime),
+            NetworkEvent::Groups { from, report } => {
+                self.groups.survey.handle_report(from, *report, self.now.uptime);
+                self.note_first_reports(from);
+            }
             NetworkEvent::Durable { group, .. } if group != self.replica.group => {}
             // Before its cluster is formed, a node neither votes nor acknowledges entries (rule M1). A Raft message
             // that arrives earlier is not a fault of its sender, so it is ignored without a warning.
@@ -137,6 +141,8 @@ impl Node {
             }
             NetworkEvent::Durable { from, index, .. } => {
                 self.members.borrow_mut().update_peer_record(from, |peer| peer.note_acknowledged(index));
+                // Every release sends this index to a peer that connects, and it follows any report (`send_reports`).
+                self.note_first_reports(from);
             }
             NetworkEvent::SnapshotReceived { from, group, message, file } if formed => {
                 self.handle_received_snapshot(from, group, *message, file.as_ref());

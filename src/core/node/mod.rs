@@ -30,6 +30,8 @@
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
 //! | `roles` | which members vote, lead and are forgotten, if the cluster chooses that; a closing node's hand-over |
 //! | `hangs` | which nodes have an application that hangs |
+//! | `disk_watch` | which nodes have a disk that hangs |
+//! | [`impairments`] | which members could carry the cluster, and why the others could not |
 //! | `internal_calls` | when a node repeats a call of its own that has failed |
 //! | `ticks` | when the engine's clock ticks, and how long a node may sleep |
 //! | `open_spans` | when the spans of elections and of changes of the members begin and end |
@@ -48,6 +50,7 @@ mod applications;
 pub mod auto_changes;
 mod clients;
 mod diagnostics;
+mod disk_watch;
 mod events;
 mod founding;
 pub mod gate;
@@ -55,6 +58,7 @@ mod group_clients;
 pub mod groups;
 mod hangs;
 pub mod identity;
+pub mod impairments;
 mod internal_calls;
 mod last_checkpoints;
 mod members;
@@ -74,10 +78,12 @@ pub mod tuning;
 
 use self::admin::AdminCalls;
 use self::clients::HostedClients;
+use self::disk_watch::DiskWatch;
 use self::gate::Members;
 use self::group_clients::GroupClients;
 use self::groups::GroupReplicas;
 use self::hangs::Hangs;
+use self::impairments::Impairments;
 use self::last_checkpoints::LastCheckpoints;
 use self::members::PendingChanges;
 pub use self::output::{DurableReadies, DurableWrites, Output, Packet, Routes, WriteTask};
@@ -162,6 +168,8 @@ pub struct Node {
     changes: PendingChanges,
     roles: Roles,
     hangs: Hangs,
+    disk: DiskWatch,
+    impairments: Impairments,
     ticks: Ticks,
     hosting: Hosting,
     admin_calls: AdminCalls,
@@ -251,6 +259,8 @@ impl Node {
             changes: PendingChanges::default(),
             roles: Roles::new(settings.metadata.as_ref()),
             hangs: Hangs::default(),
+            disk: DiskWatch::default(),
+            impairments: Impairments::default(),
             ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),
             settings,
             hosting: Hosting { swept_at: now.uptime, ..Hosting::default() },
@@ -263,6 +273,8 @@ impl Node {
                 refusing_peers: BTreeSet::new(),
             },
         };
+        // The first report says that the application is starting.
+        node.groups.survey.request();
         let holds_back = node.restraint().is_some();
         node.members.borrow_mut().formation.hold_back(holds_back);
         let next = node.members.borrow().formation.next_stage();
@@ -275,7 +287,11 @@ impl Node {
 
     /// Returns the next output for the environment to carry out.
     pub fn next_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        let output = self.outputs.pop_front();
+        if let Some(Output::Write(_)) = output {
+            self.disk.begin_write(self.ticks());
+        }
+        output
     }
 
     fn push_output(&mut self, output: Output) {
@@ -375,7 +391,8 @@ impl Node {
 
     /// Data has become durable. Raft's writes (raft-rs's `Ready`s) and node records become durable in the order of
     /// their outputs (rule P1).
-    pub fn handle_durable(&mut self, DurableWrites { groups, node_record, removed }: DurableWrites) {
+    pub fn handle_durable(&mut self, DurableWrites { groups, node_record, removed, tasks }: DurableWrites) {
+        self.note_durable_writes(tasks);
         let has_snapshot = !removed.is_empty() || groups.values().any(|readies| readies.snapshot.is_some());
         for (group, DurableReadies { through, snapshot }) in groups {
             // An idle replica may begin to rest (rule G3) before its last write is durable. `poll_soon` does not wake

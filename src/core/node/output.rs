@@ -136,6 +136,8 @@ pub struct DurableWrites {
     pub node_record: Option<u64>,
     /// The groups whose logs were removed.
     pub removed: Vec<GroupId>,
+    /// How many tasks these are in all.
+    pub tasks: u64,
 }
 
 /// Readies of one group that have become durable.
@@ -150,6 +152,7 @@ pub struct DurableReadies {
 impl DurableWrites {
     /// Adds a task that becomes durable after all tasks added before.
     pub fn add(&mut self, task: &WriteTask) {
+        self.tasks += 1;
         match task {
             WriteTask::Ready(group, persist) => {
                 let readies = DurableReadies { through: persist.number, snapshot: persist.snapshot };
@@ -171,6 +174,7 @@ impl DurableWrites {
         }
         self.node_record = later.node_record.or(self.node_record);
         self.removed.extend(later.removed);
+        self.tasks += later.tasks;
     }
 }
 

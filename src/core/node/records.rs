@@ -146,20 +146,21 @@ impl Node {
         }
     }
 
-    /// Sends what a peer may have missed: this node's stage of forming the cluster, the index up to which its disk
-    /// holds everything committed, the load of the groups that it leads, and the state of its replicas.
+    /// Sends what a peer may have missed: this node's stage of forming the cluster, the state of its replicas, the
+    /// index up to which its disk holds everything committed, and the load of the groups that it leads.
     pub(super) fn send_reports(&mut self, peer: NodeId) {
         let report = self.members.borrow().formation.report().encode();
         self.send(peer, Packet::Formation(report));
+        // The peer counts this node once the index has arrived, so anything against that must come first (rule H3).
+        if let Some(report) = self.groups.survey.report() {
+            self.send(peer, report);
+        }
         self.send(peer, Packet::Durable(self.replica.group, self.records.reported_durable));
         if self.records.reported_batch > 0 {
             self.send(peer, Packet::Durable(WHOLE_LOG, self.records.reported_batch));
         }
         if let Some(load) = self.groups.balance.reported_load() {
             self.send(peer, Packet::Load(load));
-        }
-        if let Some(report) = self.groups.survey.report() {
-            self.send(peer, report);
         }
     }
 

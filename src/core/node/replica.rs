@@ -256,6 +256,7 @@ impl Replica {
             | Request::OpenGroup { .. }
             | Request::ReportDifference { .. }
             | Request::ReportUnswitched { .. }
+            | Request::ReportAccepted
             | Request::ReportMemory { .. }
             | Request::KeepSession
             | Request::Roam(_)

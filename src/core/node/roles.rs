@@ -85,7 +85,7 @@ impl Node {
         let leader = engine.leader().0.filter(|_| engine.knows_members() && conf.voters_outgoing.is_empty())?;
         let health = |id: NodeId| match self.roles.away.get(&id) {
             Some(time) => Health::Away(*time),
-            None if engine.hangs(id) => Health::Hangs,
+            None if engine.hangs(id) || engine.has_hung_disk(id) => Health::Hangs,
             None if id == self.id || keeps_up(id) => Health::Ready,
             None => Health::Behind,
         };

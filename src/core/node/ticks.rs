@@ -68,6 +68,8 @@ impl Node {
             }
         }
         self.tick_hangs();
+        self.tick_disks();
+        self.tick_lag();
         self.tick_roles(routes);
         if is_formed {
             self.tick_members(routes);

@@ -141,6 +141,8 @@ pub enum Request {
         /// How many logs of this node have such objects.
         logs: u64,
     },
+    /// Report that the application has passed all checks of its start. Only then does this node count (rule H3).
+    ReportAccepted,
     /// Report this node's memory, in its status and to its peers.
     ReportMemory {
         /// The figures.

@@ -8,6 +8,7 @@ use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::Address;
 use crate::messages::MemoryReport;
+use crate::node::impairments::Impairment;
 
 /// Which members a worker may use in place of its own node.
 #[derive(Debug, PartialEq, Eq)]
@@ -94,6 +95,10 @@ pub struct Status {
     pub incarnation: u64,
     /// Whether this node votes.
     pub votes: bool,
+    /// Why this node could not carry the cluster; `None` if it works.
+    pub impairment: Option<Impairment>,
+    /// Which voters do not count although they are connected, and why.
+    pub voters_trouble: Option<String>,
     /// The address at which the other nodes reach this node.
     pub address: String,
     /// Why other nodes cannot connect to this node, if known: one sentence.
@@ -151,6 +156,8 @@ pub struct PeerStatus {
     pub connected: bool,
     /// Whether it reports that its application hangs.
     pub hangs: bool,
+    /// Why it could not carry the cluster; `None` if it works, and in the status of a client.
+    pub impairment: Option<Impairment>,
     /// Why this node is not connected to it, if known: one sentence.
     pub trouble: Option<String>,
     /// The highest index that is known to be durable on the peer (leader only).

@@ -726,6 +726,15 @@ impl Core {
         Ok(())
     }
 
+    /// Report that this node's application has passed all checks of its start. Only then do the members count the node.
+    fn set_accepted(&self, py: Python<'_>) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::ReportAccepted);
+        }
+        Ok(())
+    }
+
     /// Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
     /// `Status.memory_trouble`.
     #[pyo3(signature = (memory, trouble: "str | None"))]

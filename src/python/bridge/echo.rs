@@ -268,6 +268,7 @@ impl Echo {
                 | Request::Replay(_)
                 | Request::ReportDifference { .. }
                 | Request::ReportUnswitched { .. }
+                | Request::ReportAccepted
                 | Request::ReportMemory { .. }
                 | Request::CancelWait { .. }
                 | Request::Follow

@@ -7,6 +7,7 @@ use super::clock;
 use super::dicts::AsDict;
 use crate::engine::epoch;
 use crate::hints::dict;
+use crate::node::impairments::Impairment;
 use crate::port::PeerTraffic;
 use crate::port::{PeerStatus, Status};
 
@@ -24,10 +25,12 @@ pub struct ApplicationStatus {
 pub fn clear_connections(status: &mut Status, role: &'static str) {
     status.role = role;
     (status.leader, status.out_of_reach, status.group_health) = (None, None, None);
+    let impairment = Some(Impairment::Disconnected);
+    (status.impairment, status.voters_trouble) = (impairment, None);
     for peer in &mut status.peers {
         let PeerStatus { id, address, votes, metadata, traffic, .. } = std::mem::take(peer);
         let traffic = PeerTraffic { sending: None, receiving: None, ..traffic };
-        *peer = PeerStatus { id, address, votes, metadata, traffic, ..PeerStatus::default() };
+        *peer = PeerStatus { id, address, votes, metadata, traffic, impairment, ..PeerStatus::default() };
     }
     (status.measured.clients, status.measured.client_calls) = (0, 0);
     if let Some(groups) = &mut status.groups {
@@ -63,6 +66,8 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         memory: status.memory.map(AsDict),
         memory_trouble: status.memory_trouble.as_deref(),
         votes: status.votes,
+        impairment: status.impairment.map(Impairment::name),
+        voters_trouble: status.voters_trouble.as_deref(),
         metadata: &status.metadata,
         incarnation: status.incarnation,
         pending_proposals: application.pending_proposals,
@@ -95,5 +100,6 @@ fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus, term: u64) -> PyResult<
         trouble: peer.trouble.as_deref(),
         matched: peer.matched.map(|index| epoch::qualify(index, term)),
         state: peer.state,
+        impairment: peer.impairment.map(Impairment::name),
     }))
 }

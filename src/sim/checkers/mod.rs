@@ -17,6 +17,7 @@
 //! | `shards` | every process is present, and runs its part of the shards |
 //! | `backups` | a backup has everything that was applied before its request |
 //! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
+//! | `progress` | commands commit beside machines that half work, and the status says truly how many may stop |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
 //! `logs` checks nothing: it is the model of all logs that the checkers read.
@@ -52,6 +53,7 @@ mod one_cluster;
 mod outcomes;
 mod pace;
 mod policy;
+mod progress;
 mod reads;
 mod recovery;
 mod safety;
@@ -225,6 +227,7 @@ impl Checkers {
             ("bounded memory", Box::new(bounds::Bounds::new(&plan.tuning, plan.takes_snapshots))),
             ("every await ends", Box::<awaits::Awaits>::default()),
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
+            ("a working majority commits", Box::new(progress::Progress::new(plan))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
             ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),
             ("a recovery ends sessions", Box::<sessions::Sessions>::default()),

@@ -549,6 +549,10 @@ class Core:
         For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
         this `lineage`, knows `member`, and answers `question` with True. With a `lineage` of 0, use none any more.
         """
+    def set_accepted(self, /) -> None:
+        """
+        Report that this node's application has passed all checks of its start. Only then do the members count the node.
+        """
     def set_alarm(self, /, at: "int | None") -> None:
         """
         Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches

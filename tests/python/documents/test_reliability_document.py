@@ -21,10 +21,18 @@ TESTS: dict[str, tuple[str, ...]] = {
         "disk::a_full_disk_uses_the_reserved_space_until_log_files_can_be_purged",
     ),
     "an fsync takes 5 s, on any node": ("test_a_hanging_fsync_on_one_node_does_not_block_the_others",),
+    "a write hangs for ten election timeouts": (
+        "test_a_leader_whose_disk_hangs_hands_over_and_does_not_count",
+        "engine::tests::disks::h1_*",
+    ),
+    "fsyncs take longer than the election timeout, up to ten times as long": (
+        "test_slow_disks_elect_a_leader",
+        "engine::tests::disks::h2_*",
+    ),
     "the disks of a majority pause": (
+        "engine::tests::disks::h1_leadership_stays_unless_the_other_voters_that_store_are_a_majority",
         "test_the_leader_remains_while_the_disks_of_its_followers_pause",
         "engine::tests::overload::a_cluster_drains_after_its_disks_have_paused",
-        "engine::tests::overload::a_leader_steps_down_in_the_end_if_the_disks_of_its_followers_hang",
     ),
     "a file is cut off, missing, or has flipped bits or zeros": (
         "test_a_damaged_directory_opens_without_data_loss_or_is_refused",

@@ -81,6 +81,13 @@ class Agreement:
     def members(self) -> Container[int]:
         return self.site.members()
 
+    @property
+    def awaits_verdict(self) -> bool:
+        """Whether this build may still be refused. It is judged at its note, so never if that cannot be written."""
+        if not self.registrar.has_caught_up:
+            return self._note_error is None
+        return self.registrar.may_refuse
+
     def future(self) -> asyncio.Future[None]:
         """Return a future that fails when the node ends."""
         future: asyncio.Future[None] = self._loop.create_future()

@@ -6,6 +6,7 @@ use raft::StateRole;
 use super::{Engine, EngineSettings};
 use crate::engine::election_timeout::ElectionTimeout;
 use crate::engine::persist::PersistRequest;
+use crate::engine::slow_votes::SlowVotes;
 use crate::engine::succession::EarlyCampaign;
 use crate::engine::time::Now;
 use crate::engine::{Effect, Leadership, NodeId};
@@ -18,6 +19,7 @@ const FIRST_ELECTION_RETRY_TICKS: usize = 8;
 pub(super) struct Elections {
     pub timeout: ElectionTimeout,
     pub early_campaign: EarlyCampaign,
+    pub slow_votes: SlowVotes,
     /// In a new cluster: the remaining ticks in which this node campaigns without waiting for an election timeout.
     pub first_election_ticks: usize,
     /// The last request for a pre-vote that this node refused because it had a leader. The candidate may have detected
@@ -34,6 +36,7 @@ impl Elections {
         Self {
             timeout,
             early_campaign,
+            slow_votes: SlowVotes::new(settings.election_ticks),
             first_election_ticks,
             refused_pre_vote: None,
             leadership: Leadership::default(),
@@ -59,6 +62,7 @@ impl Engine {
         self.resume_compaction();
         self.transfers.tick(self.raw.raft.raft_log.committed);
         self.tick_leader();
+        self.tick_candidacy();
         self.tick_rest();
         self.tick_repairs();
         self.forget_passed_stop();
@@ -68,7 +72,7 @@ impl Engine {
             self.effects.push(Effect::Persist(PersistRequest { hard_state, ..Default::default() }));
         }
         let raft = &self.raw.raft;
-        if self.cannot_campaign() {
+        if self.cannot_campaign() || self.waits_for_slow_votes() {
             return;
         }
         // `promotable` excludes learners, which raft-rs would let campaign.
@@ -96,6 +100,51 @@ impl Engine {
             if self.campaign() {
                 self.raw.raft.election_elapsed = 0;
             }
+        }
+    }
+
+    fn tick_candidacy(&mut self) {
+        let raft = &self.raw.raft;
+        let is_candidate = raft.state == StateRole::Candidate;
+        self.elections.slow_votes.tick(is_candidate.then_some(raft.term));
+        if is_candidate && self.is_storing_vote_slowly() {
+            self.elections.slow_votes.note_slow_own_vote();
+        }
+    }
+
+    /// Whether this node's new term or vote has waited for the disk longer than a sound one takes.
+    pub(super) fn is_storing_vote_slowly(&self) -> bool {
+        self.writes.term_ready.is_some()
+            && self.writes.queue.waited_ticks() >= self.settings.heartbeat_ticks
+            && !mutants::on(Mutant::ImpatientElections)
+    }
+
+    /// Whether the election timeout stands still, because the election waits for a disk (rule H2): for this node's own,
+    /// or, on a candidate that can still win, for those of its voters.
+    fn waits_for_slow_votes(&self) -> bool {
+        match self.raw.raft.state {
+            StateRole::Leader => false,
+            _ if self.is_storing_vote_slowly() => true,
+            StateRole::Candidate => self.elections.slow_votes.may_still_come() && self.can_still_win(),
+            StateRole::Follower | StateRole::PreCandidate => false,
+        }
+    }
+
+    /// Whether this candidate has a majority if all connected voters that have not answered vote for it.
+    fn can_still_win(&self) -> bool {
+        let progress = self.raw.raft.prs();
+        let may_grant = |voter: &NodeId| match progress.votes().get(voter) {
+            Some(has_granted) => *has_granted,
+            None => self.peers.connected.contains(voter),
+        };
+        progress.has_quorum(&progress.conf().voters().ids().iter().filter(may_grant).collect())
+    }
+
+    /// Notes if `message` answers a request for a vote after this node has given up on it.
+    pub(super) fn observe_vote_answer(&mut self, message: &Message) {
+        let is_answer = message.msg_type == MessageType::MsgRequestVoteResponse as i32;
+        if is_answer && self.raw.raft.state != StateRole::Candidate && !mutants::on(Mutant::ImpatientElections) {
+            self.elections.slow_votes.note_late_answer(message.term);
         }
     }
 
@@ -191,7 +240,12 @@ impl Engine {
         if !self.elections.early_campaign.is_due(now.boottime_ns) {
             return;
         }
-        if self.cannot_campaign() {
+        let waits_for_votes = self.waits_for_slow_votes();
+        if waits_for_votes && self.writes.queue.waited_ticks() >= self.settings.election_ticks {
+            // A campaign after this write would no longer be early.
+            return self.elections.early_campaign.end();
+        }
+        if self.cannot_campaign() || waits_for_votes {
             return self.elections.early_campaign.recheck_later(now.boottime_ns);
         }
         // A candidate that no voter has refused may still win.
@@ -216,19 +270,20 @@ impl Engine {
         self.failures.handle_leader_change();
         if leader.is_some() {
             self.elections.first_election_ticks = 0;
+            self.elections.slow_votes.forget();
         }
     }
 
-    /// A leader that is no longer a voter stops leading, and asks the voter with the longest log to campaign at once
-    /// (rule M2).
+    /// Stops leading, because this node is no longer a voter (rule M2), or its disk hangs (rule H1). Of the voters that
+    /// can store, it asks the one with the longest log to campaign at once.
     pub(super) fn step_down(&mut self) {
-        let raft = &mut self.raw.raft;
+        let raft = &self.raw.raft;
         let term = raft.term;
         let voters = raft.prs().conf().voters().ids();
-        let matched = |voter| raft.prs().get(voter).map(|progress| (progress.matched, voter));
-        let most_up_to_date = voters.iter().filter(|voter| *voter != self.id).filter_map(matched).max();
-        raft.become_follower(term, raft::INVALID_ID);
-        if let Some((_, to)) = most_up_to_date {
+        let rank = |voter| raft.prs().get(voter).map(|progress| (self.can_store(voter), progress.matched, voter));
+        let successor = voters.iter().filter(|voter| *voter != self.id).filter_map(rank).max();
+        self.raw.raft.become_follower(term, raft::INVALID_ID);
+        if let Some((.., to)) = successor {
             let mut message = Message { from: self.id, to, term, ..Default::default() };
             message.set_msg_type(MessageType::MsgTimeoutNow);
             self.effects.push(Effect::Send(Box::new(message)));

@@ -71,9 +71,9 @@ impl Engine {
         self.peers.hung.contains(&node)
     }
 
-    /// Whether this peer is connected, and its application is not known to have failed or to hang.
+    /// Whether this peer is connected and stores, and its application is not known to have failed or to hang.
     pub fn is_healthy_peer(&self, peer: NodeId) -> bool {
-        self.peers.connected.contains(&peer) && !self.failures.followers.contains(&peer) && !self.hangs(peer)
+        self.can_store(peer) && !self.failures.followers.contains(&peer) && !self.hangs(peer)
     }
 
     /// Whether a snapshot would be due, if there were an application to take it.

@@ -97,7 +97,12 @@ impl Engine {
 
     /// Whether this node is a voter at the engine's applied index.
     pub fn is_voter(&self) -> bool {
-        self.raw.raft.prs().conf().voters().contains(self.id)
+        self.has_vote(self.id)
+    }
+
+    /// Whether this member is a voter at the engine's applied index.
+    pub fn has_vote(&self, member: NodeId) -> bool {
+        self.raw.raft.prs().conf().voters().contains(member)
     }
 
     /// Whether only these members vote, in a configuration that is not joint.
@@ -121,6 +126,11 @@ impl Engine {
     /// On the leader: whether a member has acknowledged the entry at `index`.
     pub fn has_replicated(&self, id: NodeId, index: u64) -> bool {
         self.raw.raft.prs().get(id).is_some_and(|progress| progress.matched >= index)
+    }
+
+    /// The voters that lack much of the log, ascending. Only the leader knows them (rule H3).
+    pub fn lagging_voters(&self) -> &[NodeId] {
+        self.leader_state.as_ref().map_or(&[], |leading| leading.lag.lagging())
     }
 
     /// Voters and learners at the engine's applied index.
@@ -367,12 +377,20 @@ impl Engine {
         let conf = self.conf_state();
         let leading = self.leader_state.get_or_insert_with(|| Box::new(LeaderState::new(&self.settings)));
         leading.time_entry.take_if(|entry| !entry.is_appended);
+        let raft = &self.raw.raft;
+        let is_other_voter = |id| id != self.id && raft.prs().conf().voters().contains(id);
+        leading.lag.retain_voters(is_other_voter);
+        for (voter, progress) in raft.prs().iter().filter(|(id, _)| is_other_voter(**id)) {
+            leading.lag.tick(*voter, progress, self.peers.connected.contains(voter), raft.raft_log.committed);
+        }
         let changes = &mut leading.changes;
         changes.tick(!conf.voters_outgoing.is_empty(), !conf.voters.contains(&self.id));
         // No voter has taken over, so the others must elect a leader (rule M2).
         if changes.has_no_successor() && !conf.voters_outgoing.contains(&self.id) {
-            self.step_down();
+            return self.step_down();
         }
+        self.hand_over_if_disk_hangs();
+        self.keep_leading_beside_hung_disks();
     }
 
     /// On the leader: moves the waiting changes that this node has proposed itself back to its pending proposals, where

@@ -21,6 +21,10 @@ impl Engine {
 
     /// Handles the application's call to transfer leadership to `to`; if `None`, to the voter with the longest log.
     pub fn handle_transfer(&mut self, token: Token, to: Option<NodeId>, deadline_ns: u64) {
+        if let Some(target) = to.filter(|target| *target != self.id && self.has_hung_disk(*target)) {
+            let reason = format!("a write to the disk of node {target} hangs, so it cannot lead: name another node");
+            return self.effects.push(Effect::Ended(token, CallEnd::Failed(Failure::Transfer { reason })));
+        }
         match self.transfers.handle_call(&self.raw, &self.peers.connected, token, to) {
             Some(effect) => self.effects.push(effect),
             None => self.calls.transfers.push(Waiter { token, deadline_ns }, ()),
@@ -125,7 +129,12 @@ impl Engine {
         // Report any change of the leader first, so that the application sees the new leader before its transfer calls
         // end.
         self.publish_leadership();
-        self.transfers.advance(&mut self.raw, &self.peers.connected, &mut self.calls.transfers, &mut self.effects);
+        // A node whose disk hangs could not even store its own vote (rule H1).
+        let mut targets = Cow::Borrowed(&self.peers.connected);
+        for hung in &self.peers.hung_disks {
+            targets.to_mut().remove(hung);
+        }
+        self.transfers.advance(&mut self.raw, &targets, &mut self.calls.transfers, &mut self.effects);
     }
 
     /// When the next deadline passes, in nanoseconds of boottime (a monotonic clock that also counts while the machine

@@ -9,6 +9,7 @@ mod caching;
 mod clients;
 mod commit_broadcast;
 mod delivery;
+mod disks;
 mod elections;
 mod exactly_once;
 mod groups;

@@ -178,12 +178,14 @@ fn a_leader_appends_a_forwarded_command_once() {
 }
 
 #[test]
-fn a_leader_steps_down_in_the_end_if_the_disks_of_its_followers_hang() {
+fn followers_answer_heartbeats_until_their_disks_hang() {
     let mut cluster = LoadedCluster::new(&[1]);
     cluster.set_speed(&[2, 3], 0);
     cluster.run(9 * ELECTION_TICKS as u64, 1);
     assert_eq!(cluster.world.machine(1).leadership.leader, Some(1));
     assert_eq!(cluster.sum(|machine| machine.resolved.len()), 0, "a heartbeat's answer acknowledges no entry");
+    // Only the followers know of it, as if the leader ran a former release.
+    [2, 3].into_iter().for_each(|id| cluster.world.machine(id).engine.set_hung_disks(&[id]));
     cluster.run(4 * ELECTION_TICKS as u64, 1);
     assert_eq!(cluster.world.machine(1).leadership.leader, None);
 }

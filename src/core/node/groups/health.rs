@@ -23,7 +23,7 @@ pub(super) fn judge(
     running: &BTreeMap<NodeId, Option<&ReplicaHealth>>,
 ) -> (GroupHealth, Vec<GroupId>) {
     let runs = |id| running.contains_key(&id);
-    // Only its leader knows the voters of a group whose members change.
+    // Only its leader knows the voters of a group whose members change. It also leaves out those that are impaired.
     let mut tolerated = running.values().filter_map(|report| (*report)?.failures_tolerated).min().unwrap_or(u64::MAX);
     let (mut leaderless, mut failed, mut dead) = (Vec::new(), Vec::new(), Vec::new());
     for (id, group) in table.iter() {
@@ -110,6 +110,9 @@ mod tests {
         empty: Vec::new(),
         growing: Vec::new(),
         hangs: false,
+        has_hung_disk: false,
+        is_starting: false,
+        lagging: Vec::new(),
     };
 
     /// Group 7 is on nodes 1, 2 and 3.

@@ -27,6 +27,8 @@ pub(super) struct Observed {
     leaderless_since: Option<Duration>,
     has_failed: bool,
     members_version: u64,
+    /// A hash of the voters that lag.
+    lagging: u64,
     has_locks: bool,
     applied: u64,
 }
@@ -98,9 +100,24 @@ impl Survey {
         self.peers.get(&peer)?.log_ends.iter().copied().find(|log| log.inquiry == self.inquiry)
     }
 
+    /// The `connected` peers and this node, each with its report if it has made one.
+    fn reports_of<'a>(
+        &'a self,
+        connected: &[NodeId],
+        (me, own): (NodeId, &'a ReplicaHealth),
+    ) -> BTreeMap<NodeId, Option<&'a ReplicaHealth>> {
+        let peers = connected.iter().map(|id| (*id, self.peers.get(id).map(|report| &report.health)));
+        peers.chain([(me, Some(own))]).collect()
+    }
+
     /// The peers that report that their application hangs.
     pub fn hung_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.peers.iter().filter(|(_, report)| report.health.hangs).map(|(id, _)| *id)
+    }
+
+    /// The peers that report that their disk hangs.
+    pub fn peers_with_hung_disks(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.iter().filter(|(_, report)| report.health.has_hung_disk).map(|(id, _)| *id)
     }
 
     /// Whether something has changed since the last survey.
@@ -122,6 +139,7 @@ impl Survey {
             leaderless_since: (is_here && leader.is_none()).then(|| before.leaderless_since.unwrap_or(now)),
             has_failed: is_here && local.has_failed(),
             members_version: engine.membership().version,
+            lagging: engine.lagging_voters().iter().fold(0, |hash, id| hash.wrapping_mul(31).wrapping_add(*id)),
             has_locks: is_here && !engine.coordination().is_empty(),
             applied: engine.applied(),
         };
@@ -173,14 +191,18 @@ impl Node {
     /// Returns whether this node's report has changed.
     fn survey(&mut self, routes: &dyn Routes) -> bool {
         let connected = routes.connected_peers();
-        let (own, due_at) = self.survey_replicas(|id| id == self.id || connected.contains(&id));
+        let me = self.id;
+        let runs = |id| id == me || connected.contains(&id);
+        self.groups.survey.peers.retain(|id, _| connected.contains(id));
+        let (mut own, due_at) = self.survey_replicas(runs);
+        let running = self.groups.survey.reports_of(&connected, (me, &own));
+        self.reporting.is_status_changed |= self.impairments.update(&running);
+        own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
         let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
         let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();
         let pause = PAUSE_PER_GROUP * self.group_counts().known as u32;
         let (engine, survey) = (&self.replica.engine, &mut self.groups.survey);
-        survey.peers.retain(|id, _| connected.contains(id));
-        let peers = connected.iter().map(|id| (*id, survey.peers.get(id).map(|report| &report.health)));
-        let (table, running) = (engine.groups(), peers.chain([(self.id, Some(&own))]).collect());
+        let (table, running) = (engine.groups(), survey.reports_of(&connected, (me, &own)));
         let (health, dead) = judge(table, &engine.conf_state().voters, &running);
         survey.health = (!table.is_empty()).then_some(health);
         let has_changed = survey.own.health != own
@@ -209,8 +231,15 @@ impl Node {
     /// Also returns when the next replica will have been without a leader for too long. A new group, or one whose
     /// leadership is transferred, has none for a moment.
     fn survey_replicas(&self, runs: impl Fn(NodeId) -> bool) -> (ReplicaHealth, Option<Duration>) {
-        let (mut health, mut due_at) =
-            (ReplicaHealth { hangs: self.replica.engine.hangs(self.id), ..ReplicaHealth::default() }, None);
+        let first = &self.replica.engine;
+        let mut health = ReplicaHealth {
+            hangs: first.hangs(self.id),
+            has_hung_disk: first.has_hung_disk(self.id),
+            is_starting: !self.impairments.is_accepted,
+            ..ReplicaHealth::default()
+        };
+        let mut lagging = first.lagging_voters().iter().copied().collect::<BTreeSet<_>>();
+        let mut due_at = None;
         for (group, local) in self.groups.replicas.iter().filter(|(_, local)| !local.has_moved_away()) {
             let Observed { leads, leaderless_since, has_failed, .. } = local.observed;
             health.failed.extend(has_failed.then_some(*group));
@@ -223,16 +252,22 @@ impl Node {
                 at => due_at = due_at.into_iter().chain(at).min(),
             }
             if leads {
+                lagging.extend(local.replica.engine.lagging_voters());
                 let placement = self.replica.engine.groups().get(*group).and_then(|it| it.placement.as_ref());
                 let lacks_hosts = placement.is_some_and(|it| spare_voters(&it.hosts, &runs).is_none());
                 health.growing.extend((has_majority && lacks_hosts).then_some(*group));
-                let conf = local.replica.engine.conf_state();
-                let halves = [&conf.voters, &conf.voters_outgoing].into_iter().filter(|voters| !voters.is_empty());
-                let spare = halves.map(|voters| spare_voters(voters, &runs).unwrap_or(0));
-                health.failures_tolerated = spare.chain(health.failures_tolerated).min();
             }
         }
+        health.lagging = lagging.into_iter().collect();
         (health, due_at)
+    }
+
+    /// See [`ReplicaHealth::failures_tolerated`].
+    fn spare_voters_of_led_groups(&self, works: impl Fn(NodeId) -> bool) -> Option<u64> {
+        let led = self.groups.replicas.values().filter(|local| local.observed.leads && !local.has_moved_away());
+        let confs = led.map(|local| local.replica.engine.conf_state());
+        let halves = confs.flat_map(|conf| [conf.voters, conf.voters_outgoing]).filter(|voters| !voters.is_empty());
+        halves.map(|voters| spare_voters(&voters, &works).unwrap_or(0)).min()
     }
 
     /// Returns whether this node's report has changed.

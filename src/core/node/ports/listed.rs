@@ -15,8 +15,8 @@ impl PortService<'_> {
     fn published_status(&self) -> Status {
         let status = self.ports.first.status.lock().clone();
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
-        let troubles =
-            [self.node.obstacle(self.network.routes()), of_groups, status.out_of_reach, status.certificates_trouble];
+        let (obstacle, of_disks) = (self.node.obstacle(self.network.routes()), self.node.describe_hung_disks());
+        let troubles = [of_disks, obstacle, of_groups, status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
             cluster: self.node.settings.cluster.clone(),
@@ -27,6 +27,8 @@ impl PortService<'_> {
             term: status.term,
             leader: status.leader.unwrap_or_default(),
             trouble: (!trouble.is_empty()).then(|| trouble.join("; ")),
+            impairment: status.impairment.map(|impairment| impairment.name().to_owned()),
+            voters_trouble: status.voters_trouble,
             commit: status.commit,
             applied: status.applied,
             application_applied: self.ports.first.cursor.applied(),
@@ -76,6 +78,7 @@ impl PortService<'_> {
 }
 
 fn listed_peer(status: PeerStatus) -> ListedPeer {
-    let PeerStatus { id, address, connected, trouble, matched, state, .. } = status;
-    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned) }
+    let PeerStatus { id, address, connected, trouble, matched, state, impairment, .. } = status;
+    let impairment = impairment.map(|impairment| impairment.name().to_owned());
+    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned), impairment }
 }

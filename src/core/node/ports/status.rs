@@ -110,6 +110,7 @@ impl PortService<'_> {
             out_of_reach,
             certificates_expire_s,
             certificates_trouble,
+            voters_trouble: self.node.describe_impaired_voters(self.network.routes()),
             groups: Some(self.node.group_counts()),
             ..self.members_status(self.node.first(), &engine)
         };
@@ -132,6 +133,7 @@ impl PortService<'_> {
             metadata: metadata(id),
             connected: self.network.routes().is_connected(*id),
             hangs: self.node.first().engine.hangs(*id),
+            impairment: self.node.impairment_of(*id, self.network.routes()),
             trouble: self.node.why_not_connected(*id, self.network.routes()),
             ..PeerStatus::default()
         });
@@ -139,6 +141,7 @@ impl PortService<'_> {
             id: self.node.id,
             incarnation: membership.incarnation,
             votes: votes(&self.node.id),
+            impairment: self.node.impairment_of(self.node.id, self.network.routes()),
             metadata: metadata(&self.node.id),
             peers: peers.collect(),
             ..Status::default()

@@ -22,7 +22,7 @@ pub enum Health {
     Ready,
     /// It is connected, and lacks entries.
     Behind,
-    /// It is connected, and its application hangs.
+    /// It is connected, and its application or its disk hangs.
     Hangs,
     /// It has been disconnected for this long.
     Away(Duration),

@@ -7,7 +7,7 @@ use super::linger::Linger;
 use super::Roles;
 use crate::engine::membership::{Member, Metadata};
 use crate::engine::policy::{Departure, DRAIN_KEY};
-use crate::engine::{CallEnd, Token};
+use crate::engine::{CallEnd, NodeId, Token};
 use crate::messages::admin::Drain;
 use crate::node::{Node, Routes};
 use crate::port::Completion;
@@ -17,6 +17,14 @@ pub(super) struct DrainRecord {
     drain: Option<Departure>,
     /// The call that waits for a change.
     watch: Option<Token>,
+}
+
+/// Why a node must not stop: the cluster or a group would lose its majority.
+enum StopCost {
+    /// Only until other voters have started and caught up, so the drain waits.
+    ForNow(String),
+    /// Until an operator acts, so the drain fails.
+    Lasting(String),
 }
 
 impl Roles {
@@ -38,7 +46,8 @@ impl Node {
         match (self.hand_over_stage(routes), self.cost_of_stop(routes)) {
             (Stage::Waiting(left), _) => self.report_wait(left),
             (Stage::Impossible(reason), _) if self.leaves() => self.report_end(Err(reason.to_owned())),
-            (_, Some(cost)) => self.report_end(Err(cost)),
+            (_, Some(StopCost::ForNow(detail))) => Drain { node: self.id, detail, ..Drain::default() },
+            (_, Some(StopCost::Lasting(reason))) => self.report_end(Err(reason)),
             (Stage::Impossible(reason), None) => self.report_end(Ok(reason.to_owned())),
             (Stage::Finished, None) => self.report_end(Ok(String::new())),
         }
@@ -80,25 +89,44 @@ impl Node {
         }
     }
 
-    /// Rule V6: says which majority this node's stop would cost. Other drained voters may stop at any time.
-    fn cost_of_stop(&self, routes: &dyn Routes) -> Option<String> {
+    /// Rule V6: says which majority this node's stop would cost. Only voters that work count (rule H3), and no drained
+    /// ones, which may stop at any time.
+    fn cost_of_stop(&self, routes: &dyn Routes) -> Option<StopCost> {
+        let members = &self.replica.engine.membership().members;
+        let (mut gone_now, mut gone_for_long) = (BTreeSet::new(), BTreeSet::new());
+        for (id, member) in members {
+            let may_stop = *id == self.id || member.departure() == Some(Departure::Closes);
+            let impairment = self.impairment_of(*id, routes);
+            if may_stop || impairment.is_some() {
+                gone_now.insert(*id);
+            }
+            if may_stop || impairment.is_some_and(|impairment| !impairment.is_passing()) {
+                gone_for_long.insert(*id);
+            }
+        }
+        let loser_for_now = self.loser_of_majority(&gone_now)?;
+        let others = members.keys().copied().filter(|id| *id != self.id && self.replica.engine.has_vote(*id));
+        let reasons = self.describe_impairments(others, routes).map_or_else(String::new, |text| format!(" ({text})"));
+        Some(match self.loser_of_majority(&gone_for_long) {
+            None => StopCost::ForNow(format!("for now, its stop would cost {loser_for_now} the majority{reasons}")),
+            Some(loser) => StopCost::Lasting(format!(
+                "its stop would cost {loser} the majority, because too few other voters work and are not \
+                 drained{reasons}. Start more members, or run `aioraft drain --cancel`"
+            )),
+        })
+    }
+
+    /// Names what needs this node's vote, and would have no majority without the members that are `gone`.
+    fn loser_of_majority(&self, gone: &BTreeSet<NodeId>) -> Option<&'static str> {
         let engine = &self.replica.engine;
-        let gone = engine.membership().members.iter().filter(|(id, member)| {
-            **id == self.id || !routes.is_connected(**id) || member.departure() == Some(Departure::Closes)
-        });
-        let gone = gone.map(|(id, _)| *id).collect::<BTreeSet<_>>();
         let mut groups = self.groups.iter().filter(|it| !self.groups.has_moved_away(it.group));
-        let loser = if (engine.is_voter() || self.leaves()) && !engine.has_quorum_without(&gone) {
-            "the cluster"
-        } else if groups.any(|it| it.engine.is_voter() && !it.engine.has_quorum_without(&gone)) {
-            "a group"
+        if (engine.is_voter() || self.leaves()) && !engine.has_quorum_without(gone) {
+            Some("the cluster")
+        } else if groups.any(|it| it.engine.is_voter() && !it.engine.has_quorum_without(gone)) {
+            Some("a group")
         } else {
-            return None;
-        };
-        Some(format!(
-            "its stop would cost {loser} the majority, because too few other voters are connected and not drained. \
-             Start more members, or run `aioraft drain --cancel`"
-        ))
+            None
+        }
     }
 
     fn report_wait(&mut self, left: Remainder) -> Drain {

@@ -1,0 +1,85 @@
+//! Who leads while disks hang (rule H1).
+//!
+//! A leader whose disk hangs still commits with its followers, and they see nothing wrong. But it applies nothing that
+//! it has not stored. So it never frees its limit of uncommitted bytes, and never completes a change of the members: it
+//! has to hand over. The node finds out whose disk hangs (`node::disk_watch`).
+
+use std::collections::BTreeSet;
+
+use raft::StateRole;
+
+use super::{Engine, HUNG_WRITE_ELECTION_TIMEOUTS};
+use crate::engine::leader_state::SlowWrite;
+use crate::engine::NodeId;
+use crate::mutants::{self, Mutant};
+
+/// For how many election timeouts the other voters must have had the entries that the leader is still writing. If they
+/// were only a little faster, their disks are as slow as its own, and an election would gain nothing.
+const OVERTAKEN_ELECTION_TIMEOUTS: usize = HUNG_WRITE_ELECTION_TIMEOUTS / 2;
+
+impl Engine {
+    /// Records the nodes whose disk hangs, which may include this one.
+    pub fn set_hung_disks(&mut self, nodes: &[NodeId]) {
+        self.peers.hung_disks = nodes.to_vec();
+    }
+
+    /// Whether a write of this node hangs.
+    pub fn has_hung_disk(&self, node: NodeId) -> bool {
+        self.peers.hung_disks.contains(&node)
+    }
+
+    /// Whether this peer is connected, and its disk is not known to hang.
+    pub(super) fn can_store(&self, peer: NodeId) -> bool {
+        self.peers.connected.contains(&peer) && !self.has_hung_disk(peer)
+    }
+
+    /// A leader whose disk hangs steps down, if the other voters have shown that they can go on without it.
+    ///
+    /// This is no ordinary transfer of leadership. That one waits until the leader has applied all changes of the
+    /// members, and starts again if it fails: both need the leader's disk.
+    pub(super) fn hand_over_if_disk_hangs(&mut self) {
+        let (waited_ticks, election_ticks) = (self.writes.queue.waited_ticks(), self.settings.election_ticks);
+        let Some(mut write) = self.leader_state.as_ref().map(|leading| leading.slow_write) else { return };
+        if waited_ticks <= 1 {
+            write = SlowWrite { last_index: self.raw.raft.raft_log.last_index(), overtaken_ticks: 0 };
+        } else if waited_ticks >= election_ticks && self.others_have_stored(write.last_index) {
+            write.overtaken_ticks = write.overtaken_ticks.saturating_add(1);
+        } else {
+            write.overtaken_ticks = 0;
+        }
+        self.leader_state.iter_mut().for_each(|leading| leading.slow_write = write);
+        let is_overtaken = write.overtaken_ticks >= OVERTAKEN_ELECTION_TIMEOUTS.saturating_mul(election_ticks);
+        if is_overtaken && self.has_hung_disk(self.id) && !mutants::on(Mutant::HungLeaderStays) {
+            self.step_down();
+        }
+    }
+
+    /// Whether the other voters that have the log through `index`, and still store, are a majority.
+    fn others_have_stored(&self, index: u64) -> bool {
+        let progress = self.raw.raft.prs();
+        let storing = progress.iter().filter(|(id, peer)| self.can_store(**id) && peer.matched >= index);
+        progress.has_quorum(&storing.map(|(id, _)| *id).collect())
+    }
+
+    /// Keeps the leader in place while so many disks hang that no other one could be elected.
+    ///
+    /// A follower whose disk hangs answers no heartbeats, and raft-rs makes a leader step down that has not heard from
+    /// a majority. Here that would only add an election, on the slowest of disks, to the time without writes. So these
+    /// followers count as active, in the tick in which raft-rs checks that and clears the marks again.
+    pub(super) fn keep_leading_beside_hung_disks(&mut self) {
+        let raft = &self.raw.raft;
+        let is_check_due = raft.state == StateRole::Leader && raft.election_elapsed + 1 >= raft.election_timeout();
+        if !is_check_due || self.peers.hung_disks.is_empty() {
+            return;
+        }
+        let hung = self.peers.hung_disks.iter().copied().collect::<BTreeSet<_>>();
+        if self.has_quorum_without(&hung) {
+            return;
+        }
+        for peer in hung.intersection(&self.peers.connected) {
+            if let Some(progress) = self.raw.raft.mut_prs().get_mut(*peer) {
+                progress.recent_active = true;
+            }
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Who leads and who is elected while disks hang or are slow (rules H1, H2).
+
+use super::*;
+
+const HUNG_TICKS: usize = HUNG_WRITE_ELECTION_TIMEOUTS * ELECTION_TICKS;
+
+impl TestCluster {
+    /// Lets these disks hang during a write, until the nodes have told their engines so.
+    fn hang_disks(&mut self, hung: &[NodeId]) {
+        hung.iter().for_each(|id| self.machine(*id).disk_stalled = true);
+        self.propose(1, 1, b"hangs");
+        self.settle();
+        self.tick(HUNG_TICKS - 1);
+        self.machines.values_mut().for_each(|machine| machine.engine.set_hung_disks(hung));
+    }
+
+    /// The nodes that consider themselves the leader, with their terms.
+    fn leaders(&self) -> Vec<(NodeId, u64)> {
+        let leading = self.machines.iter().filter(|(id, machine)| machine.leadership.leader == Some(**id));
+        leading.map(|(id, machine)| (*id, machine.leadership.term)).collect()
+    }
+
+    /// One tick, in which each of the `slow` disks ends its write if that has taken `write_ticks`.
+    fn tick_with_slow_disks(&mut self, waited: &mut BTreeMap<NodeId, usize>, write_ticks: usize) {
+        for (id, ticks) in waited {
+            self.machine(*id).disk_stalled = true;
+            let is_writing = self.machine(*id).unsynced.iter().any(|persist| persist.sync);
+            *ticks = if is_writing { *ticks + 1 } else { 0 };
+            if *ticks >= write_ticks {
+                *ticks = 0;
+                self.sync(*id);
+            }
+        }
+        self.tick(1);
+    }
+}
+
+#[test]
+fn h1_a_leader_whose_disk_hangs_hands_over_to_a_voter_that_stores() {
+    for (nodes, hung) in [(3, &[1][..]), (5, &[1, 5])] {
+        let mut world = TestCluster::led_by(1, nodes);
+        let term = world.machine(1).leadership.term;
+        world.hang_disks(hung);
+        assert_eq!(world.leaders(), [(1, term)]);
+        world.tick(2);
+        let [(leader, new_term)] = world.leaders()[..] else { panic!("{:?}", world.leaders()) };
+        assert!(!hung.contains(&leader) && new_term == term + 1);
+        world.tick(10 * ELECTION_TICKS);
+        assert_eq!(world.leaders(), [(leader, new_term)]);
+    }
+}
+
+#[test]
+fn h1_a_leader_hands_over_although_it_cannot_apply_a_change_of_the_members() {
+    let mut world = TestCluster::led_by(1, 4);
+    world.machine(1).disk_stalled = true;
+    world.machine(2).engine.handle_change(7, &[membership::Change::Demote(4)], true, u64::MAX);
+    world.hang_disks(&[1]);
+    world.tick(3 * ELECTION_TICKS);
+    assert!(matches!(world.leaders()[..], [(2 | 3, _)]), "{:?}", world.leaders());
+    assert_eq!(world.machine(2).changed.len(), 1);
+}
+
+#[test]
+fn h1_leadership_stays_unless_the_other_voters_that_store_are_a_majority() {
+    for (hung, is_third_down) in [(&[1, 2, 3][..], false), (&[1, 2], false), (&[2, 3], false), (&[1], true)] {
+        let mut world = TestCluster::led_by(1, 3);
+        let before = world.leaders();
+        if is_third_down {
+            world.isolate(3);
+        }
+        world.hang_disks(hung);
+        world.tick(3 * HUNG_TICKS);
+        assert_eq!(world.leaders(), before, "{hung:?}");
+    }
+}
+
+#[test]
+fn h1_a_leader_does_not_hand_over_to_voters_that_are_as_slow() {
+    let mut world = TestCluster::led_by(1, 3);
+    let before = world.leaders();
+    world.hang_disks(&[1, 2, 3]);
+    for id in [2, 3] {
+        world.machine(id).disk_stalled = false;
+    }
+    world.machines.values_mut().for_each(|machine| machine.engine.set_hung_disks(&[1]));
+    world.tick(HUNG_TICKS / 2 - 1);
+    assert_eq!(world.leaders(), before, "the others were only a little faster");
+    world.tick(ELECTION_TICKS);
+    assert!(matches!(world.leaders()[..], [(2 | 3, _)]), "its own write hangs for good");
+}
+
+#[test]
+fn h1_a_hung_follower_does_not_keep_a_leader_that_is_cut_off_from_a_working_majority() {
+    let mut world = TestCluster::led_by(1, 5);
+    world.hang_disks(&[2]);
+    world.cut.extend([(1, 4), (4, 1), (1, 5), (5, 1)]);
+    world.tick(8 * ELECTION_TICKS);
+    assert!(matches!(world.leaders()[..], [(3..=5, _)]), "{:?}", world.leaders());
+}
+
+#[test]
+fn h1_leadership_is_not_transferred_to_a_node_whose_disk_hangs() {
+    let mut world = TestCluster::led_by(1, 3);
+    world.machine(1).engine.set_hung_disks(&[3]);
+    world.machine(1).engine.handle_transfer(7, Some(3), u64::MAX);
+    world.machine(1).engine.handle_transfer(8, None, u64::MAX);
+    world.tick(2);
+    assert!(matches!(&world.machine(1).failed[..], [(7, Failure::Transfer { reason })] if reason.contains("hangs")));
+    assert_eq!(world.machine(1).transferred, [(8, 2)]);
+}
+
+#[test]
+fn h2_slow_disks_elect_a_leader_at_any_speed_at_which_they_commit() {
+    for write_ticks in [12, 30, 90] {
+        for (nodes, slow) in [(3, &[2, 3][..]), (3, &[2]), (3, &[3]), (5, &[2, 3, 4, 5]), (5, &[3, 4, 5])] {
+            let mut world = TestCluster::led_by(1, nodes);
+            world.machines.remove(&1);
+            world.isolate(1);
+            world.machines.values_mut().for_each(|machine| machine.engine.handle_disconnected(1));
+            let mut waited = slow.iter().map(|id| (*id, 0)).collect();
+            for _ in 0..8 * ELECTION_TICKS + 8 * write_ticks {
+                world.tick_with_slow_disks(&mut waited, write_ticks);
+            }
+            let has_committed = world.machines.values().any(|machine| machine.leadership.leading_from.is_some());
+            assert!(has_committed, "writes of {write_ticks} ticks on {slow:?}");
+        }
+    }
+}

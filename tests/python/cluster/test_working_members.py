@@ -1,0 +1,133 @@
+"""Only a voter that could carry the cluster counts: in the status, the metrics and a drain.
+
+Tests rules H3 and V6 of docs/internals.md. `processes/test_half_working_disks.py` has the disks.
+"""
+
+import asyncio
+import dataclasses
+
+import pytest
+from prometheus_client import CollectorRegistry
+
+import aioraft
+from aioraft._cli._command import ExitStatus
+from aioraft.objects import Dict
+from aioraft.prometheus import RaftCollector
+from aioraft.testing import TEST_CONFIG, Cluster
+from test_cli_nodes import as_json, complaint, said
+from waiting import until
+
+pytestmark = pytest.mark.asyncio
+
+# A snapshot of the pages takes seconds to send.
+THROTTLED = dataclasses.replace(TEST_CONFIG, snapshot_rate=1 << 18, snapshot_trail=0)
+PAGE = bytes(range(256)) * 3000
+
+
+async def until_all_count(cluster):
+    await until(lambda: all(node.status().failures_tolerated == 1 for node in cluster.nodes), "all voters to count")
+
+
+def impairment_of(member, seen_by):
+    return next(peer.impairment for peer in seen_by.status().peers if peer.id == member)
+
+
+async def test_a_voter_that_catches_up_does_not_count_and_a_drain_waits_for_it(tmp_path):
+    async with Cluster(3, objects=lambda: {"pages": Dict[bytes]()}, config=THROTTLED, data_dir=tmp_path) as cluster:
+        await until_all_count(cluster)
+        leader = await cluster.leader()
+        other, late = (node for node in cluster.nodes if node is not leader)
+        await cluster.crash(late.id)
+        await leader.objects["pages"].put("page", PAGE)
+        await other.read_barrier()
+        await asyncio.gather(leader.snapshot(), other.snapshot())
+        assert impairment_of(late.id, other) == "disconnected"
+
+        late = await cluster.restart(late.id)
+        while not (other.status().voters_connected == 3 and late.status().impairment == "catching up"):
+            assert [node.status().failures_tolerated for node in (leader, other, late)] == [0, 0, 0]
+            await asyncio.sleep(0)
+        await until(lambda: impairment_of(late.id, other) == "catching up", "the leader's report")
+        registry = CollectorRegistry()
+        registry.register(RaftCollector(other))
+        labels = {"cluster": other.cluster, "node": str(other.id)}
+        reason = {"member": str(late.id), "reason": "catching up"}
+        assert registry.get_sample_value("aioraft_member_impaired", labels | reason) == 1
+        assert registry.get_sample_value("aioraft_failures_tolerated", labels) == 0
+
+        asked = ("--node", other.address)
+        shown, impatient = await asyncio.gather(
+            said("status", *asked), complaint("drain", *asked, "--timeout", "0.3", status=ExitStatus.TIMED_OUT)
+        )
+        why = f"node {late.id} does not count: it is still catching up"
+        assert "3 of 3 are connected, and 2 count; failures tolerated: 0" in shown
+        assert why in shown
+        assert why in impatient
+        await said("drain", *asked)
+        assert late.status().snapshot_index >= leader.status().snapshot_index
+        assert (await as_json("status", *asked))["voters_working"] == 3
+
+
+async def test_a_voter_that_lacks_much_of_a_group_does_not_count(tmp_path):
+    groups = {"books": Dict[bytes]}
+    async with Cluster(3, objects=dict, groups=groups, config=THROTTLED, data_dir=tmp_path) as cluster:
+        books = [await cluster.groups(number, "books").open("first") for number in (1, 2, 3)]
+        await until_all_count(cluster)
+        await cluster.crash(3)
+        await books[0].state.put("page", PAGE)
+        for book in books[:2]:
+            await book.read_barrier()
+            await book.snapshot()
+
+        late = await cluster.restart(3)
+        await late.read_barrier()
+        first = cluster.nodes[0]
+        await until(lambda: impairment_of(3, first) == "catching up", "the report of the group's leader")
+        assert (first.status().failures_tolerated, first.status().group_health.failures_tolerated) == (0, 0)
+        await until_all_count(cluster)
+
+
+async def test_a_build_that_is_going_to_be_refused_never_counts(tmp_path):
+    old, new = (dataclasses.make_dataclass("Item", [("count", kind)]) for kind in (str, int))
+    aioraft.migration(new, version=2)(lambda item: {"count": int(item["count"])})
+    build = [old]
+    async with Cluster(3, objects=lambda: {"items": Dict[build[0]]()}, data_dir=tmp_path) as cluster:
+        first, second, _ = cluster.nodes
+        await until_all_count(cluster)
+        # The value that it cannot read is written while it is down, so only its caught-up copy shows the fault.
+        await first.objects["items"].put("sound", old("1"))
+        await cluster.crash(3)
+        await first.objects["items"].put("unreadable", old("many"))
+
+        async def deploy():
+            build[0] = new
+            await (await cluster.restart(3)).wait_stopped()
+
+        deployment, seen = asyncio.create_task(deploy()), set()
+        while not deployment.done():
+            seen |= {node.status().failures_tolerated for node in (first, second)}
+            await asyncio.sleep(0)
+        with pytest.raises(aioraft.FatalError, match="cannot be read"):
+            await deployment
+        assert seen == {0}
+        build[0] = old
+        await cluster.crash(3)
+        await cluster.restart(3)
+        await until_all_count(cluster)
+
+
+@pytest.mark.slow
+async def test_the_figure_does_not_flicker_under_full_load(tmp_path):
+    config = dataclasses.replace(TEST_CONFIG, election_timeout=1.0, heartbeat_interval=0.1)
+    async with Cluster(3, objects=lambda: {"pages": Dict[bytes]()}, config=config, data_dir=tmp_path) as cluster:
+        await until_all_count(cluster)
+        loop, seen = asyncio.get_running_loop(), set()
+        end = loop.time() + 7  # longer than the five election timeouts after which a voter lags
+
+        async def write(node, key):
+            while loop.time() < end:
+                await node.objects["pages"].put(key, PAGE[:20_000])
+                seen.add(node.status().failures_tolerated)
+
+        await asyncio.gather(*(write(node, str(key)) for node in cluster.nodes for key in range(64)))
+        assert seen == {1}
