@@ -81,6 +81,9 @@ _WAKES_IN_STEPS: Final = Dict[object].wake, Queue[object].wake
 _IN_STEPS: Final = object()
 """Takes the place of `Signature.reply` for a command that returns a generator of its steps."""
 
+_STEPWISE: Final = {"delete_prefix": "_delete_in_steps", "retry_failed": "_retry_in_steps"}
+"""The ready-made commands whose work has no bound, each with the method that does it in steps (rule C8)."""
+
 _log = logging.getLogger("aioraft.objects")
 
 
@@ -443,8 +446,8 @@ class Objects(StateMachine[Any]):
             method.target._note_use(method.command)
         call: Callable[..., Any] = types.MethodType(signature.function, method.target)
         reply: object = signature.reply
-        if method.command == "delete_prefix" and method.command in ready_made_methods(type(method.target)):
-            call, reply = cast("Dict[object]", method.target)._delete_in_steps, _IN_STEPS
+        if method.command in _STEPWISE and method.command in ready_made_methods(type(method.target)):
+            call, reply = getattr(method.target, _STEPWISE[method.command]), _IN_STEPS
         call = self.wrap_command(method, call)
         decode = signature.decode
         if not method.in_catalog:

@@ -64,6 +64,16 @@ async def test_keys_go_in_steps(cause):
         assert await cluster[1].keys() == (["29"] if cause == "cache" else [])
 
 
+async def test_failed_jobs_are_retried_in_steps():
+    async with Deployment(None, it=functools.partial(Queue[str], attempts=1)) as cluster:
+        for item in ITEMS:
+            await cluster[1].put(item)
+            await cluster[1].give_back((await cluster[1].take()).lease)
+        retried = asyncio.ensure_future(cluster[1].retry_failed())
+        assert await in_each_turn(cluster[1]._failed.__len__, retried) >= {*range(5, 25)}
+        assert (await retried, await cluster[1].size()) == (30, 30)
+
+
 async def test_a_prefix_is_deleted_in_steps(monkeypatch):
     monkeypatch.setattr("aioraft.objects._collections._dict.PAGE_ROWS", 7)
     async with Deployment(None, it=Dict[int]) as cluster, cluster.connect() as client:

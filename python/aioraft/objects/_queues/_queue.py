@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from typing import Any, ClassVar, Final, TypeVar, Unpack, cast, overload
 
 from ..._codec._lineage import NIL
@@ -346,9 +346,13 @@ class Queue(QueueState[V]):
     @handles(lambda self: len(self._failed) * ROW_BYTES)
     def retry_failed(self, **_: Unpack[Writes]) -> int:
         """Put back all items that were set aside, as if they had never been tried; return how many."""
+        return sum(1 for _ in self._retry_in_steps())
+
+    def _retry_in_steps(self) -> Generator[None, None, int]:
         numbers = list(self._failed)
         for number in numbers:
             self._readmit_job(number)
+            yield
         return len(numbers)
 
     @command
