@@ -9,7 +9,7 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any, NewType, NoReturn, TypeAlias, TypeVar
 
-from .._errors import ConfigError, safe_repr
+from .._errors import BuildRefusal, ConfigError, safe_repr
 from ._hints import field_names, style_of
 
 F = TypeVar("F", bound=Callable[[Any], Any])
@@ -29,7 +29,7 @@ _in_use: set[Any] = set()
 """The types whose versions have been looked up. A later migration would come too late for the objects that use them."""
 
 
-class TypeChanged(ConfigError):
+class TypeChanged(ConfigError, BuildRefusal):
     """Stored data does not fit the types of this build."""
 
 

@@ -10,7 +10,7 @@
 | `_transactions`, `_drafts` | apply transactions; show other states than the present one |
 | `_serving` | answers clients and operators |
 | `_checks`, `_lost_changes` | compare copies; in tests, find commands that do not store their change |
-| `_snapshots`, `_snapshot_codec`, `_staged_snapshot` | take and restore snapshots |
+| `_snapshots`, `_snapshot_codec`, `_staged_snapshot`, `_snapshot_mismatch` | take and restore snapshots |
 | `_gate`, `_upkeep` | admits commands by memory; removes keys by their dates, and from caches |
 | `_journal` | what entries have changed, for conflicts, earlier states and watched queries |
 | `_shared_watches` | lets every replica record the changes of a watched `Dict` |

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, cast
 
 from .._core import Entry
-from .._errors import ConfigError
+from .._errors import BuildRefusal
 from .._log._route import Route
 from .._state_machine import StateMachine, has_snapshot, is_durable, is_refusal
 from .._wire._entries import APPLICATION, NOTE, OBJECT
@@ -18,12 +18,13 @@ from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._contents._catalog import has_rows
 from ._objects import Objects
+from ._snapshot_mismatch import SnapshotMismatch
 from ._snapshots import OBJECTS_MAGIC
 
 _entry_kind = operator.attrgetter("kind")
 
 
-class ObjectsMissing(BaseException):
+class ObjectsMissing(BuildRefusal):
     """The log holds commands of replicated objects, and this node has no objects. It must not skip them, so it stops.
 
     This is the cause of the `FatalError`. It is a BaseException: an Exception that `apply` raises is a result, and does
@@ -118,7 +119,7 @@ class ComparedMachine:
         objects.restore(chunks)
         for name, target in objects.targets.items():
             if has_rows(target) or vars(target).get("total"):
-                raise ConfigError(
+                raise SnapshotMismatch(
                     f"the snapshot holds the object {name!r}, which this node was not given: see objects=. With "
                     "objects={}, it holds ready-made objects without using them"
                 )

@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 
 from .._codec._migrations import TypeChanged
 from .._core import Core, Entry
-from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from .._errors import BuildRefusal, ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from .._importing import publish_errors
 from .._log._log import Log
 from .._log._route import Route
@@ -87,7 +87,7 @@ _STEPWISE: Final = {"delete_prefix": "_delete_in_steps", "retry_failed": "_retry
 _log = logging.getLogger("aioraft.objects")
 
 
-class ObjectsMismatch(BaseException):
+class ObjectsMismatch(BuildRefusal):
     """The log contains a command that this node's objects do not have. The node must not skip the command, so it stops.
 
     This exception is the cause of the node's `FatalError`. It is a BaseException, because an Exception that `apply`

@@ -8,7 +8,6 @@ from typing import Any
 
 from .._codec._values import encoder
 from .._core import Entry
-from .._errors import ConfigError
 from .._former.snapshots import CATALOG_BARRIER, MIGRATION_BARRIER, export_barrier, originals_chunk
 from .._state_machine import SnapshotData, StateMachine
 from ..objects._classes._replicated import Replicated, tables_of
@@ -17,6 +16,7 @@ from ..objects._tables._originals import Originals
 from ._builds._known_commands import KnownCommands
 from ._contents._fields import Fields, check_fields, read_fields, write_fields
 from ._shared_watches import save_watches
+from ._snapshot_mismatch import SnapshotMismatch
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
@@ -112,12 +112,12 @@ class SnapshotCodec:
         if self._own is not None and machine is not None:
             self._own.restore(next(machine) if is_single_value else machine)
         elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
-            raise ConfigError(
+            raise SnapshotMismatch(
                 "the snapshot is from a node without the state_machine that this node has beside its objects: start "
                 "all nodes with it before you send it commands"
             )
         elif machine is not None:
-            raise ConfigError(
+            raise SnapshotMismatch(
                 "the snapshot holds the state of a state_machine, which this node was not given: give it one that "
                 "can restore that state, even if it gets no more commands"
             )

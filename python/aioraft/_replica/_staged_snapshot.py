@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 from .._codec._lineage import prefix_of
 from .._codec._migrations import TypeChanged
 from .._codec._values import decoder, encoder
-from .._errors import ConfigError, safe_repr
+from .._errors import safe_repr
 from .._former.snapshots import read_chunks, todays_head
 from .._memory import is_half_used
 from .._runtime import runtime
@@ -22,6 +22,7 @@ from ._contents._catalog import Catalog
 from ._contents._fields import Fields, InitialFields, encode_migrated
 from ._contents._held import Held
 from ._former.unswitched import keeps_originals
+from ._snapshot_mismatch import SnapshotMismatch
 from ._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ._transactions._ledger import SavedLedger
 
@@ -147,13 +148,13 @@ class StagedSnapshot:
                     self.machine, self.is_single_value = chunks, is_single_value
                     return
                 case other:
-                    raise ConfigError(
+                    raise SnapshotMismatch(
                         f"the snapshot holds {safe_repr(other)}, which a newer aioraft has written: upgrade"
                     )
 
     def _reader(self, name: str) -> _ObjectReader:
         if name not in self._targets:
-            raise ConfigError(
+            raise SnapshotMismatch(
                 f"the snapshot holds the object {safe_repr(name)}, which this node was not given: see objects="
             )
         return self._readers[id(self._targets[name])]

@@ -10,9 +10,10 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
+from .._cluster._stop_log import LastFailure
 from .._cluster._workers import Worker
 from .._core import recorded
-from .._errors import NodeClosedError, RaftError
+from .._errors import FatalError, NodeClosedError, RaftError
 from .._runtime import runtime
 from .._system.serving import LOOKS_S
 
@@ -35,8 +36,8 @@ def start_soon(method: weakref.WeakMethod[Callable[[], None]], data_dir: str | N
             time.sleep(_DELAY_S)
         elif not is_needed(data_dir):
             return
-        delay_s = _DELAY_S
-        while not _try(method):
+        delay_s, last_failure = _DELAY_S, LastFailure()
+        while not _try(method, last_failure):
             time.sleep(delay_s := min(2 * delay_s, _DELAY_MAX_S))
 
     def is_needed(data_dir: str) -> bool:
@@ -67,13 +68,16 @@ def _is_of_member(data_dir: str) -> bool:
         return True  # the start reports it
 
 
-def _try(method: weakref.WeakMethod[Callable[[], None]]) -> bool:
+def _try(method: weakref.WeakMethod[Callable[[], None]], last_failure: LastFailure) -> bool:
     try:
         if (start := method()) is not None:
             start()
     except NodeClosedError:
         pass
+    except FatalError:  # the worker has logged why its node has failed
+        return False
     except RaftError as error:
-        _log.error("the node has not started, and tries again: %s", error)
+        if last_failure.record(str(error)):
+            _log.error("the node has not started, and tries again: %s", error)
         return False
     return True

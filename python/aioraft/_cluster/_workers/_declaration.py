@@ -17,6 +17,7 @@ from ..._state_machine import StateMachine
 from ...objects._declarations import ready_made_base
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
+from .._stop_log import LastFailure
 from ._environment import Defaults, Environment, read_environment
 
 _all: Final[list[weakref.ref[Declaration]]] = []
@@ -49,6 +50,7 @@ class Declaration:
         self.data_dir: str | None = None
         """That of its last start."""
         self.is_closed = False
+        self.last_failure = LastFailure()
         self.is_main = False
         """As `Card.is_main`."""
         self.has_own_loop = False

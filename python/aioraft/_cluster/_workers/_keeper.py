@@ -12,7 +12,7 @@ import math
 import weakref
 from typing import Any, Final
 
-from ..._errors import ConfigError, FatalError, RemovedError
+from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
 from ..._runtime._other_loops import post, run_on_thread
 from ..._runtime._pacing import failure_of
@@ -20,6 +20,7 @@ from ..._session._session import Session
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
 from .._policy import Standing
+from .._stop_log import LAST_FAILURE
 from ._bell import Bell
 from ._choice import Card, chosen
 from ._declaration import Build
@@ -146,6 +147,7 @@ class Keeper:
 
     async def _keep(self) -> None:
         self._loop = asyncio.get_running_loop()
+        LAST_FAILURE.set(self._build.own.last_failure)
         self._looks_at = [self._loop.time() + it for it in LOOKS_S]
         while await self._wait_for_turn():
             began = self._loop.time()
@@ -267,7 +269,10 @@ class Keeper:
         self._pause_s = max(0.5, 0 if ran_s > _STABLE_S else 2 * self._pause_s)
         self._failed_at, self.trouble = self._loop.time(), str(error)
         self._seat.publish(has_failed=True)
-        _log.error("the node has failed in process %d: %s", runtime.pid(), error)
+        if isinstance(error.__cause__, BuildRefusal):  # dozens of lines of aioraft's own code would hide the reason
+            error.__traceback__ = error.__cause__.__traceback__ = None
+        if self._build.own.last_failure.record(str(error)):
+            _log.error("the node has failed in process %d: %s", runtime.pid(), error)
 
     def _report(self, error: Exception) -> None:
         """Let `start` or `wait_stopped` raise the error, unless it is likely to pass."""

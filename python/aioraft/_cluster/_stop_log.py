@@ -1,0 +1,57 @@
+"""What the log says when a node stops by itself: the cause and the remedy first, and once.
+
+The core writes that record, and words every exception as a defect of the application's code, with a traceback. A
+refused build is no such defect. And under `Node.from_env` the node starts again and again, and fails in the same way.
+"""
+
+from __future__ import annotations
+
+import contextvars
+import logging
+import math
+from typing import Final, cast
+
+from .._errors import refusal_of_build
+from .._runtime import runtime
+
+_STOPPED: Final = "%s has stopped: %s"
+"""The message of `log_stop` in src/python/bridge/lifecycle.rs. Its arguments are the node or copy, and the reason."""
+
+_SAME_FAILURE_S: Final = 60.0
+"""Several times the longest pause between two starts. A reason that comes back later than this is a new failure."""
+
+
+class LastFailure:
+    """Why the node of a worker has last failed, so that the same reason is not logged at each start."""
+
+    def __init__(self) -> None:
+        self._reason = ""
+        self._at = -math.inf
+
+    def record(self, reason: str) -> bool:
+        """Return whether this is a new failure, which should be logged."""
+        now = runtime.monotonic()
+        is_new = reason != self._reason or now > self._at + _SAME_FAILURE_S
+        self._reason, self._at = reason, now
+        return is_new
+
+
+LAST_FAILURE: Final = contextvars.ContextVar[LastFailure | None]("aioraft_last_failure", default=None)
+"""Set by the task that starts a worker's node. The core's callbacks inherit the context of that task."""
+
+
+def install_stop_filter() -> None:
+    """Calling this again changes nothing."""
+    logging.getLogger("aioraft.node").addFilter(_filter_stop)
+
+
+def _filter_stop(record: logging.LogRecord) -> bool:
+    if record.msg != _STOPPED:
+        return True
+    subject, reason = cast("tuple[str, str]", record.args)
+    if record.exc_info and (refusal := refusal_of_build(record.exc_info[1])) is not None:
+        reason = refusal
+        record.args = subject, reason
+        record.exc_info = None  # it would show only aioraft's own code, and then the reason again
+    last_failure = LAST_FAILURE.get()
+    return last_failure is None or last_failure.record(reason)
