@@ -50,6 +50,7 @@ def test_reading_values_and_retrying_a_job(cluster, open_page, tmp_path, width):
     expect(rows).to_have_count(10, **SOON)
     dialog.get_by_text("Close").click()
 
+    expect(page.locator("#verdict .headline")).to_have_text("3 of 3 voters, and 1 job has failed", **SOON)
     page.locator("#queues td button").click()
     expect(dialog.locator(".error")).to_contain_text(f"{MARKUP} is no address", **SOON)
     assert_fits(page, tmp_path / "failed.png")
@@ -57,6 +58,7 @@ def test_reading_values_and_retrying_a_job(cluster, open_page, tmp_path, width):
     dialog.get_by_text("Retry").click()
     expect(dialog).to_contain_text("is back in the queue", **SOON)
     expect(page.locator("#queues tbody td")).to_have_text(["mails", *"0000\N{EN DASH}"], **SOON)
+    expect(page.locator("#verdict .headline")).to_have_text("Healthy: 3 of 3 voters", **SOON)
     assert TOKEN not in page.evaluate("JSON.stringify([localStorage, sessionStorage, document.cookie, location])")
 
 

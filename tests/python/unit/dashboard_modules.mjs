@@ -20,6 +20,7 @@ globalThis.EventSource = class {
   close() {}
 };
 
+const { countFailedJobs } = await import(`${PAGE}/contents.js`);
 const { Locks } = await import(`${PAGE}/locks.js`);
 const { series } = await import(`${PAGE}/series.js`);
 const { Streams } = await import(`${PAGE}/streams.js`);
@@ -100,6 +101,26 @@ test("a voter that is short of memory is named before it refuses data", () => {
   assert.deepEqual([kind, headline], ["late", "3 of 3 voters, and memory is short"]);
   assert.match(detail, /Node 3 is at 90%/);
   assert.deepEqual(Object.values(states(streams)).map(([health]) => health), ["well", "well", "late"]);
+});
+
+test("the headline mentions failed jobs", () => {
+  const shown = (status, failedJobs) => {
+    sources = [];
+    return view(open(status), failedJobs).verdict;
+  };
+  const { kind, headline, detail } = shown(node(1), 83);
+  assert.deepEqual([kind, headline], ["late", "3 of 3 voters, and 83 jobs have failed"]);
+  assert.match(detail, /aioraft failed --retry-all/);
+  assert.match(shown(node(1, { down: [3] }), 1).headline, /stops writes, and 1 job has failed$/);
+  assert.equal(shown(client(1), 2).headline, "Node 1 leads, and 2 jobs have failed");
+  assert.equal(shown(node(1), 0).headline, "Healthy: 3 of 3 voters");
+});
+
+test("each failed job counts once, however many nodes have it", () => {
+  const answer = (id, in_copies, led) => ({ failed_jobs: { node: id, in_copies, led } });
+  assert.equal(countFailedJobs([answer(2, 83, 0)]), 83);
+  assert.equal(countFailedJobs([answer(1, 81, 80), answer(1, 81, 80), answer(2, 82, 2), answer(3, 81, 1)]), 83);
+  assert.equal(countFailedJobs([{}]), 0);
 });
 
 test("the verdict is that of the weakest group", () => {

@@ -5,18 +5,25 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypedDict, TypeVar
+from collections.abc import Iterator
+from typing import Any, Final, TypedDict
 
 from aioraft._errors import RaftError, format_bytes
-from aioraft._wire._contents import Contents, ListedBuild, ListedMember, ListedObject, ListedTimer, WaitingCommand
+from aioraft._wire._contents import (
+    Contents,
+    ListedBuild,
+    ListedMember,
+    ListedObject,
+    ListedTimer,
+    WaitingCommand,
+    in_group,
+    merge_rows,
+)
 from aioraft._wire._questions import ListContents
 
 from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand
 from .._output import columns, local_time, printable, write_result
-
-Named = TypeVar("Named", ListedObject, ListedTimer)
 
 _PAUSE_S: Final = 0.01
 
@@ -74,34 +81,19 @@ async def list_contents(arguments: argparse.Namespace, text: str) -> Listing:
     await asyncio.gather(*(ask(it) for it in answers[0]["members"] if it["id"] != answers[0]["node"]))
     builds = {(it["group_kind"] or "", it["node"]): it for answer in reversed(answers) for it in answer["builds"]}
     return Listing(
-        objects=_merge([(it["objects"], set(it["led"])) for it in answers], text),
-        timers=_merge([(it["timers"], set(it["led"])) for it in answers], text),
+        objects=merge_rows([(it["objects"], set(it["led"])) for it in answers], text),
+        timers=merge_rows([(it["timers"], set(it["led"])) for it in answers], text),
         builds=[builds[key] for key in sorted(builds)],
         waiting=[it for answer in answers for it in answer["waiting"]],
         troubles=sorted(troubles),
     )
 
 
-def _merge(answers: Iterable[tuple[list[Named], set[str | None]]], text: str) -> list[Named]:
-    """Prefer the figures of each group's leader."""
-    merged: dict[tuple[str, ...], Named] = {}
-    for rows, led in answers:
-        for row in rows:
-            key = row["group"] or "", row["name"], row["kind"]
-            if text.casefold() in " ".join(key).casefold() and (key not in merged or row["group"] in led):
-                merged[key] = row
-    return [merged[it] for it in sorted(merged)]
-
-
-def _in_group(name: str, group: str | None) -> str:
-    return name if group is None else f"{name} in {group}"
-
-
 def _objects(listing: Listing) -> Iterator[tuple[object, ...]]:
     yield "object", "kind", "entries", "size"
     for it in listing["objects"]:
         size = "-" if it["size_bytes"] is None else format_bytes(it["size_bytes"])
-        yield _in_group(it["name"], it["group"]), it["kind"], it["entries"], size
+        yield in_group(it["name"], it["group"]), it["kind"], it["entries"], size
 
 
 def _queues(listing: Listing) -> Iterator[tuple[object, ...]]:
@@ -110,7 +102,7 @@ def _queues(listing: Listing) -> Iterator[tuple[object, ...]]:
         if (jobs := it["jobs"]) is not None:
             age = "-" if not jobs["oldest_s"] else f"{jobs['oldest_s']:.0f} s"
             yield (
-                _in_group(it["name"], it["group"]),
+                in_group(it["name"], it["group"]),
                 jobs["waiting"],
                 jobs["running"],
                 jobs["delayed"],
@@ -127,7 +119,7 @@ def _timers(listing: Listing) -> Iterator[tuple[object, ...]]:
             if it["holder"] is None
             else f"{'runs' if it['is_running'] else 'waits'} on {it['holder']}"
         )
-        yield _in_group(it["name"], it["group"]), local_time(it["last_at"]), local_time(it["next_at"]), state
+        yield in_group(it["name"], it["group"]), local_time(it["last_at"]), local_time(it["next_at"]), state
 
 
 def _builds(listing: Listing) -> Iterator[tuple[object, ...]]:
@@ -143,14 +135,14 @@ def _builds(listing: Listing) -> Iterator[tuple[object, ...]]:
             yield (
                 build,
                 ",".join(str(it["node"]) for it in members),
-                _in_group(", ".join(names) or "no command or type", kind),
+                in_group(", ".join(names) or "no command or type", kind),
             )
 
 
 def _waiting(listing: Listing) -> Iterator[tuple[object, ...]]:
     yield "waiting command", "at node", "for", "because"
     for it in listing["waiting"]:
-        yield _in_group(it["command"], it["group"]), it["node"], f"{it['waited_s']:.0f} s", it["reason"]
+        yield in_group(it["command"], it["group"]), it["node"], f"{it['waited_s']:.0f} s", it["reason"]
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:

@@ -32,7 +32,7 @@ function ownNodeDownText({ streams: { own }, names }) {
 }
 
 // A client knows who leads, and which node serves it.
-function forClient({ newest: { node }, leader, history, names }, ownDown) {
+function forClient({ newest: { node }, leader, history, names, failedJobs }, ownDown) {
   const host = node.peers.find(({ connected }) => connected);
   const served = host ? ` ${capitaliseLabel(names.full(host.id))} serves this client.` : "";
   const note = " The nodes' own dashboards show their status.";
@@ -45,10 +45,11 @@ function forClient({ newest: { node }, leader, history, names }, ownDown) {
   }
   const ofGroups = groupsHeadline(node.group_health);
   return {
-    kind: node.difference || ofGroups ? "bad" : ownDown || node.memory_trouble ? "late" : "well",
-    headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}${ofGroups}`,
+    kind: node.difference || ofGroups ? "bad" : ownDown || node.memory_trouble || failedJobs ? "late" : "well",
+    headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}${ofGroups}`
+      + jobsHeadline(failedJobs),
     detail: `${leaderText({ leader, history, names }, node.term)}${sentence(node.difference)}${sentence(node.memory_trouble)}`
-      + `${sentence(node.group_health?.trouble)}${served}${note}${ownDown}`,
+      + `${sentence(node.group_health?.trouble)}${jobsText(failedJobs)}${served}${note}${ownDown}`,
   };
 }
 
@@ -83,7 +84,7 @@ function withoutLeader({ newest: { node, leaderships }, names }, members, ownDow
 }
 
 function withLeader(cluster, members, ownDown) {
-  const { streams, newest, leader, lead, names } = cluster;
+  const { streams, newest, leader, lead, names, failedJobs } = cluster;
   if (!lead && newest.node.peers.some(({ id, connected }) => id === leader && !connected)) {
     return {
       kind: "bad",
@@ -116,17 +117,19 @@ function withLeader(cluster, members, ownDown) {
       ? ` ${capitaliseLabel(names.all(leaderless))} ${leaderless.length > 1 ? "know" : "knows"} of no leader.`
       : "",
     unreachable.length ? ` ${capitaliseLabel(names.all(unreachable))} cannot be reached.` : "",
+    jobsText(failedJobs),
     ownDown,
   ].join("");
   const voting = `${reached} of ${voters.length} voters`;
+  const headline = differing ? `${voting}, and their copies differ${ofGroups}`
+    : ofGroups ? `${voting}${ofGroups}`
+    : shortage && reached === voters.length ? `${voting}, and memory is short`
+    : reached === voters.length ? `${troubles ? "" : "Healthy: "}${voting}`
+    : spare ? `${voting}: ${spare} more may fail`
+    : `${voting}: one more failure stops ${reached > quorum ? "some groups" : "writes"}`;
   return {
     kind: differing || ofGroups ? "bad" : troubles ? "late" : "well",
-    headline: differing ? `${voting}, and their copies differ${ofGroups}`
-      : ofGroups ? `${voting}${ofGroups}`
-      : shortage && reached === voters.length ? `${voting}, and memory is short`
-      : reached === voters.length ? `${troubles ? "" : "Healthy: "}${voting}`
-      : spare ? `${voting}: ${spare} more may fail`
-      : `${voting}: one more failure stops ${reached > quorum ? "some groups" : "writes"}`,
+    headline: headline + jobsHeadline(failedJobs),
     detail: `${leaderText(cluster, newest.node.term)} Failures tolerated: ${spare}.${troubles}`,
   };
 }
@@ -135,6 +138,15 @@ function withLeader(cluster, members, ownDown) {
 function groupsHeadline(health) {
   const part = (number, what) => (number ? `, and ${count(number)} ${number > 1 ? "groups have" : "group has"} ${what}` : "");
   return part(health?.leaderless, "no leader") + part(health?.failed, "failed");
+}
+
+// The end of the headline if queues have set jobs aside; otherwise "".
+function jobsHeadline(failedJobs) {
+  return failedJobs ? `, and ${count(failedJobs)} ${failedJobs > 1 ? "jobs have" : "job has"} failed` : "";
+}
+
+function jobsText(failedJobs) {
+  return failedJobs ? ' Failed jobs stay in their queues: "aioraft failed --retry-all" retries them.' : "";
 }
 
 function votersOf(members) {

@@ -8,7 +8,7 @@ import { verdict } from "./verdict.js";
 const DEFAULT_CLUSTER_NAME = "default"; // the name of a cluster by default
 const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, this many are in flight
 
-export function view(streams) {
+export function view(streams, failedJobs = 0) {
   const states = [...streams.received.values()].map(({ state }) => state);
   const live = states.filter(({ node }) => streams.live(node.id));
   const known = live.length ? live : states;
@@ -23,7 +23,7 @@ export function view(streams) {
   const history = leaderships(known, streams);
   const members = membersOf(reporter);
   const names = new Names(members);
-  const cluster = { streams, live, newest, leader, lead, reporter, history, names };
+  const cluster = { streams, live, newest, leader, lead, reporter, history, names, failedJobs };
   return {
     name: newest.node.cluster === DEFAULT_CLUSTER_NAME ? "aioraft" : newest.node.cluster,
     version: newest.node.version,
