@@ -68,6 +68,10 @@ groups:
           and max by (cluster, group_kind, object) (aioraft_oldest_job_age_seconds) > 300
         for: 5m
         annotations: {summary: "Jobs arrive faster than they are done: start more workers, or look for their errors in their logs."}
+      - alert: RaftJobsHaveFailed
+        expr: sum by (cluster, group_kind, object) (aioraft_jobs{state="failed"}) > 0
+        for: 1m
+        annotations: {summary: "Jobs have used up their attempts. `aioraft failed NAME` shows why, and `aioraft failed --retry-all` retries them."}
       - alert: RaftTimerHasStopped # last_over_time: the cluster forgets a timer that no process runs
         expr: time() - last_over_time((min by (cluster, group_kind, timer) (aioraft_timer_next_tick_timestamp_seconds))[1h:]) > 300
         for: 1m

@@ -108,6 +108,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         prometheus.wait("all nodes to be well", all_voters_connected)
         time.sleep(10)  # long enough for any alert to fire
         not_yet_fired = {
+            "RaftJobsHaveFailed",
             "RaftBacklogGrows",
             "RaftTimerHasStopped",
             "RaftNodeIsLost",
@@ -127,6 +128,8 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             not_yet_fired.remove(name)
             assert not not_yet_fired & prometheus.firing().keys()
 
+        inject(nodes[1], "fail a job")
+        expect_alert("RaftJobsHaveFailed", object="bills")
         inject(nodes[1], "stop the worker")
         expect_alert("RaftBacklogGrows", object="mails")
         inject(nodes[1], "stop the timer")

@@ -63,6 +63,7 @@ async def main() -> None:
     number, folder = int(sys.argv[1]), sys.argv[4]
     members = {int(id): address for id, address in json.loads(sys.argv[2]).items()}
     volume, machine, mails = Volume(), Faulty(), Queue[float]()
+    bills = Queue[str](attempts=1)
     shutil.disk_usage = lambda _: volume
     _comparison.PERIOD_NS = 1_000_000_000
     tls = aioraft.TLS(cert=f"{folder}/{number}.pem", key=f"{folder}/{number}.key", ca=f"{folder}/ca.pem")
@@ -71,7 +72,7 @@ async def main() -> None:
         members=members,
         data_dir=f"{folder}/data-{number}",
         state_machine=machine,
-        objects={"mails": mails},
+        objects={"mails": mails, "bills": bills},
         cluster="alerts",
         config=aioraft.Config(tls=tls, propose_timeout=1),
     )
@@ -85,6 +86,9 @@ async def main() -> None:
             timer = asyncio.create_task(node.every(1, name="report").run(lambda _: asyncio.sleep(0)))
         while fault := (await asyncio.to_thread(sys.stdin.readline)).strip():
             match fault:
+                case "fail a job":
+                    await bills.put("unpaid")
+                    await bills.give_back((await bills.get()).lease)
                 case "stop the worker":
                     worker.cancel()
                 case "stop the timer":
