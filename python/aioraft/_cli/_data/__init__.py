@@ -3,5 +3,6 @@
 | module | what |
 |---|---|
 | `_content`, `_kinds` | values as JSON; the ready-made classes |
+| `_retry_all` | `aioraft failed --retry-all` |
 | `_export_values`, `_import_types` | the types in an exported file |
 """

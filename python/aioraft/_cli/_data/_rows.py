@@ -18,10 +18,10 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
 from .._output import local_time, printable, write_result
 from .._parser import count
+from ._retry_all import retry_all
 
 
 def _page_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", metavar="NAME", help="the object, as `aioraft objects` names it")
     parser.add_argument("--start", metavar="PLACE", default="", help="begin here: each page names the next one's place")
     parser.add_argument("--limit", metavar="COUNT", type=count, default=25, help="rows, up to 100 (default: 25)")
     parser.add_argument("--json", action="store_true", help="print JSON, whose keys are in docs/reference/cli.md#json")
@@ -54,19 +54,28 @@ def _lines_of(row: Row) -> list[str]:
 
 
 def _show_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("name", metavar="NAME", help="the object, as `aioraft objects` names it")
     _page_arguments(parser)
     parser.add_argument("--prefix", metavar="TEXT", default="", help="only keys that begin with this")
     parser.add_argument("--part", metavar="NAME", default="", help="the table, if the object has several")
 
 
 def _failed_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("name", metavar="NAME", nargs="?", help="the queue, as `aioraft objects` names it")
     _page_arguments(parser)
     change = parser.add_mutually_exclusive_group()
     change.add_argument("--retry", metavar="ID", help="put this job back into the queue")
+    change.add_argument(
+        "--retry-all", action="store_true", help="put all failed jobs back; without NAME, those of every queue"
+    )
     change.add_argument("--delete", metavar="ID", help="delete this job for good")
 
 
 def _run_failed(arguments: argparse.Namespace) -> ExitStatus:
+    if arguments.retry_all:
+        return retry_all(arguments)
+    if arguments.name is None:
+        raise CommandError("NAME is missing: name a queue, as `aioraft objects` lists them", ExitStatus.USAGE)
     if arguments.retry is None and arguments.delete is None:
         return _print_page(arguments, FAILED, "")
     done, job = ("deleted", arguments.delete) if arguments.retry is None else ("retried", arguments.retry)
@@ -99,10 +108,13 @@ unless you lower --limit.
     ),
     Subcommand(
         name="failed",
-        summary="list the failed jobs of a queue with their errors, or retry or delete one",
+        summary="list the failed jobs of a queue with their errors, or retry or delete them",
         description="""\
 Prints a page of the jobs that a queue has set aside: the id, the item as in `aioraft show`, and the last error.
 The text of an error may show secrets: they cannot all be recognised.
+
+--retry-all without NAME covers all queues, also those of groups; with --group, all queues of that group. Each job is
+put back once, with all its attempts.
 """,
         add_arguments=_failed_arguments,
         run=_run_failed,
