@@ -7,6 +7,7 @@ A field of `Metrics` is in src/python/bridge/metrics.rs, `_metrics` and `prometh
 from __future__ import annotations
 
 import dataclasses
+import re
 from typing import Any, Final, Literal, TypeAlias
 
 Role: TypeAlias = Literal[
@@ -308,3 +309,24 @@ def group_info_from_core(row: GroupRow, node: int) -> GroupInfo:
         commands_per_s=None if commands_per_s is None else round(commands_per_s, 3),
         has_failed=has_failed,
     )
+
+
+def describe_doubt(node: int, group: str | None) -> str:
+    """Return the `Status.difference` for a peer that has not yet reported the result of a migration."""
+    where = "" if group is None else f" of group {group!r}"
+    return f"the migrated state{where} may differ on node {node}, which has not answered yet"
+
+
+_QUOTED: Final = r"""(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")"""
+_DOUBT: Final = (
+    rf"the migrated state(?: of group {_QUOTED})? may differ on node \d+, which has not answered yet"
+    r"(?:, and in \d+ more of the groups)?"
+)
+
+
+def is_only_doubt(difference: str) -> bool:
+    """Whether a `Status.difference` has only sentences of `describe_doubt`, so that no difference is confirmed.
+
+    Nodes send nothing but this text, and those of the former release use the same words.
+    """
+    return re.fullmatch(f"{_DOUBT}(?:; {_DOUBT})*", difference) is not None

@@ -13,11 +13,14 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._replica._checks import _comparison as _copies
+from aioraft._replica._checks._doubt import Doubt
 from aioraft._web._report import report
+from aioraft._wire._status import describe_doubt
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder, Kept
 from test_objects_versions import builds
+from waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
@@ -226,8 +229,37 @@ async def test_state_mutated_in_place_on_one_node_is_reported_as_a_difference(
             await everywhere[0].touch()
         assert "it.by_name differs on node 2" in (cluster.nodes[0].status().difference or "")
         asked = ["status", "--node", cluster.nodes[0].address, "--cluster", "aioraft.testing"]
-        assert await asyncio.to_thread(_cli.main, asked) == 0
+        assert await asyncio.to_thread(_cli.main, asked) == 1
         assert "difference  the copies of the state differ: it.by_name differs on node 2" in capsys.readouterr().out
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("group", ["shops/a", "it's \"; x differs on node 2, as of entry 1"])
+async def test_status_fails_for_a_confirmed_difference_but_not_for_a_doubt(
+    capsys: pytest.CaptureFixture[str], group: str
+) -> None:
+    async with Cluster(3, Adder) as cluster:
+        await cluster.leader()
+        node = cluster.nodes[0]
+        await node.ready()
+        copies = node._log.nearest.copies
+        asked = ["status", "--node", node.address, "--cluster", "aioraft.testing"]
+
+        async def exit_status_with(text: str) -> int:
+            await until(lambda: text in (node.status().difference or ""), text)
+            return await asyncio.to_thread(_cli.main, asked)
+
+        copies._doubt = Doubt(copies._ask_again)
+        copies._doubt.shown = {2}
+        copies._update_status(2)
+        copies._group_differences[3] = {group: describe_doubt(3, group), "other": describe_doubt(3, "other")}
+        copies._update_status(3)
+        assert await exit_status_with("and in 1 more of the groups") == 0
+        assert "difference  the migrated state may differ on node 2" in capsys.readouterr().out
+
+        copies._group_differences[2] = {group: f"total in group {group!r} differs on node 2, as of entry 7"}
+        copies._update_status(2)
+        assert await exit_status_with("as of entry 7") == 1
 
 
 async def test_a_differing_row_is_named_only_if_it_is_the_only_one() -> None:

@@ -11,7 +11,7 @@ from typing import TypeAlias, TypedDict, cast
 from aioraft import _core
 from aioraft._errors import format_bytes
 from aioraft._wire._admin import AdminError
-from aioraft._wire._status import MemoryStatus, failures_tolerated
+from aioraft._wire._status import MemoryStatus, failures_tolerated, is_only_doubt
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
@@ -20,6 +20,8 @@ from .._parser import member, node_address, node_id
 
 _FULL = 0.99
 """A `MemoryStatus.fill` stays below 1, because the command that would reach that is refused."""
+
+_QUEUES_SHOWN = 3
 
 
 def fetch_members(arguments: argparse.Namespace) -> Members:
@@ -36,11 +38,26 @@ def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     status = call_cluster(arguments, _fetch_status, changes=False)
+    status["failed_jobs"] = _fetch_failed_jobs(arguments, status)
     write_result(arguments, status, *sections(_status_sections(status)), indent=2)
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
-    return ExitStatus.PROBLEM_FOUND if is_troubled or is_full else ExitStatus.OK
+    copies_differ = status["difference"] is not None and not is_only_doubt(status["difference"])
+    return ExitStatus.PROBLEM_FOUND if is_troubled or is_full or copies_differ else ExitStatus.OK
+
+
+def _fetch_failed_jobs(arguments: argparse.Namespace, status: NodeStatus) -> dict[str, int] | None:
+    """Only the application knows its jobs, and only a client can ask it. So this is skipped where it is of no use."""
+    memory, groups = status["memory"], status["groups"]
+    if status["leader"] is None or memory is None or groups is None:
+        return None
+    lacks_groups = groups["copies"] < groups["known"] or groups["failed"] > 0
+    if memory["state_bytes"] == 0 and not lacks_groups:  # no object has data, as beside a plain state machine
+        return {}
+    from ._glance import glance_at_failed_jobs  # only here, because it imports asyncio
+
+    return glance_at_failed_jobs(arguments, asks_all=lacks_groups)
 
 
 def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
@@ -56,6 +73,7 @@ def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
         "voters": len(voters),
         "voters_connected": connected,
         "failures_tolerated": failures_tolerated(len(voters), connected, in_groups),
+        "failed_jobs": None,
     }
 
 
@@ -66,7 +84,11 @@ _STATUS = Subcommand(
 Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
 connections to the others. Of several nodes it asks the first that can be reached.
 
-Ends with status 1 if the node knows of no leader or is full, or if any group has failed or has no leader.
+Ends with status 1 if the node knows of no leader or is full, if copies of the state are known to differ, or if any
+group has failed or has no leader.
+
+It also counts the failed jobs of queues, which do not change the exit status. It asks for them as a client, and leaves
+that line out if the application does not answer within a second. With TLS, the line needs the role client too.
 """,
     add_arguments=_add_query_arguments,
     run=_show_status,
@@ -84,8 +106,13 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         leaves = ", and is removed once it has stopped" if status["drain"] == "leaves" else ""
         yield "drain", [f"this node hands its votes over{leaves}; `aioraft drain --cancel` ends that"]
     yield "voters", [_voters_line(status)]
-    if status["difference"] is not None:
-        yield "difference", [f"the copies of the state differ: {status['difference']}"]
+    if (difference := status["difference"]) is not None:
+        yield (
+            "difference",
+            [difference if is_only_doubt(difference) else f"the copies of the state differ: {difference}"],
+        )
+    if status["failed_jobs"]:
+        yield "jobs", _failed_jobs_lines(status["failed_jobs"])
     if logs := status["unswitched_logs"]:
         waiting = f"the ready-made objects in {logs} of this node's logs wait for `aioraft switch`"
         yield "switch", [waiting, "it keeps fields safe from rollbacks, and ends the way back to aioraft c65567d6"]
@@ -112,6 +139,17 @@ def _voters_line(status: StatusAnswer) -> str:
         )
     where = ", in the weakest group" if tolerated < failures_tolerated(voters, connected, None) else ""
     return f"{connected} of {voters} are connected; failures tolerated: {tolerated}{where}"
+
+
+def _failed_jobs_lines(by_queue: dict[str, int]) -> list[str]:
+    most_first = sorted(by_queue, key=lambda queue: -by_queue[queue])
+    parts = [f"{by_queue[queue]} of {queue}" for queue in most_first[:_QUEUES_SHOWN]]
+    if others := most_first[_QUEUES_SHOWN:]:
+        parts.append(f"{sum(by_queue[queue] for queue in others)} of {plural(len(others), 'other queue')}")
+    return [
+        f"{sum(by_queue.values())} failed: {', '.join(parts)}",
+        "`aioraft failed NAME` shows their errors; `aioraft failed --retry-all` retries them all",
+    ]
 
 
 def _memory_line(memory: NodeMemory) -> str:
@@ -291,6 +329,9 @@ class StatusAnswer(NodeStatus):
     """How many of them this node is connected to, itself included."""
     failures_tolerated: int
     """How many connected voters may fail before the cluster, or its weakest group, stops."""
+    failed_jobs: dict[str, int] | None
+    """The number of failed jobs of each queue that has some, by "NAME" or "NAME in KIND/GROUP". None without a leader,
+    and if the application has not answered."""
 
 
 class Member(TypedDict):

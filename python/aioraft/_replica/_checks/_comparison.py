@@ -11,12 +11,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import itertools
 import json
 import logging
 import struct
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from ..._core import Core, Entry
@@ -25,6 +26,7 @@ from ..._runtime._chores import Chores
 from ..._runtime._pacing import has_succeeded, ignore_failure
 from ..._wire._entries import NOTE
 from ..._wire._notes import DigestReport
+from ..._wire._status import describe_doubt, is_only_doubt
 from ._doubt import Doubt
 from ._quiet import Quiet
 from ._raised import History, RaisedEntries
@@ -174,8 +176,7 @@ class StateComparison:
         """Update the status, which has one sentence for each other node."""
         difference = self._differences.get(node)
         if difference is None and self._doubt is not None and node in self._doubt.shown:
-            where = "" if self._group is None else f" of group {self._group!r}"
-            difference = f"the migrated state{where} may differ on node {node}, which has not answered yet"
+            difference = describe_doubt(node, self._group)
         if self._of_node is not None and self._group is not None:
             differences = self._of_node._group_differences.setdefault(node, {})
             if difference is None:
@@ -185,8 +186,8 @@ class StateComparison:
             self._of_node._update_status(node)
         elif self._core is not None:
             in_groups = self._group_differences.get(node, {})
-            first = difference or next(iter(in_groups.values()), None)
-            more = len(in_groups) - (difference is None)
+            first = _most_certain(itertools.chain([difference] if difference else [], in_groups.values()))
+            more = len(in_groups) - (first != difference)
             self._core.set_difference(node, f"{first}, and in {more} more of the groups" if more > 0 else first)
 
     def compare(self, entry: Entry, digests: Callable[[], Digests]) -> None:
@@ -454,6 +455,16 @@ def _canonical_text(value: Any, budget: list[int]) -> str | None:
 _NOTE_PREFIX: Final = b"\x85\xa4node\xcf"
 _NOTE_MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
 _FRAME: Final = struct.Struct(f">{len(_NOTE_PREFIX)}sQ{len(_NOTE_MIDDLE)}sI")
+
+
+def _most_certain(differences: Iterable[str]) -> str | None:
+    """The status has room for one difference with each node. A doubt must not hide a confirmed one."""
+    first_doubt = None
+    for difference in differences:
+        if not is_only_doubt(difference):
+            return difference
+        first_doubt = first_doubt or difference
+    return first_doubt
 
 
 def encode_report(node: int, report: bytes) -> bytes:
