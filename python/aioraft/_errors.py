@@ -182,20 +182,11 @@ class FatalError(RaftError):
         self.outcome = Outcome.UNKNOWN if committed is None else Outcome.NOT_COMMITTED
         self.needs_new_process = needs_new_process
 
-    def __str__(self) -> str:
-        # The core's message is about an `apply` or `restore` that has raised, and would bury the remedy in its middle.
-        return refusal_of_build(self.__cause__) or super().__str__()
-
 
 class BuildRefusal(BaseException):
     """Marks the exceptions with which aioraft stops a node whose build does not fit the stored data. Their messages
     have the cause and the remedy.
     """
-
-
-def refusal_of_build(cause: BaseException | None) -> str | None:
-    """Return why a build is refused, if that is the `cause` of a node's stop."""
-    return str(cause) if isinstance(cause, BuildRefusal) else None
 
 
 class RemovedError(FatalError):

@@ -18,6 +18,7 @@ from typing import Any
 import pytest
 
 from certificates import DAY, Authority
+from disks import Disks, build_shim, preload
 from documents import ROOT
 from processes import reserved_addresses
 
@@ -74,17 +75,18 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
     members, metrics_addresses, server = dict(enumerate(addresses[:3], 1)), addresses[3:6], addresses[6]
     (tmp_path / "rules.yaml").write_text(RULES)
     (tmp_path / "prometheus.yaml").write_text(CONFIGURATION % json.dumps(metrics_addresses))
+    env = os.environ | preload(build_shim(tmp_path), tmp_path)
     with contextlib.ExitStack() as stack:
 
-        def start(*arguments: str) -> subprocess.Popen[str]:
-            process = stack.enter_context(subprocess.Popen(arguments, stdin=subprocess.PIPE, text=True))
+        def start(*arguments: str, env: dict[str, str] | None = None) -> subprocess.Popen[str]:
+            process = stack.enter_context(subprocess.Popen(arguments, stdin=subprocess.PIPE, text=True, env=env))
             stack.callback(process.kill)
             return process
 
         def start_node(number: int) -> subprocess.Popen[str]:
             authority.tls(str(number))
             port = metrics_addresses[number - 1].rpartition(":")[2]
-            return start(sys.executable, str(PROGRAM), str(number), json.dumps(members), port, str(tmp_path))
+            return start(sys.executable, str(PROGRAM), str(number), json.dumps(members), port, str(tmp_path), env=env)
 
         def inject(node: subprocess.Popen[str], fault: str) -> None:
             assert node.stdin is not None
@@ -151,4 +153,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         prometheus.wait("its group to be missed", lambda: "RaftGroupHasNoLeader" in prometheus.firing())
         inject(nodes[3], "differ")
         expect_alert("RaftStateDiffers", cluster="alerts")
+        Disks(tmp_path).fail("data-3", "hang 0 0 *")
+        prometheus.wait("the hang", lambda: prometheus.firing().get("RaftMemberDoesNotCount", {}).get("member") == "3")
+        assert prometheus.firing()["RaftMemberDoesNotCount"]["reason"] == "hung disk"
         assert not not_yet_fired

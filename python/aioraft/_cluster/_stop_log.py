@@ -1,7 +1,5 @@
-"""What the log says when a node stops by itself: the cause and the remedy first, and once.
-
-The core writes that record, and words every exception as a defect of the application's code, with a traceback. A
-refused build is no such defect. And under `Node.from_env` the node starts again and again, and fails in the same way.
+"""Logs the failure of a worker's node once. Under `Node.from_env` the node starts again and again, and a refused build
+fails in the same way each time.
 """
 
 from __future__ import annotations
@@ -11,7 +9,6 @@ import logging
 import math
 from typing import Final, cast
 
-from .._errors import refusal_of_build
 from .._runtime import runtime
 
 _STOPPED: Final = "%s has stopped: %s"
@@ -46,12 +43,8 @@ def install_stop_filter() -> None:
 
 
 def _filter_stop(record: logging.LogRecord) -> bool:
-    if record.msg != _STOPPED:
-        return True
-    subject, reason = cast("tuple[str, str]", record.args)
-    if record.exc_info and (refusal := refusal_of_build(record.exc_info[1])) is not None:
-        reason = refusal
-        record.args = subject, reason
-        record.exc_info = None  # it would show only aioraft's own code, and then the reason again
     last_failure = LAST_FAILURE.get()
-    return last_failure is None or last_failure.record(reason)
+    if record.msg != _STOPPED or last_failure is None:
+        return True
+    _, reason = cast("tuple[str, str]", record.args)
+    return last_failure.record(reason)

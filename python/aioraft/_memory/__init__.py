@@ -5,6 +5,7 @@
 | `_system` | the limits that the operating system sets, and what counts against them |
 | `_process` | how much of the tightest limit is left: for the state, for a moment, and for reads |
 | `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
+| `_failed_jobs` | a count for the status, which goes along with the reports of the `Budget` |
 
 `Growth` estimates what a command needs. `_replica._gate` connects a log's objects with the `Budget`.
 """

@@ -24,6 +24,7 @@ from .._errors import MemoryLimitError, RaftError, format_bytes
 from .._former.errors import NEVER_FITS
 from .._runtime._pacing import UNREACHABLE_INDEX
 from .._wire._status import MemoryStatus
+from ._failed_jobs import FailedJobs, HasQueues
 from ._process import UNCHECKED_BYTES, Gauge
 
 if TYPE_CHECKING:
@@ -113,13 +114,8 @@ class Recording(Protocol):
     def free(self, size_bytes: int) -> None: ...
 
 
-class Counted(Protocol):
+class Counted(HasQueues, Protocol):
     """The objects of one log: the cluster's own, or that of a group."""
-
-    @property
-    def is_common(self) -> bool:
-        """Whether every node has a copy."""
-        ...
 
     def size(self) -> Size: ...
 
@@ -182,6 +178,7 @@ class Budget:
         """Likewise for the whole state."""
         self._largest: str | None = None
         """Kept until the next report: a node may have thousands of groups, and of refusals."""
+        self._failed_jobs = FailedJobs(core)
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
@@ -329,6 +326,7 @@ class Budget:
         self.changed.pop(log, None)
         self._resize(log, Size())
         del self._sizes[log]
+        self._failed_jobs.forget(log)
 
     def renew(self, *, measures: bool = False) -> None:
         """Bring the figures and the allowance up to date. With `measures`, do not reuse a recent measurement."""
@@ -337,6 +335,7 @@ class Budget:
         while self.changed:
             log, _ = self.changed.popitem()
             self._resize(log, log.size())
+            self._failed_jobs.note_change(log)
         if measures or now > self._measured_at + _READING_AGE_MAX_S:
             self._measure()
         self._read_peers(now)
@@ -410,6 +409,7 @@ class Budget:
         trouble = "; ".join(_describe(node_id, memory) for node_id, memory in short.items())
         advice = f"delete data, or raise the limit{self._largest_hint()}" if short else ""
         self._core.set_memory(own, f"{trouble}: {advice}" if trouble else None)
+        self._failed_jobs.report()
         if own.fill >= _WARNING_FILL and not self._is_short:
             fields = {"node": self._id, "limit": "memory"}
             _log.warning("%s: %s", _describe(self._id, own), advice, extra={"aioraft": fields})

@@ -14,6 +14,7 @@ from .._memory import ROW_BYTES, Need, Size
 from ..objects._classes._growth import ENTRY_COPIES, SMALL_BYTES
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
+from ..objects._queues._state import QueueState
 from ._site import CopySite
 
 NO_ROOM_YET: Final = (
@@ -50,6 +51,13 @@ class Gate:
             f"{it._name!r}{where}": sum(Size(*getattr(it, table)._size()).state_bytes for table in it._schema().tables)
             for it in self._targets.values()
         }
+
+    def count_failed_jobs(self) -> int:
+        targets = {id(target): target for target in self._targets.values()}  # an object can have several names
+        return sum(len(target._failed) for target in targets.values() if isinstance(target, QueueState))
+
+    def is_led_here(self) -> bool:
+        return self._site.core.leads
 
     def applied(self, entries: Sequence[Entry]) -> None:
         """Called after the objects have applied these entries, or restored a snapshot."""

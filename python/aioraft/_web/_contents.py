@@ -10,7 +10,7 @@ from .._cluster._calls import Calls
 from .._cluster._node import Node
 from .._config import is_utf8
 from .._errors import ConfigError, safe_repr
-from .._wire._contents import Contents, ListedObject, ListedTimer, count_failed_jobs
+from .._wire._contents import ListedObject, ListedTimer
 from .._wire._questions import Browse
 from ..objects._queues._queue import Queue
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
@@ -38,26 +38,8 @@ async def answer_objects(node: Calls[Any], search: str, *, shows_values: bool) -
     shown = {name: rows[:_SHOWN_MAX] for name, rows in lists.items()}
     found = {name: len(rows) for name, rows in lists.items()}
     return json_answer(
-        200,
-        {
-            **shown,
-            "found": found,
-            "builds": contents["builds"],
-            "at": contents["at"],
-            "shows_values": shows_values,
-            "failed_jobs": _failed_jobs(contents),
-        },
+        200, {**shown, "found": found, "builds": contents["builds"], "at": contents["at"], "shows_values": shows_values}
     )
-
-
-def _failed_jobs(contents: Contents) -> dict[str, int]:
-    """Count them for the headline, whatever the search. Each log has one leader, so the nodes' "led" add up."""
-    led = set(contents["led"])
-    return {
-        "node": contents["node"],
-        "in_copies": sum(map(count_failed_jobs, contents["objects"])),
-        "led": sum(count_failed_jobs(it) for it in contents["objects"] if it["group"] in led),
-    }
 
 
 def _urgency(queue: ListedObject) -> tuple[int, ...]:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Final, NotRequired, TypedDict, TypeVar
+from typing import Any, Final, NotRequired, TypedDict
 
 FAILED: Final = "failed"
 """The part of a queue with the jobs that were set aside."""
@@ -38,10 +37,6 @@ class ListedObject(InGroup):
     size_bytes: int | None
     """The keys and encoded values in its tables. None if it has only plain fields."""
     jobs: ListedJobs | None
-
-
-def count_failed_jobs(listed: ListedObject) -> int:
-    return 0 if listed["jobs"] is None else listed["jobs"]["failed"]
 
 
 class ListedTimer(InGroup):
@@ -126,21 +121,3 @@ class Page(TypedDict):
     rows: list[Row]
     next: str | None
     """The `start` of the next page."""
-
-
-Named = TypeVar("Named", ListedObject, ListedTimer)
-
-
-def merge_rows(answers: Iterable[tuple[list[Named], set[str | None]]], text: str) -> list[Named]:
-    """Merge the rows of several nodes that contain `text`. Prefer the figures of each group's leader."""
-    merged: dict[tuple[str, ...], Named] = {}
-    for rows, led in answers:
-        for row in rows:
-            key = row["group"] or "", row["name"], row["kind"]
-            if text.casefold() in " ".join(key).casefold() and (key not in merged or row["group"] in led):
-                merged[key] = row
-    return [merged[it] for it in sorted(merged)]
-
-
-def in_group(name: str, group: str | None) -> str:
-    return name if group is None else f"{name} in {group}"

@@ -202,6 +202,9 @@ class Status:
     """The node's memory; None for a moment after its start, and in the status of a copy of a group."""
     memory_trouble: str | None = None
     """Which voters are short of memory, in one sentence, from a `MemoryStatus.fill` of 0.85 on."""
+    failed_jobs: int = 0
+    """The jobs that all queues of the cluster have set aside, also in groups. It is a second or two old, and 0 in the
+    status of a group."""
     impairment: Impairment | None = None
     """Why this node could not carry the cluster; None if it works. A node that has ended is "disconnected"."""
     voters_trouble: str | None = None

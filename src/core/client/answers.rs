@@ -400,6 +400,7 @@ impl<C: Connection> Client<C> {
         status.term = from.term;
         status.leader = Some(from.leader).filter(|leader| *leader != 0);
         status.difference = from.difference;
+        status.failed_jobs = from.failed_jobs;
         status.group_health = from.group_health;
         (status.memory, status.memory_trouble) = (from.memory, from.memory_trouble);
         status.commit = from.commit;

@@ -492,6 +492,9 @@ crate::counter_table!(message_with_counters {
         /// How its state differs from that of other nodes, if its application has found a difference.
         #[prost(string, optional, tag = "27")]
         pub difference: Option<String>,
+        /// The jobs that the queues of the whole cluster have set aside; 0 from older builds.
+        #[prost(uint64, tag = "46")]
+        pub failed_jobs: u64,
         /// How many of its logs have objects that wait for `aioraft switch`.
         #[prost(uint64, tag = "43")]
         pub unswitched_logs: u64,

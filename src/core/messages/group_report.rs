@@ -30,6 +30,9 @@ pub struct GroupReport {
     /// The answers to the inquiries of its peers.
     #[prost(message, repeated, tag = "7")]
     pub log_ends: Vec<LogEnd>,
+    /// The failed jobs in the groups that the sender leads, as far as those are not on all members.
+    #[prost(uint64, tag = "8")]
+    pub failed_jobs: u64,
 }
 
 /// Asks all peers where their logs of a group end.

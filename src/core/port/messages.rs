@@ -143,6 +143,13 @@ pub enum Request {
     },
     /// Report that the application has passed all checks of its start. Only then does this node count (rule H3).
     ReportAccepted,
+    /// Report to operators how many jobs the application's queues have set aside.
+    ReportFailedJobs {
+        /// In the logs of which every node has a copy.
+        in_common_logs: u64,
+        /// In the other groups that this node leads. The peers add these to their own figures.
+        in_led_groups: u64,
+    },
     /// Report this node's memory, in its status and to its peers.
     ReportMemory {
         /// The figures.

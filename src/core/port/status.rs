@@ -109,6 +109,8 @@ pub struct Status {
     pub certificates_trouble: Option<String>,
     /// How this node's state differs from that of other nodes, if its application has found a difference.
     pub difference: Option<String>,
+    /// The jobs that the queues of the whole cluster have set aside, as the applications have reported them.
+    pub failed_jobs: u64,
     /// This node's memory, once its application has reported it.
     pub memory: Option<MemoryReport>,
     /// Which voters are short of memory: one sentence.

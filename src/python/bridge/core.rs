@@ -735,6 +735,16 @@ impl Core {
         Ok(())
     }
 
+    /// Report how many jobs have failed: in the logs that all nodes have, and in the other groups that this node leads.
+    #[pyo3(signature = (in_common_logs: "int", in_led_groups: "int"))]
+    fn set_failed_jobs(&self, in_common_logs: u64, in_led_groups: u64) -> PyResult<()> {
+        self.check_process()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::ReportFailedJobs { in_common_logs, in_led_groups });
+        }
+        Ok(())
+    }
+
     /// Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
     /// `Status.memory_trouble`.
     #[pyo3(signature = (memory, trouble: "str | None"))]

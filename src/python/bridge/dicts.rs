@@ -60,7 +60,8 @@ macro_rules! status_as_dict {
 }
 
 aioraft_core::counter_table!(status_as_dict {
-    cluster, id, address, version, role, term, leader, trouble, impairment, voters_trouble, difference, unswitched_logs,
+    cluster, id, address, version, role, term, leader, trouble, impairment, voters_trouble, difference,
+    failed_jobs, unswitched_logs,
     memory => memory.map(AsDict),
     memory_trouble, commit, applied, application_applied as python_applied, first_index, last_index, snapshot_index,
     snapshot_bytes, timestamp_ns, boot, pending_proposals,

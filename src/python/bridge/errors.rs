@@ -13,6 +13,7 @@ use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 import_exception!(aioraft._wire._moved, CopyMovedError);
 import_exception!(aioraft._wire._outcomes, DeclinedError);
 import_exception!(aioraft._errors, RaftError);
+import_exception!(aioraft._errors, BuildRefusal);
 import_exception!(aioraft._errors, ConfigError);
 import_exception!(aioraft._errors, FatalError);
 import_exception!(aioraft._errors, NodeClosedError);
@@ -81,6 +82,12 @@ pub fn no_time_to_propose() -> PyErr {
 /// re-raises it.
 pub fn stops_event_loop(py: Python<'_>, error: &PyErr) -> bool {
     error.is_instance_of::<PyKeyboardInterrupt>(py) || error.is_instance_of::<PySystemExit>(py)
+}
+
+/// Whether aioraft itself has raised `error`, because this build does not fit the stored data. That is no defect of the
+/// application's code. Its text has the cause and the remedy, so it needs neither a frame nor a traceback.
+pub fn refuses_build(py: Python<'_>, error: &PyErr) -> bool {
+    error.is_instance_of::<BuildRefusal>(py)
 }
 
 /// The exception of a read whose timeout is already over.

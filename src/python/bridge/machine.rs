@@ -17,7 +17,7 @@ use super::capture::Capture;
 use super::chunks::Restoring;
 use super::core::Core;
 use super::entry::Entry;
-use super::errors::ApplyError;
+use super::errors::{refuses_build, ApplyError};
 use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::replay::Replay;
@@ -190,11 +190,14 @@ impl Machine {
             ),
             false => String::new(),
         };
-        let message = format!(
-            "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied here \
-             and {stopped}: remove the cause and start {to_restart}{for_refusals}{way_out}",
-            describe(py, &error)
-        );
+        let message = match refuses_build(py, &error) {
+            true => error.value(py).to_string(),
+            false => format!(
+                "{method} raised {} for index {index}, which other replicas might not raise; the entry is not applied \
+                 here and {stopped}: remove the cause and start {to_restart}{for_refusals}{way_out}",
+                describe(py, &error)
+            ),
+        };
         // Only the exception's type is stored: its text may quote the command.
         let at = if entries.len() > 1 { ", for this entry or a later one of its batch" } else { "" };
         let stop =
@@ -379,6 +382,7 @@ impl Machine {
             (cause, Some(read_error)) => {
                 (format!("the snapshot of index {index} cannot be restored, so {stopped}: {read_error}"), cause)
             }
+            (Some(error), None) if refuses_build(py, &error) => (error.value(py).to_string(), Some(error)),
             (Some(error), None) => {
                 let message = format!(
                     "restore raised {} for the snapshot of index {index}, and without that state {stopped}: remove the \

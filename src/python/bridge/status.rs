@@ -63,6 +63,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         certificates_expire: status.certificates_expire_s,
         certificates_trouble: status.certificates_trouble.as_deref(),
         difference: status.difference.as_deref(),
+        failed_jobs: status.failed_jobs,
         memory: status.memory.map(AsDict),
         memory_trouble: status.memory_trouble.as_deref(),
         votes: status.votes,

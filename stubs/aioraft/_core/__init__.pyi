@@ -563,6 +563,10 @@ class Core:
         """
         Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
         """
+    def set_failed_jobs(self, /, in_common_logs: "int", in_led_groups: "int") -> None:
+        """
+        Report how many jobs have failed: in the logs that all nodes have, and in the other groups that this node leads.
+        """
     def set_memory(self, /, memory: Any, trouble: "str | None") -> None:
         """
         Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes

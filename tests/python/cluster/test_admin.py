@@ -70,6 +70,7 @@ async def test_health_readiness_and_status_are_served(server: str) -> None:
             "trouble",
             "voters",
             "voters_connected",
+            "voters_working",
             "failures_tolerated",
         }
         assert (status["role"], status["cluster"], status["trouble"]) == ("leader", "default", None)

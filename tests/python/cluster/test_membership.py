@@ -648,7 +648,7 @@ async def test_a_change_that_would_lose_the_quorum_is_refused_with_the_voter_cou
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         other, lost = (node for node in cluster.nodes if node is not leader)
-        assert leader.status().failures_tolerated == 1
+        await until(lambda: leader.status().failures_tolerated == 1, "all voters to count")
         await lost.aclose()
         await until(lambda: leader.status().failures_tolerated == 0, "the loss to be seen")
         assert (leader.status().voters, leader.status().voters_connected) == (3, 2)

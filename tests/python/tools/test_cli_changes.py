@@ -155,6 +155,7 @@ async def test_a_removal_that_would_lose_the_quorum_needs_force(raft_cluster: Ra
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
         other, lost = (node for node in cluster.nodes if node is not leader)
+        await until(lambda: leader.status().voters_working == 3, "all voters to count")
         assert "3 of 3 are connected; failures tolerated: 1" in await said("status", "--node", leader.address)
         await lost.aclose()
         await until(lambda: leader.status().voters_connected == 2, "the loss to be seen")

@@ -20,7 +20,6 @@ globalThis.EventSource = class {
   close() {}
 };
 
-const { countFailedJobs } = await import(`${PAGE}/contents.js`);
 const { Locks } = await import(`${PAGE}/locks.js`);
 const { series } = await import(`${PAGE}/series.js`);
 const { Streams } = await import(`${PAGE}/streams.js`);
@@ -106,7 +105,7 @@ test("a voter that is short of memory is named before it refuses data", () => {
 test("the headline mentions failed jobs", () => {
   const shown = (status, failedJobs) => {
     sources = [];
-    return view(open(status), failedJobs).verdict;
+    return view(open({ ...status, failed_jobs: failedJobs })).verdict;
   };
   const { kind, headline, detail } = shown(node(1), 83);
   assert.deepEqual([kind, headline], ["late", "3 of 3 voters, and 83 jobs have failed"]);
@@ -116,11 +115,19 @@ test("the headline mentions failed jobs", () => {
   assert.equal(shown(node(1), 0).headline, "Healthy: 3 of 3 voters");
 });
 
-test("each failed job counts once, however many nodes have it", () => {
-  const answer = (id, in_copies, led) => ({ failed_jobs: { node: id, in_copies, led } });
-  assert.equal(countFailedJobs([answer(2, 83, 0)]), 83);
-  assert.equal(countFailedJobs([answer(1, 81, 80), answer(1, 81, 80), answer(2, 82, 2), answer(3, 81, 1)]), 83);
-  assert.equal(countFailedJobs([{}]), 0);
+test("a connected voter that could not carry the cluster is named, and does not count", () => {
+  const shown = (impairment) => {
+    sources = [];
+    const status = node(1);
+    status.peers[1].impairment = impairment;
+    const streams = open(status);
+    return { ...view(streams).verdict, row: states(streams)[3] };
+  };
+  const { kind, headline, detail, row } = shown("hung disk");
+  assert.deepEqual([kind, headline], ["bad", "2 of 3 voters: one more failure stops writes"]);
+  assert.match(detail, /Failures tolerated: 0\. Node 3 does not count: a write to its disk hangs/);
+  assert.deepEqual(row, ["bad", "a write to its disk hangs"]);
+  assert.deepEqual([shown("catching up").kind, shown("starting").kind, shown(null).kind], ["late", "late", "well"]);
 });
 
 test("the verdict is that of the weakest group", () => {

@@ -21,8 +21,6 @@ from .._parser import member, node_address, node_id
 _FULL = 0.99
 """A `MemoryStatus.fill` stays below 1, because the command that would reach that is refused."""
 
-_QUEUES_SHOWN = 3
-
 
 def fetch_members(arguments: argparse.Namespace) -> Members:
     return cast("Members", call_cluster(arguments, lambda client, timeout: client.members(timeout), changes=False))
@@ -38,32 +36,22 @@ def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     status = call_cluster(arguments, _fetch_status, changes=False)
-    status["failed_jobs"] = _fetch_failed_jobs(arguments, status)
     write_result(arguments, status, *sections(_status_sections(status)), indent=2)
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
     copies_differ = status["difference"] is not None and not is_only_doubt(status["difference"])
-    return ExitStatus.PROBLEM_FOUND if is_troubled or is_full or copies_differ else ExitStatus.OK
-
-
-def _fetch_failed_jobs(arguments: argparse.Namespace, status: NodeStatus) -> dict[str, int] | None:
-    """Only the application knows its jobs, and only a client can ask it. So this is skipped where it is of no use."""
-    memory, groups = status["memory"], status["groups"]
-    if status["leader"] is None or memory is None or groups is None:
-        return None
-    lacks_groups = groups["copies"] < groups["known"] or groups["failed"] > 0
-    if memory["state_bytes"] == 0 and not lacks_groups:  # no object has data, as beside a plain state machine
-        return {}
-    from ._glance import glance_at_failed_jobs  # only here, because it imports asyncio
-
-    return glance_at_failed_jobs(arguments, asks_all=lacks_groups)
+    has_hung_disk = any(node["impairment"] == "hung disk" for node in (status, *status["peers"]))
+    has_problem = is_troubled or is_full or copies_differ or has_hung_disk
+    return ExitStatus.PROBLEM_FOUND if has_problem else ExitStatus.OK
 
 
 def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     status, membership = status_and_members(client, timeout)
     voters = [it for it in membership["members"] if it["votes"]]
     connected = sum(it["connected"] for it in voters)
+    impaired = {node["id"] for node in (status, *status["peers"]) if node["impairment"] is not None}
+    working = sum(voter["connected"] and voter["id"] not in impaired for voter in voters)
     in_groups = None if status["group_health"] is None else status["group_health"]["failures_tolerated"]
     own = next((it["metadata"] for it in membership["members"] if it["id"] == status["id"]), dict[str, str]())
     return {
@@ -72,8 +60,8 @@ def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
         "drain": own.get("aioraft.drain") if "aioraft.departure" in own else None,
         "voters": len(voters),
         "voters_connected": connected,
-        "failures_tolerated": failures_tolerated(len(voters), connected, in_groups),
-        "failed_jobs": None,
+        "voters_working": working,
+        "failures_tolerated": failures_tolerated(len(voters), working, in_groups),
     }
 
 
@@ -84,11 +72,9 @@ _STATUS = Subcommand(
 Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
 connections to the others. Of several nodes it asks the first that can be reached.
 
-Ends with status 1 if the node knows of no leader or is full, if copies of the state are known to differ, or if any
-group has failed or has no leader.
-
-It also counts the failed jobs of queues, which do not change the exit status. It asks for them as a client, and leaves
-that line out if the application does not answer within a second. With TLS, the line needs the role client too.
+Ends with status 1 if the node knows of no leader or is full, if a write to the disk of any member hangs, if copies of
+the state are known to differ, or if any group has failed or has no leader. Failed jobs are shown, and are no such
+problem.
 """,
     add_arguments=_add_query_arguments,
     run=_show_status,
@@ -105,14 +91,13 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     if status["drain"] is not None:
         leaves = ", and is removed once it has stopped" if status["drain"] == "leaves" else ""
         yield "drain", [f"this node hands its votes over{leaves}; `aioraft drain --cancel` ends that"]
-    yield "voters", [_voters_line(status)]
+    yield "voters", [*filter(None, [_voters_line(status), status["voters_trouble"]])]
     if (difference := status["difference"]) is not None:
-        yield (
-            "difference",
-            [difference if is_only_doubt(difference) else f"the copies of the state differ: {difference}"],
-        )
+        verdict = "" if is_only_doubt(difference) else "the copies of the state differ: "
+        yield "difference", [verdict + difference]
     if status["failed_jobs"]:
-        yield "jobs", _failed_jobs_lines(status["failed_jobs"])
+        remedy = "`aioraft failed NAME` shows why, and `aioraft failed --retry-all` retries them all"
+        yield "jobs", [f"{status['failed_jobs']} failed; `aioraft objects` lists their queues", remedy]
     if logs := status["unswitched_logs"]:
         waiting = f"the ready-made objects in {logs} of this node's logs wait for `aioraft switch`"
         yield "switch", [waiting, "it keeps fields safe from rollbacks, and ends the way back to aioraft c65567d6"]
@@ -137,19 +122,10 @@ def _voters_line(status: StatusAnswer) -> str:
             f"{connected} of {voters} are connected: no majority, so nothing can be changed. Start the others again; "
             "if their disks are lost, see `aioraft recover`"
         )
-    where = ", in the weakest group" if tolerated < failures_tolerated(voters, connected, None) else ""
-    return f"{connected} of {voters} are connected; failures tolerated: {tolerated}{where}"
-
-
-def _failed_jobs_lines(by_queue: dict[str, int]) -> list[str]:
-    most_first = sorted(by_queue, key=lambda queue: -by_queue[queue])
-    parts = [f"{by_queue[queue]} of {queue}" for queue in most_first[:_QUEUES_SHOWN]]
-    if others := most_first[_QUEUES_SHOWN:]:
-        parts.append(f"{sum(by_queue[queue] for queue in others)} of {plural(len(others), 'other queue')}")
-    return [
-        f"{sum(by_queue.values())} failed: {', '.join(parts)}",
-        "`aioraft failed NAME` shows their errors; `aioraft failed --retry-all` retries them all",
-    ]
+    working = status["voters_working"]
+    of_them = "" if working == connected else f", and {working} {'counts' if working == 1 else 'count'}"
+    where = ", in the weakest group" if tolerated < failures_tolerated(voters, working, None) else ""
+    return f"{connected} of {voters} are connected{of_them}; failures tolerated: {tolerated}{where}"
 
 
 def _memory_line(memory: NodeMemory) -> str:
@@ -241,6 +217,7 @@ class Peer(TypedDict):
     trouble: str | None
     matched: int | None
     state: str | None
+    impairment: str | None
 
 
 class CountedGroups(TypedDict):
@@ -288,8 +265,12 @@ class NodeStatus(TypedDict):
     term: int
     leader: int | None
     trouble: str | None
-    """Says why there is no leader, which nodes cannot be reached, and which groups have failed or have no leader."""
+    """Says whose disk hangs, why there is no leader, which nodes cannot be reached, and which groups have failed or
+    have no leader."""
+    impairment: str | None
+    voters_trouble: str | None
     difference: str | None
+    failed_jobs: int
     unswitched_logs: int
     """How many of the node's logs, its own and those of its groups, wait for `aioraft switch`."""
     memory: NodeMemory | None
@@ -327,11 +308,10 @@ class StatusAnswer(NodeStatus):
     """The number of members that vote."""
     voters_connected: int
     """How many of them this node is connected to, itself included."""
+    voters_working: int
+    """How many of those could carry the cluster."""
     failures_tolerated: int
-    """How many connected voters may fail before the cluster, or its weakest group, stops."""
-    failed_jobs: dict[str, int] | None
-    """The number of failed jobs of each queue that has some, by "NAME" or "NAME in KIND/GROUP". None without a leader,
-    and if the application has not answered."""
+    """How many working voters may fail before the cluster, or its weakest group, stops."""
 
 
 class Member(TypedDict):

@@ -5,25 +5,18 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections import defaultdict
-from collections.abc import Iterator
-from typing import Any, Final, TypedDict
+from collections.abc import Iterable, Iterator
+from typing import Any, Final, TypedDict, TypeVar
 
 from aioraft._errors import RaftError, format_bytes
-from aioraft._wire._contents import (
-    Contents,
-    ListedBuild,
-    ListedMember,
-    ListedObject,
-    ListedTimer,
-    WaitingCommand,
-    in_group,
-    merge_rows,
-)
+from aioraft._wire._contents import Contents, ListedBuild, ListedMember, ListedObject, ListedTimer, WaitingCommand
 from aioraft._wire._questions import ListContents
 
 from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand
 from .._output import columns, local_time, printable, write_result
+
+Named = TypeVar("Named", ListedObject, ListedTimer)
 
 _PAUSE_S: Final = 0.01
 
@@ -81,12 +74,27 @@ async def list_contents(arguments: argparse.Namespace, text: str) -> Listing:
     await asyncio.gather(*(ask(it) for it in answers[0]["members"] if it["id"] != answers[0]["node"]))
     builds = {(it["group_kind"] or "", it["node"]): it for answer in reversed(answers) for it in answer["builds"]}
     return Listing(
-        objects=merge_rows([(it["objects"], set(it["led"])) for it in answers], text),
-        timers=merge_rows([(it["timers"], set(it["led"])) for it in answers], text),
+        objects=_merge([(it["objects"], set(it["led"])) for it in answers], text),
+        timers=_merge([(it["timers"], set(it["led"])) for it in answers], text),
         builds=[builds[key] for key in sorted(builds)],
         waiting=[it for answer in answers for it in answer["waiting"]],
         troubles=sorted(troubles),
     )
+
+
+def _merge(answers: Iterable[tuple[list[Named], set[str | None]]], text: str) -> list[Named]:
+    """Prefer the figures of each group's leader."""
+    merged: dict[tuple[str, ...], Named] = {}
+    for rows, led in answers:
+        for row in rows:
+            key = row["group"] or "", row["name"], row["kind"]
+            if text.casefold() in " ".join(key).casefold() and (key not in merged or row["group"] in led):
+                merged[key] = row
+    return [merged[it] for it in sorted(merged)]
+
+
+def in_group(name: str, group: str | None) -> str:
+    return name if group is None else f"{name} in {group}"
 
 
 def _objects(listing: Listing) -> Iterator[tuple[object, ...]]:

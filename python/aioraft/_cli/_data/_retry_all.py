@@ -8,14 +8,14 @@ from typing import Any, TypedDict
 
 from aioraft._cluster._client import Client
 from aioraft._errors import RaftError
-from aioraft._wire._contents import count_failed_jobs, in_group
+from aioraft._wire._contents import ListedObject
 from aioraft.objects import Objects, Queue
 
 from .._client import client_config, connect_client, exit_status_of, open_log
 from .._command import CommandError, ExitStatus
 from .._connect import parse_group
 from .._output import plural, printable, write_result
-from ._objects import list_contents
+from ._objects import in_group, list_contents
 
 
 class RetriedQueue(TypedDict):
@@ -70,7 +70,7 @@ async def _retry_queues(arguments: argparse.Namespace, result: RetriedJobs) -> l
             raise CommandError(f"no queue{name} was found{where}: {reasons}", ExitStatus.REFUSED)
     errors: list[CommandError] = []
     async with connect_client(arguments, client_config(arguments), arguments.timeout) as client:
-        for queue in filter(count_failed_jobs, queues):
+        for queue in filter(_has_failed_jobs, queues):
             try:
                 retried = await _retry_queue(client, queue["name"], queue["group"])
             except (RaftError, TypeError, CommandError) as error:
@@ -79,6 +79,10 @@ async def _retry_queues(arguments: argparse.Namespace, result: RetriedJobs) -> l
             else:
                 result["queues"].append(RetriedQueue(name=queue["name"], group=queue["group"], retried=retried))
     return errors
+
+
+def _has_failed_jobs(listed: ListedObject) -> bool:
+    return listed["jobs"] is not None and listed["jobs"]["failed"] > 0
 
 
 async def _retry_queue(client: Client, name: str, group: str | None) -> int:

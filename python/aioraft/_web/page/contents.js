@@ -6,7 +6,6 @@ import { Rows } from "./rows.js";
 import { fill, text } from "./tables.js";
 
 const REFRESH_MS = 3000;
-const HIDDEN_REFRESH_MS = 30000; // a hidden page needs only the failed jobs, for the title of its tab
 const SHOWN_MAX = 100;
 const SHOWN_AT_FIRST = 12;
 const LATE_S = 5;
@@ -15,9 +14,9 @@ const byId = (id) => document.getElementById(id);
 const inGroup = (name, group) => (group ? `${name} in ${group}` : name);
 
 export class Contents {
-  // `nodeUrls` returns the URLs of the nodes that answer. `onChange` is called when `failedJobs` may have changed.
-  constructor(nodeUrls, onChange) {
-    Object.assign(this, { nodeUrls, onChange, cluster: null, answers: [], requests: 0, answered: 0, expanded: new Set() });
+  // `nodeUrls` returns the URLs of the nodes that answer.
+  constructor(nodeUrls) {
+    Object.assign(this, { nodeUrls, cluster: null, answers: [], requests: 0, answered: 0, expanded: new Set() });
     this.rows = new Rows(byId("rows"), () => this.refresh());
     this.search = byId("objects").querySelector("input");
     this.search.addEventListener("input", () => this.refresh());
@@ -28,11 +27,6 @@ export class Contents {
       });
     }
     setInterval(() => { if (!document.hidden) this.refresh(); }, REFRESH_MS);
-    setInterval(() => { if (document.hidden) this.refresh(); }, HIDDEN_REFRESH_MS);
-  }
-
-  get failedJobs() {
-    return countFailedJobs(this.answers);
   }
 
   show(cluster) {
@@ -59,7 +53,6 @@ export class Contents {
     if (request < this.answered || !answers.length) return; // the last answer stays
     Object.assign(this, { answers, answered: request });
     this.fill();
-    this.onChange();
   }
 
   fill() {
@@ -107,14 +100,6 @@ export class Contents {
       duration(it.waited_s),
     ]));
   }
-}
-
-// A node with copies of all groups knows all failed jobs. Otherwise the leaders of the logs know them together.
-export function countFailedJobs(answers) {
-  const counts = answers.map((answer) => answer.failed_jobs).filter(Boolean); // a former release does not count them
-  const ledByNode = new Map(counts.map(({ node, led }) => [node, led])); // two URLs may reach the same node
-  const led = [...ledByNode.values()].reduce((sum, jobs) => sum + jobs, 0);
-  return Math.max(led, ...counts.map(({ in_copies }) => in_copies));
 }
 
 // Each node has sorted its list, so the lists take turns.

@@ -34,7 +34,7 @@ const plots = [
 let span_s = 0;
 
 function show() {
-  const shown = view(streams, contents.failedJobs);
+  const shown = view(streams);
   if (!shown) {
     if (streams.own.trouble) text(byId("verdict").querySelector(".detail"), streams.own.trouble);
     return;
@@ -138,7 +138,7 @@ const streams = new Streams(document.documentElement.dataset.mount, () => {
 });
 const search = new Locks(byId("search"), () => streams.page, () => show());
 const groups = new Groups(byId("groups"), () => streams.pages);
-const contents = new Contents(() => streams.pages, () => show());
+const contents = new Contents(() => streams.pages);
 choose(byId("theme"), (value) => { document.documentElement.dataset.theme = value; });
 choose(byId("span"), (value) => { span_s = Number(value); show(); });
 setInterval(show, 1000); // durations grow even while no node sends anything

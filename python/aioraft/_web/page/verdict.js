@@ -3,6 +3,19 @@
 import { count, duration, moment } from "./format.js";
 import { hasEnded, now_s } from "./streams.js";
 
+// Why a connected member could not carry the cluster, by its `aioraft.Impairment`.
+export const IMPAIRMENTS = {
+  "hung disk": "a write to its disk hangs",
+  "catching up": "it is still catching up",
+  starting: "its application is still starting",
+};
+
+// The impairment of a connected member, as it knows it itself, or else the node that reports on the cluster; or undefined.
+export function impairmentOf(id, { streams, reporter }) {
+  const known = [streams.live(id)?.node, reporter.node.peers.find((peer) => peer.id === id)];
+  return known.map((member) => member?.impairment).find((impairment) => impairment in IMPAIRMENTS);
+}
+
 // Returns {kind, headline, detail}; `kind` is "well", "late" or "bad".
 export function verdict(cluster, members) {
   const { streams, newest, live, leader } = cluster;
@@ -32,7 +45,8 @@ function ownNodeDownText({ streams: { own }, names }) {
 }
 
 // A client knows who leads, and which node serves it.
-function forClient({ newest: { node }, leader, history, names, failedJobs }, ownDown) {
+function forClient({ newest: { node }, leader, history, names }, ownDown) {
+  const failedJobs = node.failed_jobs;
   const host = node.peers.find(({ connected }) => connected);
   const served = host ? ` ${capitaliseLabel(names.full(host.id))} serves this client.` : "";
   const note = " The nodes' own dashboards show their status.";
@@ -84,7 +98,7 @@ function withoutLeader({ newest: { node, leaderships }, names }, members, ownDow
 }
 
 function withLeader(cluster, members, ownDown) {
-  const { streams, newest, leader, lead, names, failedJobs } = cluster;
+  const { streams, newest, leader, lead, names } = cluster;
   if (!lead && newest.node.peers.some(({ id, connected }) => id === leader && !connected)) {
     return {
       kind: "bad",
@@ -103,7 +117,10 @@ function withLeader(cluster, members, ownDown) {
   }
   const differing = members.map(({ id }) => streams.live(id)?.node.difference).find(Boolean);
   const shortage = members.map(({ id }) => streams.live(id)?.node.memory_trouble).find(Boolean);
-  const reached = voters.filter((id) => !lacking.includes(id)).length;
+  const failedJobs = Math.max(...cluster.live.map(({ node }) => node.failed_jobs ?? 0));
+  const impaired = voters.filter((id) => !lacking.includes(id) && impairmentOf(id, cluster));
+  const hasHungDisk = impaired.some((id) => impairmentOf(id, cluster) === "hung disk");
+  const reached = voters.filter((id) => !lacking.includes(id) && !impaired.includes(id)).length;
   // The leader may run an older release, which does not report on groups.
   const groups = [cluster.reporter, ...cluster.live].find(({ node }) => node.leader === leader && node.group_health)?.node.group_health;
   const ofGroups = groupsHeadline(groups);
@@ -117,6 +134,7 @@ function withLeader(cluster, members, ownDown) {
       ? ` ${capitaliseLabel(names.all(leaderless))} ${leaderless.length > 1 ? "know" : "knows"} of no leader.`
       : "",
     unreachable.length ? ` ${capitaliseLabel(names.all(unreachable))} cannot be reached.` : "",
+    ...impaired.map((id) => ` ${capitaliseLabel(names.full(id))} does not count: ${IMPAIRMENTS[impairmentOf(id, cluster)]}.`),
     jobsText(failedJobs),
     ownDown,
   ].join("");
@@ -128,7 +146,7 @@ function withLeader(cluster, members, ownDown) {
     : spare ? `${voting}: ${spare} more may fail`
     : `${voting}: one more failure stops ${reached > quorum ? "some groups" : "writes"}`;
   return {
-    kind: differing || ofGroups ? "bad" : troubles ? "late" : "well",
+    kind: differing || ofGroups || hasHungDisk ? "bad" : troubles ? "late" : "well",
     headline: headline + jobsHeadline(failedJobs),
     detail: `${leaderText(cluster, newest.node.term)} Failures tolerated: ${spare}.${troubles}`,
   };

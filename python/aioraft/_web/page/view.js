@@ -3,12 +3,12 @@
 import { count } from "./format.js";
 import { isClient, Names } from "./names.js";
 import { hasEnded } from "./streams.js";
-import { verdict } from "./verdict.js";
+import { IMPAIRMENTS, impairmentOf, verdict } from "./verdict.js";
 
 const DEFAULT_CLUSTER_NAME = "default"; // the name of a cluster by default
 const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, this many are in flight
 
-export function view(streams, failedJobs = 0) {
+export function view(streams) {
   const states = [...streams.received.values()].map(({ state }) => state);
   const live = states.filter(({ node }) => streams.live(node.id));
   const known = live.length ? live : states;
@@ -23,7 +23,7 @@ export function view(streams, failedJobs = 0) {
   const history = leaderships(known, streams);
   const members = membersOf(reporter);
   const names = new Names(members);
-  const cluster = { streams, live, newest, leader, lead, reporter, history, names, failedJobs };
+  const cluster = { streams, live, newest, leader, lead, reporter, history, names };
   return {
     name: newest.node.cluster === DEFAULT_CLUSTER_NAME ? "aioraft" : newest.node.cluster,
     version: newest.node.version,
@@ -81,6 +81,8 @@ function nodeOf(member, cluster) {
   const reporter = cluster.reporter.node;
   const peer = reporter.peers.find(({ id }) => id === member.id);
   const unsent = peer?.connected && peer.matched != null ? Math.max(0, reporter.last_index - peer.matched) : null;
+  const impairment = impairmentOf(member.id, cluster);
+  const impaired = impairment && [impairment === "hung disk" ? "bad" : "late", IMPAIRMENTS[impairment]];
   if (own) {
     // Entries that its disk lacks, as the leader knows, and entries that its application has not applied.
     const lag = (unsent ?? 0) + Math.max(0, own.commit - own.python_applied);
@@ -89,7 +91,8 @@ function nodeOf(member, cluster) {
     const health = own.role === "stopped" ? ["bad", "has stopped: see its log"]
       : own.role === "closed" ? ["bad", "is closed"]
       : own.role === "forming" ? ["late", "waits for the other founders"]
-      : own.leader == null ? ["bad", "knows of no leader"]
+      : own.leader == null && impairment !== "hung disk" ? ["bad", "knows of no leader"]
+      : impaired ? impaired
       : lag > LAG_OF_A_BUSY_NODE ? ["late", "catching up"]
       : disconnected.length ? ["late", `no connection to ${names.all(disconnected)}`]
       : own.difference ? ["bad", own.difference]
@@ -106,7 +109,7 @@ function nodeOf(member, cluster) {
   const role = member.id === cluster.leader && isUp !== false ? "leader"
     : !isUp || member.votes == null ? null
     : member.votes ? "follower" : "learner";
-  return { id: member.id, role, term: null, commit: null, applied: null, lag: unsent, health };
+  return { id: member.id, role, term: null, commit: null, applied: null, lag: unsent, health: (isUp && impaired) || health };
 }
 
 function asReported(peer, reporter, { live, names }) {

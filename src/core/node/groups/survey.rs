@@ -58,6 +58,10 @@ pub(in crate::node) struct Survey {
     pub copied_at: Duration,
     /// See [`GroupReport::inquiry`].
     inquiry: Option<Inquiry>,
+    /// The failed jobs in the logs that all nodes have.
+    common_failed_jobs: u64,
+    /// See [`GroupReport::failed_jobs`].
+    led_failed_jobs: u64,
 }
 
 impl Survey {
@@ -86,6 +90,20 @@ impl Survey {
             self.request();
         }
         self.peers.insert(peer, report);
+    }
+
+    /// See [`Request::ReportFailedJobs`](crate::port::Request::ReportFailedJobs).
+    pub fn set_failed_jobs(&mut self, in_common_logs: u64, in_led_groups: u64) {
+        (self.common_failed_jobs, self.led_failed_jobs) = (in_common_logs, in_led_groups);
+        if in_led_groups != self.own.failed_jobs {
+            self.request();
+        }
+    }
+
+    /// The failed jobs of the whole cluster, except those in groups whose leader is not connected.
+    pub fn failed_jobs(&self) -> u64 {
+        let own = self.common_failed_jobs.saturating_add(self.led_failed_jobs);
+        self.peers.values().fold(own, |sum, report| sum.saturating_add(report.failed_jobs))
     }
 
     /// Asks the peers where their logs of a group end, or stops asking.
@@ -207,8 +225,10 @@ impl Node {
         survey.health = (!table.is_empty()).then_some(health);
         let has_changed = survey.own.health != own
             || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
+            || survey.own.failed_jobs != survey.led_failed_jobs
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
+        survey.own.failed_jobs = survey.led_failed_jobs;
         let due_at = due_at.into_iter().chain(self.survey_arrivals(&dead)).min();
         (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
         has_changed

@@ -42,6 +42,7 @@ impl PortService<'_> {
             peers: status.peers.into_iter().map(listed_peer).collect(),
             lists_locks: true,
             difference: status.difference,
+            failed_jobs: status.failed_jobs,
             unswitched_logs: self.ports.reported.unswitched_logs,
             memory: status.memory,
             memory_trouble: status.memory_trouble,

@@ -273,6 +273,7 @@ impl PortService<'_> {
         if status.groups.is_some() {
             status.leader_absence = self.ports.reported.leader.absence();
             status.group_health = self.node.group_health();
+            status.failed_jobs = self.node.groups.survey.failed_jobs();
             status.copies_index = self.node.copies_index();
             status.memory = self.network.memory();
             status.memory_trouble.clone_from(&self.ports.reported.memory_trouble);
