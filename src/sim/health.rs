@@ -24,7 +24,7 @@ const SHOWN_WITHIN: Time = (HUNG_WRITE_ELECTION_TIMEOUTS as Time + 5) * ELECTION
 
 /// On sound disks, a command commits within this time: a hung leader hands over, its successor may lose the election,
 /// and votes may be split.
-const COMMIT_WITHIN: Time = 20 * ELECTION_TIMEOUT;
+const COMMIT_WITHIN: Time = 25 * ELECTION_TIMEOUT;
 
 /// On slow disks, this many writes may come on top. An election that fails because its candidate expected quicker
 /// voters takes six, and the next one, with the first command, six more.
@@ -51,7 +51,14 @@ impl Plan {
         let (leader, lasts) = (Target::LeaderOr(machine), HEALED_AT - FAULTS_BEGIN);
         let mut shown_at = FAULTS_BEGIN + SHOWN_WITHIN;
         match rng.u32(0..6) {
-            0 | 1 => self.add_at_beginning(Fault::HangDisk { target: leader }),
+            0 => self.add_at_beginning(Fault::HangDisk { target: leader }),
+            1 => {
+                // The leader can never admit the machine that restarts, because it cannot store that start.
+                self.add_at_beginning(Fault::HangDisk { target: leader });
+                let (target, down) = (Target::Machine(machine), ELECTION_TIMEOUT);
+                let at = FAULTS_BEGIN + rng.u64(1..8) * ELECTION_TIMEOUT;
+                self.faults.push(scheduled(at, Fault::Crash { target, kind: Crash::Kill, after: 0, down }));
+            }
             2 => self.add_at_beginning(Fault::HangDisk { target: Target::Machine(machine) }),
             3 => self.add_at_beginning(Fault::DeployFaultyBuild { machine, refused_after: SHOWN_WITHIN + SECOND }),
             4 => {

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
+use super::clock::SECOND;
 use super::groups::BUSY_PAUSE;
 use super::plan::{Fault, Plan, Target};
 use super::run;
@@ -245,29 +246,34 @@ fn v3_a_drain_that_ends_at_its_deadline_strands_a_group() {
     assert_eq!(found.map(|it| it.checker), Some("clean stops strand no group"));
 }
 
-/// The runs with machines that half work, and one of these faults.
-fn runs_with(is_fault: fn(&Fault) -> bool) -> impl Iterator<Item = Plan> {
-    let plans = (1..).map(Plan::new).filter(|plan| plan.commit_within.is_some());
-    plans.filter(move |plan| plan.faults.iter().any(|scheduled| is_fault(&scheduled.fault)))
+/// The runs with machines that half work, and a fault of each of these kinds.
+fn runs_with(kinds: &[IsFault]) -> impl Iterator<Item = Plan> + '_ {
+    let has = |plan: &Plan, is_kind: &IsFault| plan.faults.iter().any(|scheduled| is_kind(&scheduled.fault));
+    (1..).map(Plan::new).filter(move |plan| plan.commit_within.is_some() && kinds.iter().all(|kind| has(plan, kind)))
 }
+
+type IsFault = fn(&Fault) -> bool;
 
 #[test]
 fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
-    type IsFault = fn(&Fault) -> bool;
-    let faults_and_bugs: [(IsFault, Mutant); 5] = [
-        (|fault| matches!(fault, Fault::HangDisk { target: Target::LeaderOr(_) }), Mutant::HungLeaderStays),
-        (|fault| matches!(fault, Fault::SlowDisk { .. }), Mutant::ImpatientElections),
-        (|fault| matches!(fault, Fault::HangDisk { .. }), Mutant::CountEveryConnection),
-        (|fault| matches!(fault, Fault::DeployFaultyBuild { .. }), Mutant::CountEveryConnection),
-        (|fault| matches!(fault, Fault::Crash { .. }), Mutant::CountEveryConnection),
+    let hung_leader: IsFault = |fault| matches!(fault, Fault::HangDisk { target: Target::LeaderOr(_) });
+    let restart: IsFault = |fault| matches!(fault, Fault::Crash { .. });
+    let long_absence: IsFault = |fault| matches!(fault, Fault::Crash { down, .. } if *down > SECOND);
+    let faults_and_bugs: [(&[IsFault], Mutant); 6] = [
+        (&[hung_leader], Mutant::HungLeaderStays),
+        (&[hung_leader, restart], Mutant::HungLeaderStays),
+        (&[|fault| matches!(fault, Fault::SlowDisk { .. })], Mutant::ImpatientElections),
+        (&[|fault| matches!(fault, Fault::HangDisk { .. })], Mutant::CountEveryConnection),
+        (&[|fault| matches!(fault, Fault::DeployFaultyBuild { .. })], Mutant::CountEveryConnection),
+        (&[long_absence], Mutant::CountEveryConnection),
     ];
-    for (is_fault, mutant) in faults_and_bugs {
-        on_all_processors(runs_with(is_fault).take(rounds(2, 60)), |plan| {
+    for (kinds, mutant) in faults_and_bugs {
+        on_all_processors(runs_with(kinds).take(rounds(2, 60)), |plan| {
             let violation = run(&plan, false).violation;
             assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
         });
         set_mutant(Some(mutant));
-        let found = runs_with(is_fault).take(10).find_map(|plan| run(&plan, false).violation);
+        let found = runs_with(kinds).take(10).find_map(|plan| run(&plan, false).violation);
         set_mutant(None);
         assert_eq!(found.map(|violation| violation.checker), Some("a working majority commits"), "{mutant:?}");
     }

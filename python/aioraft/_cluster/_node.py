@@ -49,6 +49,7 @@ from .._wire._questions import (
     WhyStopped,
 )
 from .._wire._status import GroupInfo, GroupOrder
+from ._acceptance import report_when_accepted
 from ._calls import ReplicaCalls
 from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
@@ -569,7 +570,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._inventory.attach()
             await replica.wait_for_state(durable_index)
             await replica.check_types()
-            replica.report_when_accepted()
+            report_when_accepted(self._groups, core)
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
             self._closing = True

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import weakref
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
@@ -31,13 +30,6 @@ from ._site import CopySite, NodeCatalogs
 _TRIAL_POLL_S: Final = 0.02
 
 _ELECTIONS_UNTIL_VERDICT: Final = 5
-
-_VERDICT_POLL_S: Final = 0.05
-
-
-def _call_if_alive(reference: weakref.WeakMethod[Callable[[], None]]) -> None:
-    if (method := reference()) is not None:
-        method()
 
 
 class NodeParts(NamedTuple):
@@ -175,21 +167,11 @@ class Replica(LocalRoute):
             self.running_core()
         return refusal
 
-    def report_when_accepted(self) -> None:
-        """Let the members count this node as soon as its build can no longer be refused (rule H3).
-
-        New types are judged only once the node has caught up, which may be long after its start, and a refusal stops
-        the node. A deployment that counted it before would go on to the next machine, and lose the majority.
-        """
-        if self.core is None or self.core.stopped is not None:
-            return
+    @property
+    def awaits_verdict(self) -> bool:
+        """See `Agreement.awaits_verdict`. A plain state machine has passed all its checks once its node has started."""
         agreement = self.machine.agreement if isinstance(self.machine, Objects) else None
-        if agreement is None or not agreement.awaits_verdict:
-            self.core.set_accepted()
-        else:
-            # A node that its program has dropped must not be kept alive by this timer.
-            again = weakref.WeakMethod(self.report_when_accepted)
-            asyncio.get_running_loop().call_later(_VERDICT_POLL_S, _call_if_alive, again)
+        return agreement is not None and agreement.awaits_verdict
 
     @property
     def may_refuse_build(self) -> bool:

@@ -31,6 +31,8 @@ class NodeCatalogs:
         self.lineages: dict[Lineage, None] = {}
         self.warnings: set[str] = set()
         self.trials = Trials()
+        self.refusing_groups: set[int] = set()
+        """The copies of groups in which this build is refused, by the `id` of their `CopySite`."""
         self.unswitched = UnswitchedLogs(lambda: (self.is_in_use, self.is_new()))
 
 
@@ -82,14 +84,25 @@ class CopySite:
         }
 
     def unreachable_nodes(self) -> Container[int]:
-        """Return the nodes that are not connected or whose event loop hangs, if this is a group; otherwise none.
+        """Return the nodes that are not connected or whose event loop or disk hangs; none unless this is a group.
 
         A replicated object sends a command only when the voters have confirmed that their code has that command. In a
         group, it need not wait for these nodes: see `Agreement._serving`.
         """
         if not self.is_group:
             return ()
-        return {peer.id for peer in self._node_status().peers if not peer.connected}.union(self.node_core.hung_peers())
+        peers = self._node_status().peers
+        cannot_write = {peer.id for peer in peers if not peer.connected or peer.impairment == "hung disk"}
+        return cannot_write.union(self.node_core.hung_peers())
+
+    def report_refusal(self, *, is_refused: bool) -> None:
+        """Record whether this group refuses the build. While any group does, no member counts this node (rule H3)."""
+        refusing = self.catalogs.refusing_groups
+        if is_refused:
+            refusing.add(id(self))
+        else:
+            refusing.discard(id(self))
+        self.node_core.set_refused(bool(refusing))
 
     def failed_states(self) -> str | None:
         """Return a sentence that names the groups whose state has failed on any node, if there are some."""

@@ -251,6 +251,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportDifference { .. }
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
+            | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }

@@ -103,6 +103,8 @@ struct Peers {
     pub hung: Vec<NodeId>,
     /// The nodes whose disk hangs, which may include this one (rule H1).
     pub hung_disks: Vec<NodeId>,
+    /// While a disk hangs: the nodes that store, and to which a peer is connected.
+    pub reached_by_peers: Vec<NodeId>,
     /// The longest command that each peer accepts as the leader, if it has reported that.
     pub entry_limits: BTreeMap<NodeId, u64>,
     /// Commands that peers have forwarded since the last poll.

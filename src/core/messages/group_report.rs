@@ -106,6 +106,12 @@ pub struct ReplicaHealth {
     /// The voters that lack much of the log of a group that the node leads, which may be the first one (rule H3).
     #[prost(uint64, repeated, tag = "9")]
     pub lagging: Vec<NodeId>,
+    /// While the node knows of a disk that hangs: its connected peers whose disk does not (rule H1).
+    #[prost(uint64, repeated, tag = "10")]
+    pub storing_peers: Vec<NodeId>,
+    /// Whether the node's build is refused in a group. Such a node goes on, but its calls to that group fail (rule H3).
+    #[prost(bool, tag = "11")]
+    pub is_refused: bool,
 }
 
 /// Older releases read an index from every Durable frame, and ignore what follows it.
@@ -120,8 +126,8 @@ impl GroupReport {
 
     /// The memory of its lists, without their texts.
     pub fn weight(&self) -> usize {
-        let ReplicaHealth { failed, leaderless, empty, growing, lagging, .. } = &self.health;
-        let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len();
+        let ReplicaHealth { failed, leaderless, empty, growing, lagging, storing_peers, .. } = &self.health;
+        let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len() + storing_peers.len();
         size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>()
     }
 

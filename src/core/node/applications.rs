@@ -104,6 +104,7 @@ impl Node {
                 self.begin_hand_over(token, departure, deadline_ns.unwrap_or(u64::MAX), goes_on);
             }
             Request::ReportAccepted if is_first => self.handle_application_accepted(),
+            Request::ReportRefusal { is_refused } if is_first => self.handle_refusal_in_groups(is_refused),
             Request::ReportFailedJobs { in_common_logs, in_led_groups } if is_first => {
                 self.groups.survey.set_failed_jobs(in_common_logs, in_led_groups);
                 self.reporting.is_status_changed = true;

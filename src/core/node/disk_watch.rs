@@ -4,7 +4,7 @@
 //! has something to write.
 
 use super::Node;
-use crate::engine::{NodeId, HUNG_WRITE_ELECTION_TIMEOUTS};
+use crate::engine::{Engine, NodeId, HUNG_WRITE_ELECTION_TIMEOUTS};
 
 /// This node's writes that are not durable yet. Time counts in ticks, which stand still while the process is suspended.
 #[derive(Default)]
@@ -15,6 +15,8 @@ pub(super) struct DiskWatch {
     is_hung: bool,
     /// The nodes whose disk hangs, as the engines know them.
     hung_nodes: Vec<NodeId>,
+    /// See [`Engine::set_reached_by_peers`].
+    reached_by_peers: Vec<NodeId>,
 }
 
 impl DiskWatch {
@@ -31,6 +33,12 @@ impl DiskWatch {
         self.pending_writes = self.pending_writes.saturating_sub(count);
         self.is_hung = self.is_overdue(tick, hung_ticks);
         self.waiting_since = tick;
+    }
+
+    /// Tells an engine what is known about the disks.
+    pub fn inform(&self, engine: &mut Engine) {
+        engine.set_hung_disks(&self.hung_nodes);
+        engine.set_reached_by_peers(&self.reached_by_peers);
     }
 
     fn tick(&mut self, tick: u64, hung_ticks: u64) {
@@ -65,14 +73,15 @@ impl Node {
         self.disk.tick(self.ticks(), self.hung_write_ticks());
         let (me, own) = (self.id, self.disk.is_hung.then_some(self.id));
         let nodes = self.groups.survey.peers_with_hung_disks().chain(own).collect::<Vec<_>>();
-        if nodes == self.disk.hung_nodes {
+        let reached = if nodes.is_empty() { Vec::new() } else { self.groups.survey.reached_by_peers() };
+        if nodes == self.disk.hung_nodes && reached == self.disk.reached_by_peers {
             return;
         }
         for &peer in nodes.iter().filter(|id| !self.disk.hung_nodes.contains(id)) {
             tracing::warn!(node = me, peer, "{}", describe_hung_disk(peer));
         }
-        self.groups.iter_mut().chain([&mut self.replica]).for_each(|replica| replica.engine.set_hung_disks(&nodes));
-        self.disk.hung_nodes = nodes;
+        (self.disk.hung_nodes, self.disk.reached_by_peers) = (nodes, reached);
+        self.groups.iter_mut().chain([&mut self.replica]).for_each(|replica| self.disk.inform(&mut replica.engine));
         self.groups.survey.request();
     }
 

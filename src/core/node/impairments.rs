@@ -9,11 +9,16 @@
 //! Changes of the members do not ask here. They are the cure for an impaired member, so they must stay possible.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{Node, Routes};
 use crate::engine::NodeId;
 use crate::messages::ReplicaHealth;
 use crate::mutants::{self, Mutant};
+
+/// For how many election timeouts a voter that has lagged for long is still held to lag, once no leader reports it. The
+/// reason may be that its leader has changed, and the next one needs an election and a first round to find the lag.
+const LAG_HELD_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Why a member could not carry the cluster. If several reasons hold, the first is given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +27,8 @@ pub enum Impairment {
     Disconnected,
     /// A write to its disk hangs.
     HungDisk,
+    /// Its build is refused in a group. A refusal in the cluster's own log stops the node.
+    Refused,
     /// It lacks much of the log, of the cluster or of a group.
     CatchingUp,
     /// Its application may yet be refused, which would stop its node.
@@ -34,6 +41,7 @@ impl Impairment {
         match self {
             Self::Disconnected => "disconnected",
             Self::HungDisk => "hung disk",
+            Self::Refused => "refused",
             Self::CatchingUp => "catching up",
             Self::Starting => "starting",
         }
@@ -48,6 +56,7 @@ impl Impairment {
         let reason = match self {
             Self::Disconnected => "it is not connected",
             Self::HungDisk => "a write to its disk hangs",
+            Self::Refused => "its build is refused in a group, and its log says why",
             Self::CatchingUp => "it is still catching up with the log",
             Self::Starting => "its application is still starting, and may yet be refused",
         };
@@ -55,11 +64,22 @@ impl Impairment {
     }
 }
 
+/// From when until when leaders have reported that a connected voter lags.
+#[derive(Clone, Copy)]
+struct LagPeriod {
+    began_at: Duration,
+    ended_at: Option<Duration>,
+}
+
 /// What a node knows about its own and its peers' ability to work.
 #[derive(Default)]
 pub(super) struct Impairments {
     /// Whether this node's application has been accepted.
     pub is_accepted: bool,
+    /// Whether its build is refused in a group.
+    pub is_refused: bool,
+    /// The running voters that are held to lag.
+    lag_periods: BTreeMap<NodeId, LagPeriod>,
     /// The peers that have connected, and whose first reports have yet to arrive.
     unheard: BTreeSet<NodeId>,
     /// The voters that lagged in the first group at the last tick, if this node leads it.
@@ -69,13 +89,38 @@ pub(super) struct Impairments {
 }
 
 impl Impairments {
+    /// Notes which of the `running` nodes their leaders report as lagging. Returns when the result changes by itself.
+    pub fn note_lag(
+        &mut self,
+        running: &BTreeMap<NodeId, Option<&ReplicaHealth>>,
+        now: Duration,
+        election_timeout: Duration,
+    ) -> Option<Duration> {
+        let reported = running.values().flatten().flat_map(|report| &report.lagging).collect::<BTreeSet<_>>();
+        for id in &reported {
+            self.lag_periods.entry(**id).or_insert(LagPeriod { began_at: now, ended_at: None }).ended_at = None;
+        }
+        let held_for = election_timeout * LAG_HELD_ELECTION_TIMEOUTS;
+        self.lag_periods.retain(|id, period| {
+            if !running.contains_key(id) || reported.contains(id) {
+                return running.contains_key(id);
+            }
+            let ended_at = *period.ended_at.get_or_insert(now);
+            // After an ordinary restart a voter catches up at once, and a deployment need not wait.
+            let was_long = ended_at >= period.began_at + election_timeout;
+            was_long && now < ended_at + held_for
+        });
+        self.lag_periods.values().filter_map(|period| Some(period.ended_at? + held_for)).min()
+    }
+
     /// Judges the `running` nodes, which are this one and its connected peers, each with its report if it has sent one.
     fn judge(&self, running: &BTreeMap<NodeId, Option<&ReplicaHealth>>) -> BTreeMap<NodeId, Impairment> {
-        let lagging = running.values().flatten().flat_map(|report| &report.lagging).collect::<BTreeSet<_>>();
         let impairment_of = |id: &NodeId, report: Option<&ReplicaHealth>| {
             if report.is_some_and(|report| report.has_hung_disk) {
                 Some(Impairment::HungDisk)
-            } else if lagging.contains(id) {
+            } else if report.is_some_and(|report| report.is_refused) {
+                Some(Impairment::Refused)
+            } else if self.lag_periods.contains_key(id) {
                 Some(Impairment::CatchingUp)
             } else if self.unheard.contains(id) || report.is_some_and(|report| report.is_starting) {
                 Some(Impairment::Starting)
@@ -129,6 +174,12 @@ impl Node {
         self.groups.survey.request();
     }
 
+    /// See [`Request::ReportRefusal`](crate::port::Request::ReportRefusal).
+    pub(super) fn handle_refusal_in_groups(&mut self, is_refused: bool) {
+        self.impairments.is_refused = is_refused;
+        self.groups.survey.request();
+    }
+
     /// A peer has connected. It does not count until it has had its say, or a node that starts would count for a moment.
     pub(super) fn await_first_reports(&mut self, peer: NodeId) {
         self.impairments.unheard.insert(peer);
@@ -161,7 +212,8 @@ mod tests {
         let hung = ReplicaHealth { has_hung_disk: true, ..ReplicaHealth::default() };
         let starting = ReplicaHealth { is_starting: true, ..ReplicaHealth::default() };
         let running = [(1, Some(&leader)), (2, Some(&hung)), (3, None), (4, Some(&starting)), (5, None), (6, None)];
-        let impairments = Impairments { unheard: [5].into(), ..Impairments::default() };
+        let mut impairments = Impairments { unheard: [5].into(), ..Impairments::default() };
+        impairments.note_lag(&running.into(), Duration::ZERO, Duration::from_secs(1));
         let expected = [
             (2, Impairment::HungDisk),
             (3, Impairment::CatchingUp),
@@ -169,5 +221,21 @@ mod tests {
             (5, Impairment::Starting),
         ];
         assert_eq!(impairments.judge(&running.into()), expected.into());
+    }
+
+    #[test]
+    fn h3_a_long_lag_outlasts_a_change_of_the_leader_but_a_short_one_ends_at_once() {
+        let mut impairments = Impairments::default();
+        let mut lags_at = |ms, lagging: &[NodeId]| {
+            let leader = ReplicaHealth { lagging: lagging.to_vec(), ..ReplicaHealth::default() };
+            let running = [(1, Some(&leader)), (2, None)].into();
+            let due_at = impairments.note_lag(&running, Duration::from_millis(ms), Duration::from_secs(1));
+            impairments.update(&running);
+            (impairments.has_found(2), due_at.map(|at| at.as_millis()))
+        };
+        assert_eq!([lags_at(0, &[2]), lags_at(900, &[])], [(true, None), (false, None)]);
+        assert_eq!([lags_at(1000, &[2]), lags_at(3000, &[])], [(true, None), (true, Some(7000))]);
+        assert_eq!([lags_at(4000, &[2]), lags_at(5000, &[])], [(true, None), (true, Some(9000))]);
+        assert_eq!(lags_at(9000, &[]), (false, None));
     }
 }

@@ -257,6 +257,7 @@ impl Replica {
             | Request::ReportDifference { .. }
             | Request::ReportUnswitched { .. }
             | Request::ReportAccepted
+            | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
             | Request::KeepSession

@@ -143,6 +143,11 @@ pub enum Request {
     },
     /// Report that the application has passed all checks of its start. Only then does this node count (rule H3).
     ReportAccepted,
+    /// Report whether the application's build is refused in any group. While it is, this node does not count (rule H3).
+    ReportRefusal {
+        /// Whether it is.
+        is_refused: bool,
+    },
     /// Report to operators how many jobs the application's queues have set aside.
     ReportFailedJobs {
         /// In the logs of which every node has a copy.

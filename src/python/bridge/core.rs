@@ -735,6 +735,16 @@ impl Core {
         Ok(())
     }
 
+    /// Report whether this node's build is refused in any group. While it is, the members do not count the node.
+    #[pyo3(signature = (is_refused: "bool"))]
+    fn set_refused(&self, py: Python<'_>, is_refused: bool) -> PyResult<()> {
+        self.check_loop(py)?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::ReportRefusal { is_refused });
+        }
+        Ok(())
+    }
+
     /// Report how many jobs have failed: in the logs that all nodes have, and in the other groups that this node leads.
     #[pyo3(signature = (in_common_logs: "int", in_led_groups: "int"))]
     fn set_failed_jobs(&self, in_common_logs: u64, in_led_groups: u64) -> PyResult<()> {

@@ -269,6 +269,7 @@ impl Echo {
                 | Request::ReportDifference { .. }
                 | Request::ReportUnswitched { .. }
                 | Request::ReportAccepted
+                | Request::ReportRefusal { .. }
                 | Request::ReportFailedJobs { .. }
                 | Request::ReportMemory { .. }
                 | Request::CancelWait { .. }

@@ -572,6 +572,10 @@ class Core:
         Report this node's memory, an `aioraft.MemoryStatus`, in its status and to its peers. `trouble` becomes
         `Status.memory_trouble`.
         """
+    def set_refused(self, /, is_refused: "bool") -> None:
+        """
+        Report whether this node's build is refused in any group. While it is, the members do not count the node.
+        """
     def set_unswitched(self, /, logs: "int") -> None:
         """
         Report in `aioraft status` how many logs of this node wait for `aioraft switch`.

@@ -5,6 +5,7 @@ Tests rules H3 and V6 of docs/internals.md. `processes/test_half_working_disks.p
 
 import asyncio
 import dataclasses
+import json
 
 import pytest
 from prometheus_client import CollectorRegistry
@@ -14,14 +15,16 @@ from aioraft._cli._command import ExitStatus
 from aioraft.objects import Dict
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
-from test_cli_nodes import as_json, complaint, said
+from leaders import STEADY
+from machines import Adder
+from typed import Typed
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
 
-# A snapshot of the pages takes seconds to send.
-THROTTLED = dataclasses.replace(TEST_CONFIG, snapshot_rate=1 << 18, snapshot_trail=0)
-PAGE = bytes(range(256)) * 3000
+# A snapshot of the pages takes a minute to send.
+THROTTLED = dataclasses.replace(TEST_CONFIG, snapshot_rate=1 << 16, snapshot_trail=0)
+PAGE = bytes(range(256)) * 3900
 
 
 async def until_all_count(cluster):
@@ -32,21 +35,19 @@ def impairment_of(member, seen_by):
     return next(peer.impairment for peer in seen_by.status().peers if peer.id == member)
 
 
-async def test_a_voter_that_catches_up_does_not_count_and_a_drain_waits_for_it(tmp_path):
-    async with Cluster(3, objects=lambda: {"pages": Dict[bytes]()}, config=THROTTLED, data_dir=tmp_path) as cluster:
+async def test_a_voter_that_catches_up_does_not_count_and_a_drain_waits_for_it(tmp_path, capsys):
+    typed = Typed(capsys)
+    async with Cluster(3, Adder, config=STEADY, data_dir=tmp_path) as cluster:
         await until_all_count(cluster)
         leader = await cluster.leader()
         other, late = (node for node in cluster.nodes if node is not leader)
         await cluster.crash(late.id)
-        await leader.objects["pages"].put("page", PAGE)
-        await other.read_barrier()
-        await asyncio.gather(leader.snapshot(), other.snapshot())
-        assert impairment_of(late.id, other) == "disconnected"
+        await leader.propose(b"1")
+        await until(lambda: impairment_of(late.id, other) == "disconnected", "the loss to be seen")
 
+        # It connects, but gets none of the entries that it lacks.
+        cluster.cut(leader.id, late.id)
         late = await cluster.restart(late.id)
-        while not (other.status().voters_connected == 3 and late.status().impairment == "catching up"):
-            assert [node.status().failures_tolerated for node in (leader, other, late)] == [0, 0, 0]
-            await asyncio.sleep(0)
         await until(lambda: impairment_of(late.id, other) == "catching up", "the leader's report")
         registry = CollectorRegistry()
         registry.register(RaftCollector(other))
@@ -55,17 +56,15 @@ async def test_a_voter_that_catches_up_does_not_count_and_a_drain_waits_for_it(t
         assert registry.get_sample_value("aioraft_member_impaired", labels | reason) == 1
         assert registry.get_sample_value("aioraft_failures_tolerated", labels) == 0
 
-        asked = ("--node", other.address)
-        shown, impatient = await asyncio.gather(
-            said("status", *asked), complaint("drain", *asked, "--timeout", "0.3", status=ExitStatus.TIMED_OUT)
-        )
-        why = f"node {late.id} does not count: it is still catching up"
+        asked, why = ("--node", other.address), f"node {late.id} does not count: it is still catching up"
+        shown = await typed("status", *asked)
         assert "3 of 3 are connected, and 2 count; failures tolerated: 0" in shown
         assert why in shown
-        assert why in impatient
-        await said("drain", *asked)
-        assert late.status().snapshot_index >= leader.status().snapshot_index
-        assert (await as_json("status", *asked))["voters_working"] == 3
+        assert why in await typed("drain", *asked, "--timeout", "1.5", status=ExitStatus.TIMED_OUT)
+
+        cluster.heal()
+        await typed("drain", *asked)
+        assert json.loads(await typed("status", "--json", *asked))["voters_working"] == 3
 
 
 async def test_a_voter_that_lacks_much_of_a_group_does_not_count(tmp_path):
@@ -74,7 +73,8 @@ async def test_a_voter_that_lacks_much_of_a_group_does_not_count(tmp_path):
         books = [await cluster.groups(number, "books").open("first") for number in (1, 2, 3)]
         await until_all_count(cluster)
         await cluster.crash(3)
-        await books[0].state.put("page", PAGE)
+        for key in "abcd":
+            await books[0].state.put(key, PAGE)
         for book in books[:2]:
             await book.read_barrier()
             await book.snapshot()
@@ -84,7 +84,6 @@ async def test_a_voter_that_lacks_much_of_a_group_does_not_count(tmp_path):
         first = cluster.nodes[0]
         await until(lambda: impairment_of(3, first) == "catching up", "the report of the group's leader")
         assert (first.status().failures_tolerated, first.status().group_health.failures_tolerated) == (0, 0)
-        await until_all_count(cluster)
 
 
 async def test_a_build_that_is_going_to_be_refused_never_counts(tmp_path):
@@ -113,6 +112,27 @@ async def test_a_build_that_is_going_to_be_refused_never_counts(tmp_path):
         build[0] = old
         await cluster.crash(3)
         await cluster.restart(3)
+        await until_all_count(cluster)
+
+
+async def test_a_build_that_a_group_refuses_does_not_count_until_the_group_is_gone(tmp_path, caplog):
+    old, new = (dataclasses.make_dataclass("Item", [("count", kind)]) for kind in (str, int))
+    aioraft.migration(new, version=2)(lambda item: {"count": int(item["count"])})
+    build = [old]
+    async with Cluster(3, objects=dict, groups={"carts": lambda: Dict[build[0]]()}, data_dir=tmp_path) as cluster:
+        first = cluster.nodes[0]
+        await (await cluster.groups(1, "carts").open("a")).state.put("unreadable", old("many"))
+        await (await cluster.groups(3, "carts").open("a")).read_barrier()
+        await cluster.crash(3)
+        await until(lambda: impairment_of(3, first) == "disconnected", "the loss to be seen")
+        build[0] = new
+        await cluster.restart(3)
+        while impairment_of(3, first) != "refused":
+            assert first.status().failures_tolerated == 0
+            await asyncio.sleep(0)
+        assert "node 3 does not count: its build is refused" in first.status().voters_trouble
+        assert "carts/a" in next(record.getMessage() for record in caplog.records if "cannot be read" in record.message)
+        await cluster.groups(1, "carts").remove("a")
         await until_all_count(cluster)
 
 

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import copy
 from collections.abc import Callable, Container
-from typing import Any
+from typing import Any, Final
 
 from ..._errors import (
     AppliedWithoutResultError,
@@ -38,6 +38,9 @@ from ._known_commands import KnownCommands
 from ._logged_types import Builds
 from ._registrar import Registrar
 from ._waiting_commands import WaitingCommands
+
+_ELECTIONS_UNTIL_LEADER: Final = 5
+"""A copy that knows no leader this many election timeouts after its start may never get one."""
 
 
 class Agreement:
@@ -69,6 +72,7 @@ class Agreement:
         self._loop = asyncio.get_running_loop()
         self._connected_by = self._loop.time() + site.config.election_timeout
         """Until then, a learner without a connection may be serving: this node has only just started."""
+        self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * site.config.election_timeout
         self._waiting: set[asyncio.Future[None]] = set()
         self._pending_note: asyncio.Future[Any] | None = None
         self._chores = chores
@@ -84,9 +88,16 @@ class Agreement:
     @property
     def awaits_verdict(self) -> bool:
         """Whether this build may still be refused. It is judged at its note, so never if that cannot be written."""
-        if not self.registrar.has_caught_up:
-            return self._note_error is None
-        return self.registrar.may_refuse
+        if self.registrar.has_caught_up:
+            return self.registrar.may_refuse
+        if self._note_error is not None or self._core.stopped is not None:
+            return False
+        if not self.site.is_group:
+            return True
+        # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
+        # its majority. If one refuses the build later, it reports that.
+        may_get_leader = self._core.leadership[2] is not None or self._loop.time() < self._leader_by
+        return may_get_leader and self.registrar.has_new_shapes
 
     def future(self) -> asyncio.Future[None]:
         """Return a future that fails when the node ends."""

@@ -60,6 +60,8 @@ class Registrar:
         self.on_late_refusal: Callable[[], None] = lambda: None
         self._obstacles: dict[str, tuple[float, str]] = {}
         self._too_large: ProposalTooLargeError | None = None
+        self._is_refused = False
+        """Whether the last verdict in this group was a refusal."""
         self.has_caught_up = False
         """Whether this run's note is applied. Before that, the catalog may be outdated."""
         lookup.attach(self, site.catalogs.lineages if site.is_group else ())
@@ -83,6 +85,13 @@ class Registrar:
         if site.node_core.stopped is None:
             is_unswitched = self.has_caught_up and site.core.stopped is None and bool(self._catalog.unswitched)
             site.catalogs.unswitched.report(site.node_core, self._needs_switch, is_unswitched=is_unswitched)
+            if self._is_refused and (site.core.stopped is not None or self.first_refusal() is None):
+                self._set_refused(is_refused=False)
+
+    def _set_refused(self, *, is_refused: bool) -> None:
+        if is_refused != self._is_refused:
+            self._is_refused = is_refused
+            self._site.report_refusal(is_refused=is_refused)
 
     def _needs_switch(self) -> bool:
         if all(map(self.is_awaited, self._catalog.unswitched)):
@@ -339,6 +348,11 @@ class Registrar:
         has_migration = any(own.generation > it.lineage.links[it.current].generation for own, it in new)
         return has_migration and self._site.core.stopped is None and self._site.core.leadership[2] is not None
 
+    @property
+    def has_new_shapes(self) -> bool:
+        """Whether this build declares a shape that the log, as far as it is applied, does not have."""
+        return any(held.own and held.own.stamp not in held.lineage.numbers for held in self._catalog.held.values())
+
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
         for node in self._serving():
             if (problem := held.why_writes_misread(lineage, self._catalog.stamp_on(node, name))) is not None:
@@ -360,10 +374,13 @@ class Registrar:
 
     def verdict(self) -> str | None:
         """Return why the node must stop. That of a group goes on."""
-        if (refusal := self.first_refusal()) is None or not self._site.is_group:
+        refusal = self.first_refusal()
+        if not self._site.is_group:
             return refusal
-        _log.error("this node's calls to a group fail: %s", refusal)
-        self._lookup.forget()
+        self._set_refused(is_refused=refusal is not None)
+        if refusal is not None:
+            _log.error("this node's calls to a group fail: %s (in the group %r)", refusal, self._site.path)
+            self._lookup.forget()
         return None
 
     def review(self) -> asyncio.Future[Any] | None:

@@ -6,6 +6,7 @@ import { hasEnded, now_s } from "./streams.js";
 // Why a connected member could not carry the cluster, by its `aioraft.Impairment`.
 export const IMPAIRMENTS = {
   "hung disk": "a write to its disk hangs",
+  refused: "its build is refused in a group",
   "catching up": "it is still catching up",
   starting: "its application is still starting",
 };

@@ -4,8 +4,6 @@
 //! it has not stored. So it never frees its limit of uncommitted bytes, and never completes a change of the members: it
 //! has to hand over. The node finds out whose disk hangs (`node::disk_watch`).
 
-use std::collections::BTreeSet;
-
 use raft::StateRole;
 
 use super::{Engine, HUNG_WRITE_ELECTION_TIMEOUTS};
@@ -20,7 +18,20 @@ const OVERTAKEN_ELECTION_TIMEOUTS: usize = HUNG_WRITE_ELECTION_TIMEOUTS / 2;
 impl Engine {
     /// Records the nodes whose disk hangs, which may include this one.
     pub fn set_hung_disks(&mut self, nodes: &[NodeId]) {
-        self.peers.hung_disks = nodes.to_vec();
+        let before = std::mem::replace(&mut self.peers.hung_disks, nodes.to_vec());
+        // A follower that has just recovered has had no time to answer a heartbeat.
+        before.into_iter().filter(|peer| !nodes.contains(peer)).for_each(|peer| self.count_as_active(peer));
+    }
+
+    /// Records the nodes that store, and to which a peer is connected. Peers report them while a disk hangs.
+    pub fn set_reached_by_peers(&mut self, nodes: &[NodeId]) {
+        self.peers.reached_by_peers = nodes.to_vec();
+    }
+
+    /// Whether this node has no connection to a voter that could work with the other ones. That is common for a node
+    /// whose disk hangs: it can admit no peer that has restarted, because it must first store that start (rule S2).
+    fn stores_out_of_sight(&self, voter: NodeId) -> bool {
+        voter != self.id && !self.peers.connected.contains(&voter) && self.peers.reached_by_peers.contains(&voter)
     }
 
     /// Whether a write of this node hangs.
@@ -54,14 +65,16 @@ impl Engine {
         }
     }
 
-    /// Whether the other voters that have the log through `index`, and still store, are a majority.
+    /// Whether the other voters that store are a majority. Those that are connected must have shown it, by having the
+    /// log through `index`.
     fn others_have_stored(&self, index: u64) -> bool {
         let progress = self.raw.raft.prs();
-        let storing = progress.iter().filter(|(id, peer)| self.can_store(**id) && peer.matched >= index);
+        let stores = |id, matched| self.can_store(id) && matched >= index || self.stores_out_of_sight(id);
+        let storing = progress.iter().filter(|(id, peer)| stores(**id, peer.matched));
         progress.has_quorum(&storing.map(|(id, _)| *id).collect())
     }
 
-    /// Keeps the leader in place while so many disks hang that no other one could be elected.
+    /// Keeps the leader in place while so many disks hang, or machines are down, that no other one could be elected.
     ///
     /// A follower whose disk hangs answers no heartbeats, and raft-rs makes a leader step down that has not heard from
     /// a majority. Here that would only add an election, on the slowest of disks, to the time without writes. So these
@@ -72,14 +85,19 @@ impl Engine {
         if !is_check_due || self.peers.hung_disks.is_empty() {
             return;
         }
-        let hung = self.peers.hung_disks.iter().copied().collect::<BTreeSet<_>>();
-        if self.has_quorum_without(&hung) {
-            return;
+        let can_vote = |id: &NodeId| match *id == self.id {
+            true => !self.has_hung_disk(self.id),
+            false => self.can_store(*id) || self.stores_out_of_sight(*id),
+        };
+        let progress = raft.prs();
+        if !progress.has_quorum(&progress.conf().voters().ids().iter().filter(can_vote).collect()) {
+            self.peers.hung_disks.clone().into_iter().for_each(|peer| self.count_as_active(peer));
         }
-        for peer in hung.intersection(&self.peers.connected) {
-            if let Some(progress) = self.raw.raft.mut_prs().get_mut(*peer) {
-                progress.recent_active = true;
-            }
+    }
+
+    fn count_as_active(&mut self, peer: NodeId) {
+        if let Some(progress) = self.raw.raft.mut_prs().get_mut(peer).filter(|_| self.peers.connected.contains(&peer)) {
+            progress.recent_active = true;
         }
     }
 }

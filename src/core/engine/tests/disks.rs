@@ -63,16 +63,30 @@ fn h1_a_leader_hands_over_although_it_cannot_apply_a_change_of_the_members() {
 
 #[test]
 fn h1_leadership_stays_unless_the_other_voters_that_store_are_a_majority() {
-    for (hung, is_third_down) in [(&[1, 2, 3][..], false), (&[1, 2], false), (&[2, 3], false), (&[1], true)] {
+    for (hung, is_third_down) in
+        [(&[1, 2, 3][..], false), (&[1, 2], false), (&[2, 3], false), (&[1], true), (&[2], true)]
+    {
         let mut world = TestCluster::led_by(1, 3);
         let before = world.leaders();
         if is_third_down {
             world.isolate(3);
+            world.machine(1).engine.handle_disconnected(3);
         }
         world.hang_disks(hung);
         world.tick(3 * HUNG_TICKS);
         assert_eq!(world.leaders(), before, "{hung:?}");
     }
+}
+
+#[test]
+fn h1_a_leader_hands_over_to_a_majority_that_only_its_peers_reach() {
+    let mut world = TestCluster::led_by(1, 3);
+    world.cut.extend([(1, 3), (3, 1)]);
+    world.machine(1).engine.handle_disconnected(3);
+    world.hang_disks(&[1]);
+    world.machine(1).engine.set_reached_by_peers(&[3]);
+    world.tick(HUNG_TICKS / 2 + 3 * ELECTION_TICKS);
+    assert!(matches!(world.leaders()[..], [(2, _)]), "{:?}", world.leaders());
 }
 
 #[test]
@@ -95,6 +109,9 @@ fn h1_a_hung_follower_does_not_keep_a_leader_that_is_cut_off_from_a_working_majo
     let mut world = TestCluster::led_by(1, 5);
     world.hang_disks(&[2]);
     world.cut.extend([(1, 4), (4, 1), (1, 5), (5, 1)]);
+    let leader = &mut world.machine(1).engine;
+    [4, 5].into_iter().for_each(|peer| leader.handle_disconnected(peer));
+    leader.set_reached_by_peers(&[1, 4, 5]);
     world.tick(8 * ELECTION_TICKS);
     assert!(matches!(world.leaders()[..], [(3..=5, _)]), "{:?}", world.leaders());
 }

@@ -113,6 +113,8 @@ mod tests {
         has_hung_disk: false,
         is_starting: false,
         lagging: Vec::new(),
+        storing_peers: Vec::new(),
+        is_refused: false,
     };
 
     /// Group 7 is on nodes 1, 2 and 3.

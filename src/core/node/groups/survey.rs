@@ -138,6 +138,12 @@ impl Survey {
         self.peers.iter().filter(|(_, report)| report.health.has_hung_disk).map(|(id, _)| *id)
     }
 
+    /// The nodes that any peer reports as connected and storing, ascending.
+    pub fn reached_by_peers(&self) -> Vec<NodeId> {
+        let reached = self.peers.values().flat_map(|report| &report.health.storing_peers);
+        reached.copied().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
     /// Whether something has changed since the last survey.
     pub(super) fn is_outdated(&self) -> bool {
         self.due_at == Some(Duration::ZERO)
@@ -213,7 +219,12 @@ impl Node {
         let runs = |id| id == me || connected.contains(&id);
         self.groups.survey.peers.retain(|id, _| connected.contains(id));
         let (mut own, due_at) = self.survey_replicas(runs);
+        if !self.hung_disks().is_empty() {
+            own.storing_peers = connected.iter().copied().filter(|peer| !self.hung_disks().contains(peer)).collect();
+            own.storing_peers.sort_unstable();
+        }
         let running = self.groups.survey.reports_of(&connected, (me, &own));
+        let lag_due_at = self.impairments.note_lag(&running, self.now.uptime, self.settings.tuning.election_timeout);
         self.reporting.is_status_changed |= self.impairments.update(&running);
         own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
         let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
@@ -229,7 +240,7 @@ impl Node {
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
-        let due_at = due_at.into_iter().chain(self.survey_arrivals(&dead)).min();
+        let due_at = due_at.into_iter().chain(lag_due_at).chain(self.survey_arrivals(&dead)).min();
         (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
         has_changed
     }
@@ -256,6 +267,7 @@ impl Node {
             hangs: first.hangs(self.id),
             has_hung_disk: first.has_hung_disk(self.id),
             is_starting: !self.impairments.is_accepted,
+            is_refused: self.impairments.is_refused,
             ..ReplicaHealth::default()
         };
         let mut lagging = first.lagging_voters().iter().copied().collect::<BTreeSet<_>>();

@@ -132,7 +132,7 @@ impl Node {
     fn report_wait(&mut self, left: Remainder) -> Drain {
         match self.has_stalled(left) {
             true => self.report_end(Err(self.describe_stall(left))),
-            false => Drain { node: self.id, is_finished: false, has_failed: false, detail: left.to_string() },
+            false => Drain { node: self.id, detail: left.to_string(), ..Drain::default() },
         }
     }
 

@@ -126,7 +126,7 @@ impl Node {
     }
 
     pub(super) fn describe_stall(&self, left: Remainder) -> String {
-        let trouble = self.group_health().and_then(|health| health.trouble);
+        let trouble = self.describe_hung_disks().or_else(|| self.group_health()?.trouble);
         let cause = trouble.unwrap_or_else(|| "see `aioraft status`, and the logs of the other members".to_owned());
         format!("{left}, and there is no progress: {cause}")
     }
