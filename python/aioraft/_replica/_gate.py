@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import operator
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from typing import Final, cast
 
 from .._core import Entry
 from .._errors import MemoryLimitError
@@ -54,7 +54,8 @@ class Gate:
 
     def count_failed_jobs(self) -> int:
         targets = {id(target): target for target in self._targets.values()}  # an object can have several names
-        return sum(len(target._failed) for target in targets.values() if isinstance(target, QueueState))
+        queues = [cast("QueueState[object]", target) for target in targets.values() if isinstance(target, QueueState)]
+        return sum(len(queue._failed) for queue in queues)
 
     def is_led_here(self) -> bool:
         return self._site.core.leads

@@ -258,8 +258,8 @@ def from_core(figures: dict[str, Any]) -> Status:
 
 def impairments_of(status: Status) -> dict[int, Impairment]:
     """Return the members that do not work, which may include the node itself."""
-    of_peers = {peer.id: peer.impairment for peer in status.peers if peer.impairment is not None}
-    return of_peers if status.impairment is None else {status.id: status.impairment, **of_peers}
+    members: list[Status | PeerStatus] = [status, *status.peers]
+    return {member.id: member.impairment for member in members if member.impairment is not None}
 
 
 def describe_disconnected_peers(status: Status) -> str:

@@ -231,6 +231,7 @@ fn timeouts(seed: u64) -> Vec<usize> {
         engine.handle_message(2, message).unwrap();
         engine.handle_tick();
         engine.poll(Now::default()).unwrap();
+        engine.handle_persisted(u64::MAX);
         drawn.push(engine.raw.raft.randomized_election_timeout());
     }
     drawn
