@@ -15,7 +15,7 @@ use crate::node::impairments::Impairment;
 
 const ELECTION_TIMEOUT: Time = 200 * MS;
 
-/// When the faults begin. They last until everything is healed.
+/// When the faults begin. Those of disks last until everything is healed.
 pub const FAULTS_BEGIN: Time = 10 * SECOND;
 
 /// After a fault has lasted this long, every status takes it into account. A hung write is noticed last, and reports
@@ -29,6 +29,9 @@ const COMMIT_WITHIN: Time = 25 * ELECTION_TIMEOUT;
 /// On slow disks, this many writes may come on top. An election that fails because its candidate expected quicker
 /// voters takes six, and the next one, with the first command, six more.
 const WRITES_PER_FAILOVER: Time = 12;
+
+/// When slow snapshots arrive. The leader keeps its log until then, which `checkers::bounds` allows only for a while.
+pub const SLOW_SNAPSHOTS_ARRIVE: Time = FAULTS_BEGIN + 17 * SECOND;
 
 /// The time of a write on a disk that hangs for good.
 pub const FOR_GOOD: Time = 1000 * SECOND;
@@ -62,11 +65,11 @@ impl Plan {
             2 => self.add_at_beginning(Fault::HangDisk { target: Target::Machine(machine) }),
             3 => self.add_at_beginning(Fault::DeployFaultyBuild { machine, refused_after: SHOWN_WITHIN + SECOND }),
             4 => {
-                // It misses a snapshot, which then takes until the end of the faults to arrive.
+                // It misses a snapshot, which then takes long to arrive. The trail spares the other followers one.
                 let (target, down) = (Target::Machine(machine), 5 * SECOND);
                 self.add_at_beginning(Fault::Crash { target, kind: Crash::Kill, after: 0, down });
                 self.take_snapshots_every(20);
-                self.has_slow_snapshots = true;
+                (self.has_slow_snapshots, self.tuning.snapshot_trail) = (true, 20);
                 shown_at += down;
             }
             _ => {
@@ -117,7 +120,7 @@ impl World {
     fn is_sound(&self, machine: MachineId) -> bool {
         let state = &self.machines[machine];
         let is_hung = state.faults.slow_disk.is_some_and(|(fsync, _)| fsync == FOR_GOOD);
-        let receives = |until: Time| self.plan.has_slow_snapshots && until >= HEALED_AT;
+        let receives = |until: Time| self.plan.has_slow_snapshots && until >= SLOW_SNAPSHOTS_ARRIVE;
         let is_current = state.process.as_ref().is_some_and(|process| !receives(process.network.receives_until));
         is_current && !is_hung && self.has_sound_build(machine)
     }

@@ -334,7 +334,7 @@ pub struct Plan {
     pub scaling: Option<Scaling>,
     /// How much longer the snapshot of a group takes to arrive while machines are shut down.
     pub move_time: Time,
-    /// Whether snapshots that are sent during the faults arrive only at their end.
+    /// Whether the snapshots that are sent after the first fault take many seconds to arrive (`health`).
     pub has_slow_snapshots: bool,
     /// Set if a majority can always store and talk: the longest time in which no command may commit.
     pub commit_within: Option<Time>,
@@ -1347,6 +1347,7 @@ mod tests {
         assert_eq!((drawn(35), drawn(36)), (0x531255cbf0c648a7, 0xcf0be1b8b1e0a306));
         assert_eq!(drawn(37), 0x3aa32d9648851452);
         assert_eq!(drawn(38), 0x515f474cc4d89b08);
-        assert_eq!(EDITION, 38, "a new edition needs a line of its own here");
+        assert_eq!(drawn(39), 0xa4509f14bd3690f3);
+        assert_eq!(EDITION, 39, "a new edition needs a line of its own here");
     }
 }

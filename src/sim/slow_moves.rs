@@ -5,8 +5,8 @@ use std::ops::Range;
 use fastrand::Rng;
 
 use super::clock::{Time, SECOND};
-use super::health::FAULTS_BEGIN;
-use super::plan::{pick, Plan, HEALED_AT};
+use super::health::{FAULTS_BEGIN, SLOW_SNAPSHOTS_ARRIVE};
+use super::plan::{pick, Plan};
 use super::world::World;
 use crate::engine::{GroupId, FIRST_GROUP};
 
@@ -26,7 +26,7 @@ impl World {
     /// The additional time of a snapshot of this group that is sent now.
     pub(super) fn move_time(&self, group: GroupId) -> Time {
         if self.plan.has_slow_snapshots && self.now >= FAULTS_BEGIN {
-            return HEALED_AT.saturating_sub(self.now);
+            return SLOW_SNAPSHOTS_ARRIVE.saturating_sub(self.now);
         }
         match group != FIRST_GROUP && SLOW.contains(&self.now) {
             true => self.plan.move_time,
