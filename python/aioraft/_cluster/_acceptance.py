@@ -7,7 +7,6 @@ deployment that counted the node before would go on to the next machine, and los
 from __future__ import annotations
 
 import asyncio
-import itertools
 import weakref
 from typing import Final
 
@@ -26,8 +25,7 @@ def _check(groups_reference: weakref.ref[NodeGroups], core_reference: weakref.re
     groups, core = groups_reference(), core_reference()
     if groups is None or core is None or core.stopped is not None:
         return
-    copies = itertools.chain([groups.first], (copy for _, copy in groups.copies()))
-    if any(copy.awaits_verdict for copy in copies):
+    if groups.first.awaits_verdict or any(copy.awaits_verdict for _, copy in groups.copies()):
         asyncio.get_running_loop().call_later(_POLL_S, _check, groups_reference, core_reference)
     else:
         core.set_accepted()

@@ -68,7 +68,6 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._stop_log import install_stop_filter
 
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
@@ -388,7 +387,6 @@ class Node(ReplicaCalls[R], ChangesMembers):
         if self._is_starting or self._running is not None:
             raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
         self._is_starting = True
-        install_stop_filter()
         try:
             bound = await self._bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
             try:

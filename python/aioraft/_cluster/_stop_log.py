@@ -33,17 +33,18 @@ class LastFailure:
         return is_new
 
 
-LAST_FAILURE: Final = contextvars.ContextVar[LastFailure | None]("aioraft_last_failure", default=None)
+_LAST_FAILURE: Final = contextvars.ContextVar[LastFailure | None]("aioraft_last_failure", default=None)
 """Set by the task that starts a worker's node. The core's callbacks inherit the context of that task."""
 
 
-def install_stop_filter() -> None:
-    """Calling this again changes nothing."""
-    logging.getLogger("aioraft.node").addFilter(_filter_stop)
+def log_stops_once(last_failure: LastFailure) -> None:
+    """Let the nodes that the current task starts log their stop only if it is a new failure."""
+    _LAST_FAILURE.set(last_failure)
+    logging.getLogger("aioraft.node").addFilter(_filter_stop)  # a logger keeps each filter only once
 
 
 def _filter_stop(record: logging.LogRecord) -> bool:
-    last_failure = LAST_FAILURE.get()
+    last_failure = _LAST_FAILURE.get()
     if record.msg != _STOPPED or last_failure is None:
         return True
     _, reason = cast("tuple[str, str]", record.args)

@@ -95,8 +95,15 @@ class CopySite:
         cannot_write = {peer.id for peer in peers if not peer.connected or peer.impairment == "hung disk"}
         return cannot_write.union(self.node_core.hung_peers())
 
+    @property
+    def refuses_build(self) -> bool:
+        """Whether the last verdict in this group was a refusal."""
+        return id(self) in self.catalogs.refusing_groups
+
     def report_refusal(self, *, is_refused: bool) -> None:
         """Record whether this group refuses the build. While any group does, no member counts this node (rule H3)."""
+        if is_refused == self.refuses_build:
+            return
         refusing = self.catalogs.refusing_groups
         if is_refused:
             refusing.add(id(self))

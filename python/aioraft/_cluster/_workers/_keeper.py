@@ -20,7 +20,7 @@ from ..._session._session import Session
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
 from .._policy import Standing
-from .._stop_log import LAST_FAILURE
+from .._stop_log import log_stops_once
 from ._bell import Bell
 from ._choice import Card, chosen
 from ._declaration import Build
@@ -147,7 +147,7 @@ class Keeper:
 
     async def _keep(self) -> None:
         self._loop = asyncio.get_running_loop()
-        LAST_FAILURE.set(self._build.own.last_failure)
+        log_stops_once(self._build.own.last_failure)
         self._looks_at = [self._loop.time() + it for it in LOOKS_S]
         while await self._wait_for_turn():
             began = self._loop.time()

@@ -97,7 +97,7 @@ class Agreement:
         # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
         # its majority. If one refuses the build later, it reports that.
         may_get_leader = self._core.leadership[2] is not None or self._loop.time() < self._leader_by
-        return may_get_leader and self.registrar.has_new_shapes
+        return may_get_leader and bool(self.registrar.new_shapes())
 
     def future(self) -> asyncio.Future[None]:
         """Return a future that fails when the node ends."""

@@ -60,8 +60,6 @@ class Registrar:
         self.on_late_refusal: Callable[[], None] = lambda: None
         self._obstacles: dict[str, tuple[float, str]] = {}
         self._too_large: ProposalTooLargeError | None = None
-        self._is_refused = False
-        """Whether the last verdict in this group was a refusal."""
         self.has_caught_up = False
         """Whether this run's note is applied. Before that, the catalog may be outdated."""
         lookup.attach(self, site.catalogs.lineages if site.is_group else ())
@@ -85,13 +83,8 @@ class Registrar:
         if site.node_core.stopped is None:
             is_unswitched = self.has_caught_up and site.core.stopped is None and bool(self._catalog.unswitched)
             site.catalogs.unswitched.report(site.node_core, self._needs_switch, is_unswitched=is_unswitched)
-            if self._is_refused and (site.core.stopped is not None or self.first_refusal() is None):
-                self._set_refused(is_refused=False)
-
-    def _set_refused(self, *, is_refused: bool) -> None:
-        if is_refused != self._is_refused:
-            self._is_refused = is_refused
-            self._site.report_refusal(is_refused=is_refused)
+            if site.refuses_build and (site.core.stopped is not None or self.first_refusal() is None):
+                site.report_refusal(is_refused=False)
 
     def _needs_switch(self) -> bool:
         if all(map(self.is_awaited, self._catalog.unswitched)):
@@ -341,17 +334,17 @@ class Registrar:
         if self.has_caught_up:
             is_stopping = self.has_failed_trial and not self._site.is_group and self.first_refusal() is not None
             return self.is_trying or is_stopping
-        new = [(it.own, it) for it in self._catalog.held.values() if it.own and it.own.stamp not in it.lineage.numbers]
+        new = self.new_shapes()
         if not self._site.is_group:
             return bool(new)
         # Thousands of groups take long to catch up, and one without a majority never does.
         has_migration = any(own.generation > it.lineage.links[it.current].generation for own, it in new)
         return has_migration and self._site.core.stopped is None and self._site.core.leadership[2] is not None
 
-    @property
-    def has_new_shapes(self) -> bool:
-        """Whether this build declares a shape that the log, as far as it is applied, does not have."""
-        return any(held.own and held.own.stamp not in held.lineage.numbers for held in self._catalog.held.values())
+    def new_shapes(self) -> list[tuple[Declaration, Held]]:
+        """Return the shapes of this build that the log lacks, as far as it is applied, each with its object."""
+        objects = self._catalog.held.values()
+        return [(held.own, held) for held in objects if held.own and held.own.stamp not in held.lineage.numbers]
 
     def _why_members_misread(self, name: str, held: Held, lineage: Lineage) -> str | None:
         for node in self._serving():
@@ -377,7 +370,7 @@ class Registrar:
         refusal = self.first_refusal()
         if not self._site.is_group:
             return refusal
-        self._set_refused(is_refused=refusal is not None)
+        self._site.report_refusal(is_refused=refusal is not None)
         if refusal is not None:
             _log.error("this node's calls to a group fail: %s (in the group %r)", refusal, self._site.path)
             self._lookup.forget()
