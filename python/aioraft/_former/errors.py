@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from .._errors import ConfigError, MemoryLimitError, NotCommittedError, RaftError
+from .._errors import MemoryLimitError, NotCommittedError, RaftError
 
 NEVER_FITS: Final = "; it would not fit into an empty store either"
 IN_PAGES: Final = "read less at once, as scan() does, or raise the limit"
@@ -34,11 +34,6 @@ def to_client(error: MemoryLimitError) -> NotCommittedError:
 def from_node(error: NotCommittedError) -> NotCommittedError:
     """Undo `to_client`; return any other error as it is."""
     return MemoryLimitError(str(error)) if error.args[1:] == (MemoryLimitError.__name__,) else error
-
-
-def says_no_transactions(error: ConfigError) -> bool:
-    """Whether a release without transactions has refused one of their questions."""
-    return str(error).startswith("the client asks for ['transaction'")
 
 
 def says_never_fits(error: MemoryLimitError) -> bool:

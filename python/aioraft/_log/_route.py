@@ -32,8 +32,6 @@ from .._wire._transactions import (
     Guarded,
     Read,
     Reading,
-    steps_of,
-    with_steps,
 )
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
@@ -74,13 +72,6 @@ class Compound:
     content: Commit | Guarded
     methods: list[Method]
     """That of each step."""
-
-    def as_sent(self) -> Commit | Guarded:
-        """See `Method.as_sent`."""
-        if not any(it.drops_offsets for it in self.methods):
-            return self.content
-        steps = zip(self.methods, steps_of(self.content), strict=True)
-        return with_steps(self.content, [method.as_sent(step) for method, step in steps])
 
 
 Request: TypeAlias = Call | Plain | Compound

@@ -170,7 +170,7 @@ class Objects(StateMachine[Any]):
             self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
         )
         self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
-        self._known_commands.types.on_change = self._update_decoders
+        self._known_commands.types.on_change = self._forget_steps
         self.answers = Answers(self.lookup, self._ledger)
         self.results = Results(self, self.lookup, self._journal)
         self.client_waits = ClientWaits(self, self.answers, self.results)
@@ -469,12 +469,6 @@ class Objects(StateMachine[Any]):
             target.load(saved[name])
         self.results.note_replaced(self.targets)
         self.move_alarm()
-
-    def _update_decoders(self) -> None:
-        for method in self._methods.by_head.values():
-            if method.may_use_offsets:
-                method.drops_offsets = bool(self._known_commands.types.of_former_release(method.target._name))
-        self._forget_steps()
 
     def _mismatch_error(self, data: bytes, error: Exception) -> BaseException:
         if isinstance(error, ObjectGoneError):

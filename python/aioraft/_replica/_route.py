@@ -63,14 +63,12 @@ class LocalRoute(Route):
     def prepare(self, request: Call | Compound) -> Outgoing | None:
         if not isinstance(request, tuple):
             verdict = self._answers.admission.check_record(request.content)
-            return entry_of(request.as_sent()), None, None if isinstance(verdict, str) else verdict, False
+            return entry_of(request.content), None, None if isinstance(verdict, str) else verdict, False
         target, name, args, kwargs = request
         method, budget = self._agreed.get((target._name, name)), self.budget
         if method is None or budget is None:
             return None
         data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
-        if method.drops_offsets:
-            data = method.as_sent(data)
         # The usual case of `Gate.check`, inlined.
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
             return data, method, size_bytes, False
@@ -78,7 +76,7 @@ class LocalRoute(Route):
 
     async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
-        return method.as_sent(data), method, None, False
+        return data, method, None, False
 
     async def reserve(self, request: Call | Compound, data: bytes, version: Method | None, deadline: Deadline) -> int:
         if isinstance(request, tuple):

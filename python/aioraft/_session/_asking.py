@@ -77,8 +77,7 @@ class AdmissionBatcher:
     """Batches the commands of one iteration of the event loop, and asks the client's node whether it admits them.
 
     The node (`Answers`) only says whether it admits all of them. If not, each caller asks again by
-    itself, to learn the reason or to choose an earlier version. The callers also do so if the node runs an older
-    aioraft that does not support batches.
+    itself, to learn the reason or to choose an earlier version.
     """
 
     def __init__(self, core: Core, kind: type[AdmitEntries | TryEntries]) -> None:

@@ -98,7 +98,7 @@ class Generations:
     async def _introduce(self, key: _Key, own: Introduce, seconds: float | None) -> None:
         try:
             generation = await self._ask(own, seconds)
-        except (ConfigError, RemoteError):  # the host runs a former release
+        except (ConfigError, RemoteError):  # the host lacks this object, which the call itself will report
             generation = own.declaration.generation
         except TypeError:
             if key not in self._doubted:

@@ -7,7 +7,6 @@ from typing import Final
 
 from .._codec._hints import msgspec
 from .._core import Core
-from .._errors import RemoteError
 from .._log._route import before_sending
 from .._runtime._pacing import Deadline
 from .._wire._entries import OBJECT
@@ -25,18 +24,14 @@ class KeyLifetime:
         self._core = core
         self._own_s = own_s
         self._valid_until = 0.0
-        self.of_node_s: float | None = None
-        """None if the node runs a release that does not tell."""
+        self._of_node_s = 0.0
 
     async def seconds(self, deadline: Deadline) -> float:
         now = asyncio.get_running_loop().time()
         if now >= self._valid_until:
-            try:
-                question = encode_question(LifetimeOfKeys())
-                with before_sending("a call with a key"):
-                    _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
-                self.of_node_s = msgspec().msgpack.decode(answer)
-            except (ValueError, ImportError, RemoteError):  # a node of an earlier release may lack msgspec
-                self.of_node_s = None
+            question = encode_question(LifetimeOfKeys())
+            with before_sending("a call with a key"):
+                _, answer = await await_query(self._core.query(question, OBJECT, True, deadline.seconds()))
+            self._of_node_s = msgspec().msgpack.decode(answer)
             self._valid_until = now + _VALID_S
-        return max(self._own_s, self.of_node_s or 0.0)
+        return max(self._own_s, self._of_node_s)

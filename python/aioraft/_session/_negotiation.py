@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
-from .._codec._offsets import ZONED
 from .._codec._values import builtin
 from .._core import Core
 from .._errors import ConfigError, NotCommittedError, ReadTimeoutError
@@ -31,14 +30,11 @@ from .._wire._status import NO_LEADER
 from .._wire._transactions import decoder_of
 from ..objects._classes._builds import describe_unknown_version, why_not_held
 from ..objects._classes._methods import Method
-from ..objects._classes._stored_types import Described, stored_types
+from ..objects._classes._stored_types import Described
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
 _TURNS: Final = 8
 """How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
-
-_CHECKED_S: Final = 1.0
-"""Short, because the host may restart with a former release."""
 
 _Builds: TypeAlias = dict[Method, list[tuple[Described, list[int]]]]
 
@@ -50,23 +46,14 @@ class Negotiation:
         self._turns = asyncio.Semaphore(_TURNS)
         self._time = asyncio.get_running_loop().time
         self._next_reports: dict[Method, float] = {}
-        self._checked_until = 0.0
-        """Until then, the host counts as one that declines the offsets which a member would drop."""
-
-    def doubts_offsets(self, method: Method, data: bytes) -> bool:
-        """Whether a call needs `wait_until_held` first, because a host of a former release would take it as it is."""
-        return method.may_use_offsets and self._time() >= self._checked_until and bool(ZONED.search(data))
 
     async def choose(self, calls: dict[Method, bytes], deadline: Deadline, *, is_trial: bool) -> Method:
-        """Return the version that the host admits. `calls` maps each to its encoded arguments, newest first.
-        These are replaced by what must be sent: see `Method.as_sent`.
-        """
+        """Return the version that the host admits. `calls` maps each to its encoded arguments, newest first."""
         newest, batcher = next(iter(calls)), self._trial if is_trial else self._admission
         data = newest.head + calls[newest]
-        if not self.doubts_offsets(newest, data) and await batcher.admits(data, deadline.seconds()):
+        if await batcher.admits(data, deadline.seconds()):
             return newest
         await self.wait_until_held(calls.items(), deadline)
-        calls |= {it: it.as_sent(it.head + arguments)[len(it.head) :] for it, arguments in calls.items()}
         kind = TryCall if is_trial and newest.generation >= STAMP_MIN else AdmitCall
         return await self._wait_for_admission(kind, calls, deadline)
 
@@ -86,16 +73,13 @@ class Negotiation:
                     if reason is not None:
                         self._report_wait(method, reason)
                     _, answer = await poll.next(encode_question(ListBuilds(method.head)), deadline)
-                except ConfigError:  # the node runs a former release
-                    method.drops_offsets, known[method] = method.may_use_offsets, []
+                except ConfigError:  # the host lacks this object or command, which it will say at the admission
+                    known[method] = []
                     break
                 known[method] = builtin(answer)
-                has_former = any(stored_types(it).is_former for it, _ in known[method])
-                method.drops_offsets = method.may_use_offsets and has_former
-                self._checked_until = 0.0 if has_former else self._time() + _CHECKED_S
 
     def _report_wait(self, method: Method, reason: str) -> None:
-        """The answer does not matter: a host of a former release refuses this."""
+        """Let the host show the wait to operators. Its answer does not matter."""
         if self._time() >= self._next_reports.get(method, 0.0):
             self._next_reports[method] = self._time() + CHECK_AGAIN_S
             asked = self._core.query(encode_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S)

@@ -27,7 +27,7 @@ from .._errors import (
     RemoteError,
     UnreadableValueError,
 )
-from .._former.errors import from_node, says_no_transactions
+from .._former.errors import from_node
 from .._log._log import Log
 from .._log._remote_wait import RemoteWait
 from .._log._route import (
@@ -46,7 +46,7 @@ from .._wire._contents import Page
 from .._wire._declared_errors import revive
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._headers import split_header
-from .._wire._outcomes import DeclinedError, await_query, encode_result
+from .._wire._outcomes import await_query, encode_result
 from .._wire._questions import (
     AdmitRecord,
     Browse,
@@ -67,19 +67,16 @@ from .._wire._transactions import (
     Ask,
     Commit,
     Decision,
-    Guarded,
     Read,
     Reading,
     Receipt,
     decoder_of,
     entry_of,
-    fingerprint_error,
     steps_of,
 )
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ..objects._tables._listing import Listing
-from ._asking import Poll
 from ._generations import Generations
 from ._key_lifetime import KeyLifetime
 from ._negotiation import Negotiation
@@ -142,15 +139,8 @@ class RemoteRoute(Route):
                 self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
             if self._generations.must_wait(method.target):
                 return None
-            if method.may_use_offsets and self._negotiation.doubts_offsets(method, arguments):
-                return None
             return method.head + arguments, method, 0, True
-        content = request.content
-        if isinstance(content, Guarded) and content.fingerprint is not None and self._lifetime.of_node_s is None:
-            return None
-        if any(map(self._negotiation.doubts_offsets, request.methods, steps_of(content))):
-            return None
-        return entry_of(content), None, 0, True
+        return entry_of(request.content), None, 0, True
 
     async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
         if isinstance(request, Compound):
@@ -161,8 +151,8 @@ class RemoteRoute(Route):
             signature = self._look_up(*call[:2])[0].signature
             arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
             await self._wait_for_introductions(signature.what, deadline)
-            if not self._negotiation.doubts_offsets(method := self._look_up(*call[:2])[0], arguments):
-                return method.head + arguments, method, 0, True
+            method, _ = self._look_up(*call[:2])  # the introduction may have changed its generation
+            return method.head + arguments, method, 0, True
         method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
         return method.head + arguments, method, 0, False
 
@@ -214,14 +204,10 @@ class RemoteRoute(Route):
             )
 
     async def _admit_record(self, record: Compound, deadline: Deadline) -> bytes:
-        if isinstance(record.content, Guarded) and record.content.fingerprint is not None:
-            await self.key_lifetime(deadline)
-            if self._lifetime.of_node_s is None:
-                raise fingerprint_error("the connected node")
         self._agreed.clear()
         arguments = [split_header(step)[1] for step in steps_of(record.content)]
         await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
-        question, pause_s = AdmitRecord(entry_of(record.as_sent())), 0.0
+        question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
         with before_sending(record.what):
             while (reason := await self.ask(question, str | None, deadline.seconds(), stale=False)) is not None:
                 pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
@@ -326,14 +312,12 @@ class RemoteRoute(Route):
         return await await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
 
     def wait(self, target: Replicated) -> RemoteWait:
-        return RemoteWait(
-            self.started_core, functools.partial(self.run_query, target), lambda: Poll(self.started_core()).next
-        )
+        return RemoteWait(self.started_core, functools.partial(self.run_query, target))
 
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
         with contextlib.suppress(UnreadableValueError):  # the caller decodes it again
-            await wait.until("result", seen, query, arguments)
+            await wait.ask("result", seen, query, arguments)
         return wait.answer
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
@@ -344,12 +328,6 @@ class RemoteRoute(Route):
         except asyncio.CancelledError:
             core.cancel_wait(number)
             raise
-        except ConfigError:
-            raise
-        except (ValueError, DeclinedError) as error:  # a former release cannot parse an order
-            raise NotCommittedError(
-                f"a {kind} needs a newer release of aioraft than the connected node runs: upgrade every member"
-            ) from error
         for entry in plan.entries:
             with contextlib.suppress(AppliedWithoutResultError):
                 await core.propose(entry, self.config.propose_timeout, OBJECT)
@@ -434,8 +412,4 @@ class RemoteRoute(Route):
 def _refusal_in(error: ApplyError) -> BaseException:
     """Return what the host has raised for a question."""
     cause = error.__cause__ or error
-    if isinstance(cause, ConfigError) and says_no_transactions(cause):
-        return NotCommittedError(
-            "this call needs a newer release of aioraft than the connected node runs: upgrade every member"
-        )
     return from_node(cause) if isinstance(cause, NotCommittedError) else cause

@@ -168,9 +168,7 @@ def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
 
 
 class DeclinedError(NotCommittedError):
-    """The node has not admitted an unchecked command; or its release knows no such commands, or no waits. The call
-    continues with queries, so applications never see this.
-    """
+    """The node has not admitted an unchecked command. The call then negotiates, so applications never see this."""
 
 
 def unwrap_result(outcome: bytes) -> bytes:

@@ -182,7 +182,7 @@ class HasCode(NamedTuple):
 
 
 class LifetimeOfKeys(NamedTuple):
-    """Answered by the node's `Config.key_lifetime`; in a group of a former release, by None."""
+    """Answered by the node's `Config.key_lifetime`."""
 
 
 class ListContents(NamedTuple):

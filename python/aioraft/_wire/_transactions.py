@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from .._codec._values import decoder, encoder
-from .._errors import ConfigError, NotCommittedError
+from .._errors import ConfigError
 from ._entries import check_key
 
 COMMIT: Final = b"\x01t"
@@ -20,8 +20,6 @@ GUARDED: Final = b"\x01g"
 UNLIMITED: Final = b"\x01u"
 """The header of the entry that lifts the limit on the number of idempotency keys."""
 
-KEYS_LEVEL: Final = 6
-"""The level (rule R1) that has added `UNLIMITED` and `Guarded.fingerprint`."""
 
 STEPS_MAX: Final = 1000
 READS_MAX: Final = 10_000
@@ -166,16 +164,6 @@ def entry_of(record: Commit | Guarded) -> bytes:
 
 def steps_of(record: Commit | Guarded) -> list[bytes]:
     return record.steps if isinstance(record, Commit) else [record.step]
-
-
-def with_steps(record: Commit | Guarded, steps: list[bytes]) -> Commit | Guarded:
-    return record._replace(steps=steps) if isinstance(record, Commit) else record._replace(step=steps[0])
-
-
-def fingerprint_error(who: str) -> NotCommittedError:
-    return NotCommittedError(
-        f"a command with a fingerprint needs a newer aioraft than {who} runs: upgrade every member"
-    )
 
 
 def own_command_error(what: str) -> ConfigError:

@@ -7,6 +7,7 @@ import contextlib
 import dataclasses
 from collections.abc import Awaitable
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 
@@ -216,18 +217,18 @@ async def test_expired_keys_leave_an_idle_cluster() -> None:
         await until(lambda: not node.metrics().idempotency_keys, "the key is gone")
 
 
-async def test_the_number_of_keys_is_limited_only_beside_a_former_release(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_number_of_keys_is_limited_only_until_an_entry_lifts_the_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(_receipts, "_KEYS_MAX", 2)
     async with shops() as it:
         hits, node = it.own.hits, cast("Any", it.own.calls)
         with monkeypatch.context() as beside:
-            beside.setattr("aioraft._replica._site.CopySite.nodes_below", lambda _, level: [3] * (level > 5))
+            beside.setattr("aioraft._replica._serving._admission.Admission._lift_limit", mock.AsyncMock())
             assert [await using(hits, key=key).add() for key in "aba"] == [1, 2, 1]
             for call in (using(hits, key="c").add(), node.transact(pay, it.own, key="c")):
                 with pytest.raises(aioraft.NotCommittedError, match="key_lifetime"):
                     await call
-            with pytest.raises(aioraft.NotCommittedError, match="node 3"):
-                await using(hits, key="c", fingerprint="body").add()
         await using(hits, key="a").add()
         await until(lambda: not node._state_machine._ledger.receipts.is_limited, "the limit is lifted")
         assert [await using(hits, key=key).add() for key in "cde"] == [3, 4, 5]

@@ -12,9 +12,7 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._log._remote_wait import RemoteWait
-from aioraft._wire._outcomes import DeclinedError
-from aioraft.objects import Dict, Objects, Queue, wait_until, watch_query
+from aioraft.objects import Dict, Objects, Queue, wait_until
 from aioraft.objects._queues import _turns
 from aioraft.objects._tables import _scan
 from aioraft.objects._watching import _waiting
@@ -217,25 +215,6 @@ async def test_the_changes_between_two_pages_of_the_whole_content_come_in_pages_
         await keys.put(key, 1)
     assert (await anext(watch)).items == await keys.items()
     assert steps == [4, 4, 8]
-
-
-async def test_a_client_polls_a_node_of_a_former_release(
-    cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def decline(*_: object, **__: object) -> None:
-        raise DeclinedError("the node has declined the call")
-
-    monkeypatch.setattr(RemoteWait, "ask", decline)
-    async with cluster.connect() as client, asyncio.timeout(DEADLINE_S):
-        keys, jobs = Dict[Any].on(client, "keys"), Queue[int].on(client, "jobs")
-        watch, sizes = keys.watch(), watch_query(keys.size)
-        assert ((await anext(watch)).is_whole, await anext(sizes)) == (True, 0)
-        waiting = asyncio.gather(anext(watch), anext(sizes), wait_until(keys.get, "a"), jobs.get())
-        await keys.delete("nothing")
-        await jobs.put(3)
-        await keys.put("a", 2)
-        update, size, value, job = await waiting
-        assert (update.items, size, value, job.item) == ({"a": 2}, 1, 2, 3)
 
 
 @pytest.mark.nightly

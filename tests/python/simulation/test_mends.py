@@ -6,9 +6,9 @@ import pytest
 
 import aioraft
 from aioraft._replica._builds._known_commands import KnownCommands
-from aioraft._replica._site import CopySite
 from aioraft.objects import List, Local
 from aioraft.testing import World
+from unmended import hold_back_mends
 
 
 class Steps(List[int]):
@@ -23,15 +23,12 @@ class Steps(List[int]):
 
 
 class Site:
-    """Three machines with a list. The last one counts as a former release while `has_former` is set."""
+    """Three machines with a list. While `has_former` is set, their entries are those of format 6."""
 
     def __init__(self, monkeypatch, make=List[int]):
         self.has_former, self.workers, self.make = False, {}, make
         self.world = World(1, processes=3, main=self.main)
-        below = CopySite.nodes_below
-        monkeypatch.setattr(
-            CopySite, "nodes_below", lambda site, level: [3] if self.has_former and level > 6 else below(site, level)
-        )
+        hold_back_mends(monkeypatch, lambda: self.has_former, member=3)
 
     async def main(self, process):
         async with aioraft.Node.from_env(objects={"steps": self.make()}) as worker:

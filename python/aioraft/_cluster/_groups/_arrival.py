@@ -41,10 +41,7 @@ class Arrival:
 
 async def host_has_copies(client: Session, timeout: float | None) -> bool:
     """Return `Arrival.is_complete` of a worker's own node."""
-    try:
-        return bool(await client.ask(HasCopies(), bool, timeout, stale=False, local=True))
-    except ValueError:  # the node runs a former release
-        return True
+    return bool(await client.ask(HasCopies(), bool, timeout, stale=False, local=True))
 
 
 async def wait_for_copies(node: str, has_copies: Callable[[], Awaitable[bool]], deadline: Deadline) -> None:

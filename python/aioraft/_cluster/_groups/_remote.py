@@ -96,7 +96,7 @@ class RemoteGroup(Group[S]):
             if says_copy_stopped(core.obstacle):
                 self.obstacle = core.obstacle
                 if isinstance(client := self._home._log.route, Session):
-                    with contextlib.suppress(RaftError, ValueError):  # the first release does not know the question
+                    with contextlib.suppress(RaftError):
                         why = await client.ask(WhyStopped(self.group_id), str | None, None, stale=True)
                         self.obstacle = why or self.obstacle
                 return

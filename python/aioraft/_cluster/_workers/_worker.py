@@ -212,9 +212,7 @@ class Worker(Client, ChangesMembers):
 
         The machine leads if `status().leader == member_id`. Raises `NodeClosedError` before its node has started.
         """
-        if not (member_id := self._notice().id):
-            raise ConfigError("member_id needs a newer aioraft in the process that runs the node: restart it")
-        return member_id
+        return self._notice().id
 
     @property
     def address(self) -> str:

@@ -131,11 +131,6 @@ class LoggedTypes:
         """Return the `StoredTypes.form` of an object on a member."""
         return stored_types(next((it for it, nodes in self._builds.get(name, {}).items() if node in nodes), None)).form
 
-    def of_former_release(self, name: str) -> list[int]:
-        """Return the nodes that run an object with a former release of aioraft."""
-        builds = self._builds.get(name, {}).items()
-        return [node for it, nodes in builds if stored_types(it).is_former for node in nodes]
-
     def takes_other_values(self, method: Method, members: Container[int]) -> bool:
         """Whether each call of `method` needs a look at its `loss`."""
         schema = method.target._schema()

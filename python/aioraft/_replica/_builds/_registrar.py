@@ -13,11 +13,10 @@ from typing import Any, Final, TypeAlias
 
 from ..._codec._lineage import SHAPES_MAX, Lineage
 from ..._codec._values import encoder
-from ..._errors import FatalError, NodeClosedError, ProposalTooLargeError, name_nodes
+from ..._errors import FatalError, NodeClosedError, ProposalTooLargeError
 from ..._runtime import runtime
 from ..._runtime._pacing import failure_of
 from ..._wire._catalog import (
-    CATALOG_LEVEL,
     DECLARE,
     MEND_TYPES,
     RELEASE,
@@ -29,7 +28,7 @@ from ..._wire._catalog import (
     Registration,
 )
 from ..._wire._entries import OBJECT
-from ..._wire._levels import BEGIN_MENDS, MENDS_LEVEL
+from ..._wire._levels import BEGIN_MENDS
 from ...objects._classes._methods import Method
 from ...objects._classes._replicated import Replicated
 from .._contents._catalog import has_rows
@@ -92,9 +91,10 @@ class Registrar:
         return self._site.is_group or not (self._catalog.is_new and self._silent())  # a founder has yet to start
 
     def _is_new(self) -> bool | None:
-        if not (self._catalog.is_new and self.has_caught_up):
-            return None if self._catalog.is_new else False
-        return not (former := self._site.nodes_below(CATALOG_LEVEL)) or set(former).isdisjoint(self._serving())
+        """Whether no release before the catalog has written into this log. None while this copy may lack entries."""
+        if not self._catalog.is_new:
+            return False
+        return True if self.has_caught_up else None
 
     def _is_wanted(self) -> bool | None:
         return self._site.catalogs.is_in_use or self._site.catalogs.is_new()
@@ -179,7 +179,7 @@ class Registrar:
         return (self._still_plain(name) if name in catalog.held else self._silent()) or [self._site.id]
 
     def _silent(self) -> list[int]:
-        """Return the members that may run no objects at all, or a former release. The first entry would stop them."""
+        """Return the members that may run no objects at all. The first entry would stop them."""
         return [] if self._catalog.is_in_use else [it for it in self._serving() if it not in self._known.nodes]
 
     def _still_plain(self, name: str) -> list[int]:
@@ -212,15 +212,9 @@ class Registrar:
         return False
 
     def why_shape_waits(self, method: Method) -> str | None:
-        held, signature = self._catalog.held.get(method.target._name), method.signature
         if (trial := self._trials.get(method.target._name)) is not None and trial.is_running:
             return "this node is still trying its new type on the stored values: wait for ready()"
-        if held is None or held.lineage.is_mended or not isinstance(signature, ViewSignature):
-            return None
-        if not (signature.view.lineage.is_mended and (former := self._site.nodes_below(MENDS_LEVEL))):
-            return None
-        nodes = name_nodes(former)
-        return f"what this build declares about its types needs format {MENDS_LEVEL}: upgrade aioraft on {nodes}"
+        return None
 
     # Mended commands (rule R2)
 
@@ -250,26 +244,17 @@ class Registrar:
         )
 
     def request_mends(self, method: Method) -> bool:
-        """Begin the mends if this command lacks them, and all members have them. Return whether it should wait.
-
-        That ends the way back to format 6, so it is not done before a command needs it.
-        """
+        """Begin the mends if this command lacks them. Return whether it has to wait for that."""
         if (mend := self._mend_for(method)) is not None:
-            return self._request_mend(mend)
-        return self.lacks_mends(method) and self._request(BEGIN_MENDS, self._salt)
+            self._request_mend(mend)
+            return True
+        if self.lacks_mends(method):
+            asyncio.get_running_loop().call_soon(self._propose, BEGIN_MENDS, self._salt)
+            return True
+        return False
 
-    def _request_mend(self, mend: Mend) -> bool:
-        return self._request(MEND_TYPES, mend._replace(salt=self._salt))
-
-    def _request(self, head: bytes, *content: Any) -> bool:
-        """Propose an entry of format 7 if all members have that, and return whether they do."""
-        # A learner that has never run must not keep the command failing. If it starts with format 6, it stops.
-        if unseen := set(self._site.nodes_below(1)):
-            unseen -= {*self._serving(), *self._known.nodes}
-        if not unseen.issuperset(self._site.nodes_below(MENDS_LEVEL)):
-            return False
-        asyncio.get_running_loop().call_soon(self._propose, head, *content)
-        return True
+    def _request_mend(self, mend: Mend) -> None:
+        asyncio.get_running_loop().call_soon(self._propose, MEND_TYPES, mend._replace(salt=self._salt))
 
     # This build's declarations
 

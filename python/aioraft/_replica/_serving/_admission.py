@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
@@ -25,7 +24,6 @@ from ..._wire._questions import AdmitCall, Admitted, TryCall
 from ..._wire._transactions import (
     COMMIT,
     GUARDED,
-    KEYS_LEVEL,
     READS_MAX,
     RECEIPTS,
     STEPS_MAX,
@@ -33,7 +31,6 @@ from ..._wire._transactions import (
     Commit,
     Guarded,
     decoder_of,
-    fingerprint_error,
     own_command_error,
     steps_of,
 )
@@ -78,13 +75,10 @@ class Admission:
 
     def _check_key(self, record: Commit | Guarded) -> int:
         """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
-        former = functools.partial(self._agreement.site.nodes_below, KEYS_LEVEL)
-        if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()) and not former():
+        if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()):
             self._lifting = asyncio.ensure_future(self._lift_limit())
         if isinstance(record, Commit):
             return 2 * ROW_BYTES + len(record.result or b"")
-        if record.fingerprint is not None and (nodes := former()):
-            raise fingerprint_error(f"node {nodes[0]}")
         return 2 * ROW_BYTES + _RESULT_BYTES
 
     async def _lift_limit(self) -> None:
@@ -225,8 +219,6 @@ def _doubt(method: Method, data: bytes, arguments: Sequence[object]) -> str | No
 
     Values that the replicas store as they are need no such check.
     """
-    if method.drops_offsets and method.as_sent(data) != data:
-        return "it has a time whose offset a member would drop"
     if has_unknown_fields(method, data[len(method.head) :], arguments):
         return "it has a field that this node does not know"
     return None

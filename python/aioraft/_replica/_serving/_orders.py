@@ -12,7 +12,7 @@ from typing import Final
 from ..._codec._values import encoder
 from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError, name_nodes
 from ..._runtime import runtime
-from ..._wire._catalog import CATALOG_LEVEL, DECLARE, DROP, Plan, Registration
+from ..._wire._catalog import DECLARE, DROP, Plan, Registration
 from ..._wire._entries import NOTE, OBJECT
 from ..._wire._notes import Note
 from ...objects._classes._replicated import tables_of
@@ -61,8 +61,6 @@ class Orders:
             return Plan([], [])
         if down := [node for node, it in self._site.members().items() if not it.connected]:
             raise _absence_error(down)
-        if former := self._site.nodes_below(CATALOG_LEVEL):
-            raise NotCommittedError(f"nothing was switched: first upgrade aioraft on {_names(former)}")
         copies = {node: _copy_in(it) for node, it in (await self._compare()).items()}
         own = copies[self._site.id]
         for name in sorted({name for it in copies.values() for name in it}):

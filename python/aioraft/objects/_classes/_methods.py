@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from ..._codec._offsets import ZONED, encode_in_utc
-from ..._codec._shapes import shape_of
-from ..._codec._values import builtin
 from ..._wire._catalog import version_on_wire
 from ..._wire._headers import command_header
 from ..._wire._levels import is_mended
@@ -24,7 +21,6 @@ class Method:
     __slots__ = (
         "command",
         "declared_version",
-        "drops_offsets",
         "generation",
         "growth",
         "has_defect",
@@ -32,7 +28,6 @@ class Method:
         "in_catalog",
         "is_former",
         "is_mended",
-        "may_use_offsets",
         "short_bytes",
         "short_growth_bytes",
         "signature",
@@ -64,11 +59,6 @@ class Method:
         """Whether it has raised an exception that was logged as a defect of aioraft."""
         self.signature = signature
         self.is_mended = is_mended(signature.function) or (signature.is_mended_if_decoded and not in_catalog)
-        is_own = not in_catalog and not type(target).__module__.startswith("aioraft.")
-        self.may_use_offsets = is_own and shape_of(signature.arguments).has_datetimes
-        """The application's commands can compute with the offset of a stored time. Ready-made ones only keep it."""
-        self.drops_offsets = False
-        """Set while a member runs a former release. That stores times in UTC, so the copies would differ."""
         self.head = command_header(target._name, command, self.version)
         self.growth = growth = growth_of(signature.function, signature.surplus)
         self.short_bytes = SHORT_BYTES if growth.has_fixed_rows else 0
@@ -79,12 +69,6 @@ class Method:
     def key(self) -> str:
         """Its name in `ObjectTypes.arguments`."""
         return f"{self.command}/{self.declared_version}"
-
-    def as_sent(self, data: bytes) -> bytes:
-        """Return an encoded call, with its times in UTC if the method `drops_offsets`."""
-        if not (self.drops_offsets and ZONED.search(data)):
-            return data
-        return self.head + encode_in_utc(builtin(data[len(self.head) :]))
 
     def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
         """Encode a call as the data of a log entry. Raises TypeError if the command does not take these arguments."""

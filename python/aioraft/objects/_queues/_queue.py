@@ -579,7 +579,7 @@ class Queue(QueueState[V]):
         async def wait(queue: Queue[V]) -> None:
             query = queue._schema().queries[condition]
             if (remote := queue._home.remote_wait(queue)) is not None:
-                await remote.until("turn", seconds, condition, query.encode(args, {}))
+                await remote.ask("turn", seconds, condition, query.encode(args, {}))
             elif seconds != 0 or not query.function(queue, *args):
                 await queue._turns_for(condition, *args).wait(seconds)
 

@@ -22,7 +22,6 @@ from ..._errors import NodeClosedError, UnreadableValueError
 from ..._log._remote_wait import RemoteWait
 from ..._runtime._pacing import paced_call
 from ..._wire._entries import epoch_of
-from ..._wire._outcomes import DeclinedError
 from .._classes._replicated import Home, Replicated
 from .._tables._scan import first_page, page_of
 from .._tables._table import Table
@@ -448,17 +447,11 @@ class Watch(AsyncIterator[Update[V]]):
         return found if (route := owner._home.route) is None else route.as_read(owner, "_watch_step", found)
 
     async def _ask(self, wait: RemoteWait) -> tuple[list[Update[V]], str | None]:
-        """As `Changes.read`. At a node of a former release there may be no update."""
-        cursor, queries = self._cursor, self._owner._schema().queries
-        fields = cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale
-        try:
-            # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
-            arguments = queries["_watch_step"].encode(fields, {})
-            updates, last_key = await wait.ask("changes", None, "_watch_step", arguments, resumes=True)
-        except DeclinedError:
-            after, last_key = cursor.position if cursor.last_key is None else None, None
-            newest, updates = await wait.poll("_changed", queries["_changed"].encode((cursor.prefix, after), {}))
-            cursor.position = max(cursor.position or 0, newest)
+        """As `Changes.read`, at the host."""
+        cursor, query = self._cursor, self._owner._schema().queries["_watch_step"]
+        arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
+        # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
+        updates, last_key = await wait.ask("changes", None, "_watch_step", arguments, resumes=True)
         return updates, last_key
 
     def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
