@@ -45,8 +45,8 @@ _FIRST_WAIT_S: Final = 3.0
 
 def _warn_if_unbounded(topic: objects.Topic[str]) -> None:
     made = topic._unwrapped() if isinstance(topic, SyncObject) else topic
-    route = made._home.route
-    if not made._declared_limits.max_bytes and (route is None or route.declares(made._name)):
+    backend = made._home._backend
+    if not made._declared_limits.max_bytes and (backend is None or backend.declares(made._name)):
         warn_of_usage(
             "this topic keeps events that no client waits for, and they can fill the store: limit it, as in "
             "Topic[str](max_age=600, max_bytes=16 << 20)"

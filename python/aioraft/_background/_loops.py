@@ -11,11 +11,11 @@ import contextlib
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
 from typing import Any, Final
 
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
-from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import acted_for
 from .._runtime._timeouts import Timeouts
 from .._wire._metrics import TaskMetrics, TransactionCounts
@@ -51,6 +51,10 @@ def _shielded_from_anyio() -> contextlib.AbstractContextManager[object]:
     return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
 
 
+OF_ONE_CALL: Final[list[ContextVar[Any]]] = []
+"""Context variables that describe a running call. A loop is no part of the call that has started it, so it has None."""
+
+
 class LoopTask:
     """One task of a loop. When the loop is stopped, the task is cancelled at once, unless it has `work`."""
 
@@ -70,7 +74,8 @@ class LoopTask:
         self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
 
     async def _repeat(self, step: Callable[[LoopTask], Awaitable[object]]) -> None:
-        DIRECT_CALLS.set(None)  # a loop is no part of a transaction that has started it
+        for variable in OF_ONE_CALL:
+            variable.set(None)
         while not self.is_stopping:
             try:
                 await self._loops.rejoining.outlast(lambda: step(self), lambda: self.is_stopping)

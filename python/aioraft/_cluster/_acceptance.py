@@ -25,7 +25,7 @@ def _check(groups_reference: weakref.ref[NodeGroups], core_reference: weakref.re
     groups, core = groups_reference(), core_reference()
     if groups is None or core is None or core.stopped is not None:
         return
-    if groups.first.awaits_verdict or any(copy.awaits_verdict for _, copy in groups.copies()):
+    if groups.first.applier.awaits_verdict or any(copy.applier.awaits_verdict for _, copy in groups.copies()):
         asyncio.get_running_loop().call_later(_POLL_S, _check, groups_reference, core_reference)
     else:
         core.set_accepted()

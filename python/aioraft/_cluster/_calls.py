@@ -8,8 +8,9 @@ import contextlib
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, Self, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, TypeVarTuple, Unpack, overload
 
+from .. import _upper_floor
 from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
 from .._core import Core
 from .._errors import (
@@ -17,7 +18,6 @@ from .._errors import (
     FatalError,
     LockLostError,
     NodeClosedError,
-    OutcomeUnknownError,
     ProposalTimeoutError,
     RaftError,
     ReadTimeoutError,
@@ -40,16 +40,11 @@ from .._runtime._other_loops import on_loop
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine
-from .._transactions._options import check_options
-from .._transactions._run import Keyed, Run, transact
-from .._transactions._transaction import Transaction
 from .._wire._entries import Data
 from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
 from .._wire._status import Status, from_core, why_no_leader
 from ..coordination._calls import CoordinationCalls
-from ..objects._classes._options import Writes
-from ..objects._classes._replicated import Replicated, check_object_name
 
 Args = TypeVarTuple("Args")
 V = TypeVar("V")
@@ -59,7 +54,9 @@ _OUTAGE_ELECTIONS: Final = 4
 """An election begins within two election timeouts, and a split vote may need a second one."""
 
 
-class ProposeOptions(Writes, total=False):
+class ProposeOptions(TypedDict, total=False):
+    timeout: Timeout
+    holding: Holding | None
     key: str | None
 
 
@@ -247,8 +244,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
             )
 
     def _background_calls(self) -> set[asyncio.Task[None]]:
-        """Return the calls of replicated objects that continue although their callers were cancelled."""
-        return {call for route in self._routes() for it in route.objects.values() for call in it._home.unfinished}
+        """Return the calls that continue although their callers were cancelled."""
+        backends = [route.backend for route in self._routes() if route.backend is not None]
+        return {call for backend in backends for call in backend.unfinished_calls()}
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         """Refuse new calls, and give pending ones `seconds` to end. Return the core's future; None if not started."""
@@ -356,7 +354,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
     @paces_itself
     async def transact(
         self,
-        function: Callable[[Transaction, *Args], Awaitable[V]],
+        function: Callable[[_upper_floor.Transaction, *Args], Awaitable[V]],
         /,
         *args: *Args,
         key: str | None = None,
@@ -401,19 +399,16 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         If it is cancelled after the function has returned, it may still be applied.
         """
         try:
-            check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
-            keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
-            result: V = await transact(self._begin_run(function, keyed, timeout, holding), function, args)
+            if self._log.route.backend is None:
+                self._log.running_core()
+                raise self._log.route.no_backend_error()
+            result: V = await _upper_floor.begin_transaction(
+                self._log, function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name
+            )
         except Exception:
             await pause_after_failures()
             raise
         return result
-
-    def _begin_run(
-        self, function: Callable[..., Any], key: Keyed | None, timeout: Timeout, holding: Holding | None
-    ) -> Run:
-        self._log.running_core()
-        return Run(self._log, function, key, holding, resolve_timeout(timeout, self._config.propose_timeout))
 
     async def drop_object(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> bool:
         """Delete a ready-made object with all its data, on every node; return whether there was one.
@@ -422,15 +417,9 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         it. `timeout`: seconds, by default `Config.propose_timeout`. Raises `ConfigError` while a member declares it,
         and the errors of `propose`. After `OutcomeUnknownError` or a cancellation it may be dropped: repeat the call.
         """
-        check_object_name(name)
-        limit = asyncio.timeout(resolve_timeout(timeout, self._config.propose_timeout))
-        try:
-            async with limit:
-                return bool(await self._log.on_route(lambda route: route.order("drop", name)))
-        except TimeoutError as error:
-            if not limit.expired():
-                raise
-            raise OutcomeUnknownError(f"{safe_repr(name)} may or may not be dropped: repeat the call") from error
+        if self._log.route.backend is None:
+            raise self._log.route.no_backend_error()
+        return await _upper_floor.drop_object(self._log, name, timeout)
 
     @overload
     async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: None = ...) -> Any: ...
@@ -508,9 +497,10 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         return Commits(self._log, after)
 
     @property
-    def objects(self) -> Mapping[str, Replicated]:
+    def objects(self) -> Mapping[str, _upper_floor.Replicated]:
         """The replicated objects, by their names; `Counter.on(node, "hits")` returns one of them with its type."""
-        return self._log.nearest.objects
+        backend = self._log.nearest.backend
+        return {} if backend is None else backend.objects
 
     # Who leads
 

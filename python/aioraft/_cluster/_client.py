@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
-from .. import _core
+from .. import _core, _upper_floor
 from .._codec._hints import msgspec
 from .._config import Config, Duration, check_cluster, check_socket_path, check_timeout, parse_address
 from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
@@ -16,7 +16,6 @@ from .._log._route import Route
 from .._runtime._pacing import ignore_failure, paced_calls
 from .._session._session import Session
 from .._wire._metrics import Metrics
-from ..objects._classes._replicated import Replicated
 from ._calls import Calls
 from ._groups import ClientGroups, RemoteGroup, close_all
 
@@ -119,16 +118,18 @@ class Client(Calls[Any]):
             await self._session.abandon()
             raise
 
-    def _begin_session(self, objects: Mapping[str, Replicated]) -> None:
-        self._session = Session(self._display_name, self._config, self._session_ttl, objects)
+    def _begin_session(self, objects: Mapping[str, Any]) -> None:
+        self._session = Session(self._display_name, self._config, self._session_ttl)
+        self._backend = _upper_floor.RemoteBackend(self._session, objects)  # a client can use any object of its nodes
+        self._session.set_backend(self._backend)
         self._log = self._session.log
         self._loops.addresses = self._addresses
 
     def _renew(self) -> None:
         super()._renew()
-        former = self._session
+        former = self._backend
         self._begin_session({})
-        self._session.inherit(former)
+        self._backend.inherit(former)
         for groups in self._groups:
             groups._begin(self._addresses)
 
@@ -177,9 +178,9 @@ class Client(Calls[Any]):
         return self.status().id
 
     @property
-    def objects(self) -> Mapping[str, Replicated]:
+    def objects(self) -> Mapping[str, _upper_floor.Replicated]:
         """The replicated objects that were used so far, by their names."""
-        return self._session.objects
+        return self._backend.objects
 
     def groups(self, kind: str, make: Callable[[], S]) -> ClientGroups[S]:
         """Return the groups of this kind, as with `Node.groups`.

@@ -8,11 +8,10 @@ from __future__ import annotations
 import asyncio
 import re
 import zlib
+from collections.abc import Callable
 from typing import Final
 
-from .._replica._objects import Objects
 from .._replica._replica import Replica
-from .._replica._serving._browsing import describe_object
 from .._runtime import runtime
 from .._runtime._other_loops import post_soon
 from .._runtime._pacing import ignore_failure
@@ -88,7 +87,7 @@ class _Listing:
         self._groups, self._core, site = groups, groups.core, groups.first.site
         known = site.members()
         members = [ListedMember(id=id, address=it.address, connected=it.connected) for id, it in known.items()]
-        self._found = Contents(
+        self.found = Contents(
             node=site.id,
             at=runtime.wall_ns() / 1e9,
             members=members,
@@ -107,23 +106,23 @@ class _Listing:
         await self._add_copy(self._groups.first, _place(None))
         for group, copy in self._groups.copies():
             await self._add_copy(copy, _place(group))
-        return self._found
+        return self.found
 
-    async def _pace(self) -> None:
+    async def pace(self) -> None:
         self._rows += 1
         if self._rows % _ROWS_PER_TURN == 0:
             await asyncio.sleep(0)
 
     async def _add_timers(self) -> None:
         for group_id, lock, at_ns, is_done, keep_ns, holder, now_ns in await self._core.timers(_TIMERS_MAX):
-            await self._pace()
+            await self.pace()
             group = self._groups.routes.name_of(group_id)
             if (group is None and group_id != _FIRST_GROUP) or (holder is None and _FURTHER_RECORD.fullmatch(lock)):
                 continue
             kind, _, name = lock.partition(":")
-            epoch_s = self._found["at"] - now_ns / 1e9 if kind == "every" else 0.0
+            epoch_s = self.found["at"] - now_ns / 1e9 if kind == "every" else 0.0
             last_at, next_at = (it and epoch_s + it / 1e9 for it in last_and_next(kind, at_ns, keep_ns))
-            self._found["timers"].append(
+            self.found["timers"].append(
                 {
                     **_place(group),
                     "name": name,
@@ -136,24 +135,16 @@ class _Listing:
             )
 
     async def _add_copy(self, copy: Replica, place: InGroup) -> None:
-        await self._pace()
-        found, objects, core = self._found, copy.machine, copy.site.core
-        if core.leads:
-            found["led"].append(place["group"])
-        if not isinstance(objects, Objects) or (agreement := objects.agreement) is None:
-            return
-        for name, target in list(objects.targets.items()):
-            await self._pace()
-            if core.stopped is not None:  # it has failed, or has just moved away
-                return
-            found["objects"].append(describe_object(name, target, place))
-        for command, waited_s, reason in agreement.waiting:
-            found["waiting"].append(
-                {**place, "node": found["node"], "command": command, "waited_s": waited_s, "reason": reason}
-            )
+        await self.pace()
+        if copy.site.core.leads:
+            self.found["led"].append(place["group"])
+        await copy.applier.describe(self, place)
+
+    def add_builds(self, place: InGroup, digests_of: Callable[[int], dict[str, str] | None]) -> None:
+        found = self.found
         kind = place["group_kind"]  # a node runs one build for all groups of a kind
         for node in (it["id"] for it in found["members"] if (kind, it["id"]) not in self._with_build):
-            if (digests := agreement.build_of(node)) is not None:
+            if (digests := digests_of(node)) is not None:
                 self._with_build.add((kind, node))
                 build = f"{self._labels[node]} {zlib.crc32(ascii(digests).encode()):08x}".lstrip()
                 found["builds"].append(ListedBuild(node=node, group_kind=kind, build=build, objects=digests))

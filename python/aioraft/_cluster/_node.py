@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Never, Protocol, Required, TypeVar, Unpack, overload
 
+from .. import _upper_floor
 from .._config import (
     Config,
     Duration,
@@ -28,10 +29,8 @@ from .._core import Core, Faults
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError, WrongLoopError
 from .._log._route import Route
 from .._memory import Budget, fit_to_memory
-from .._replica._blueprint import Blueprint
+from .._replica._applier import begin_test_checks
 from .._replica._checks._replay import CheckSchedule
-from .._replica._lost_changes import find_lost_changes
-from .._replica._objects import Objects
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
@@ -256,11 +255,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._reminders: asyncio.Task[None] | None = None
         self._faults: Faults | None = None
         self._host: Host | None = None
-        self._blueprint = Blueprint(objects or {}) if state_machine is None else None
+        self._blueprint = _upper_floor.Blueprint(objects or {}) if state_machine is None else None
         if objects is None and state_machine is not None:
             self._state_machine: StateMachine[R] = state_machine
         else:
-            self._state_machine = Objects(objects or {}, state_machine)
+            self._state_machine = _upper_floor.Objects(objects or {}, state_machine)
         self._groups = NodeGroups(self)
         self._inventory = Inventory(self._groups)
         if state_machine is not None:
@@ -345,8 +344,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Until the start, its route is a replica without a core."""
         self._log = Replica(self._state_machine, self._display_name, self._config).log
 
-    def _reset_state(self, blueprint: Blueprint) -> None:
-        self._state_machine = Objects(blueprint.reset())
+    def _reset_state(self, blueprint: _upper_floor.Blueprint) -> None:
+        self._state_machine = _upper_floor.Objects(blueprint.reset())
         former, self._groups = self._groups, NodeGroups(self)
         self._inventory = Inventory(self._groups)
         self._groups.inherit(former)
@@ -366,8 +365,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
     def _use_in_test(self, faults: Faults | None = None) -> None:
         """Turn on, before the start, the checks that cost too much for production. A `Cluster` gives its `faults`."""
         self._faults = faults
-        find_lost_changes(self._state_machine)
-        self._groups.before_start = find_lost_changes
+        begin_test_checks(self._state_machine)
+        self._groups.before_start = begin_test_checks
 
     async def start(self) -> None:
         """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
@@ -419,7 +418,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """A state machine that stores its own state cannot begin again with an empty log."""
         return self._joins_anew and self._seeds is not None and not is_durable(self._state_machine)
 
-    async def _join_anew(self, seeds: Seeds, blueprint: Blueprint) -> Core:
+    async def _join_anew(self, seeds: Seeds, blueprint: _upper_floor.Blueprint) -> Core:
         """Continue as a new member, with the objects, groups and loops that the application holds."""
         handles: list[Any] = []
         while True:
@@ -567,7 +566,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._groups.attach(replica)
             self._inventory.attach()
             await replica.wait_for_state(durable_index)
-            await replica.check_types()
+            await replica.applier.check_build()
             report_when_accepted(self._groups, core)
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.

@@ -17,7 +17,7 @@ from .._state_machine import LOCAL_ERRORS
 from ._composite import Reading
 from ._hints import style_of
 from ._lowering import revealing_encoder, unchanged
-from ._migrations import Migrations, TypeChanged, base_with_migration
+from ._migrations import TypeChanged, base_with_migration
 from ._pairing import (
     Place,
     Step,
@@ -36,8 +36,9 @@ from ._pairing import (
     swap_message,
     without,
 )
-from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Origin, Shape, dump, is_labelled, load, shape_of
+from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Migrations, Origin, Shape, is_labelled, shape_of
 from ._stored_fields import Showing, as_subclass, with_beyond, without_shown
+from ._stored_shapes import dump, load
 from ._traits import declared_fields, traits_in
 from ._values import builtin, checked_decoder, encoder, writer
 

@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from ._pairing import counterpart, is_map, paired_parts
-from ._shapes import Origin, Past, Shape, dump, load
+from ._shapes import Origin, Past, Shape
+from ._stored_shapes import dump, load
 from ._traits import add_traits, traits_in
 from ._values import builtin, encoder
 

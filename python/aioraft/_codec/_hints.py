@@ -76,6 +76,11 @@ def fill_in(hint: Any, known: dict[Any, Any]) -> Any:
     return hint[tuple(fill_in(variable, known) for variable in free)] if free else hint
 
 
+def label_of(hint: Any) -> str:
+    """Return the name in a type such as `Annotated[int, "cents"]`, or an empty string."""
+    return next((it for it in getattr(hint, "__metadata__", ()) if isinstance(it, str)), "")
+
+
 Style: TypeAlias = Literal["attrs", "dataclass", "model", "named tuple", "struct", "typed dict"]
 """The kinds of records: classes with declared fields."""
 

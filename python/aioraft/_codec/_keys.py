@@ -12,7 +12,8 @@ from typing import Any, Union, cast
 
 from ._losses import SCALARS, losses
 from ._pairing import moved_members
-from ._shapes import Shape, load
+from ._shapes import Shape
+from ._stored_shapes import load
 from ._values import builtin
 
 

@@ -15,7 +15,8 @@ from typing import Any, TypeAlias
 from ._descent import fields_in, is_removed, matching_keys, matching_records, record_of
 from ._lowering import as_key
 from ._pairing import counterpart, is_map, member_of
-from ._shapes import SPARE, TAG, UNSET_KEY, Past, Shape
+from ._shapes import TAG, UNSET_KEY, Past, Shape
+from ._stored_shapes import SPARE
 from ._translation import Manner, Misfit, Rivals, Translation
 from ._values import builtin, encoder
 

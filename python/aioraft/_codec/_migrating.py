@@ -24,8 +24,9 @@ from ._pairing import (
     remedy_for,
     without,
 )
-from ._shapes import SPARE, TAG, UNSET_KEY, Shape, shape_of
+from ._shapes import TAG, UNSET_KEY, Shape, shape_of
 from ._stored_fields import Showing, as_subclass, former_names, with_beyond, with_present_keys, without_shown
+from ._stored_shapes import SPARE
 from ._translation import Manner, Misfit, Rivals, Translation, values_of
 from ._values import builtin
 

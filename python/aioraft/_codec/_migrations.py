@@ -6,16 +6,14 @@ import copy
 import functools
 import logging
 import typing
-from collections.abc import Callable, Mapping
-from typing import Annotated, Any, NewType, NoReturn, TypeAlias, TypeVar
+from collections.abc import Callable
+from typing import Annotated, Any, NewType, NoReturn, TypeVar
 
 from .._errors import BuildRefusal, ConfigError, safe_repr
-from ._hints import field_names, style_of
+from ._hints import field_names, label_of, style_of
+from ._shapes import MIGRATION_SOURCE, Migrations
 
 F = TypeVar("F", bound=Callable[[Any], Any])
-
-Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
-"""The migrations of a type, by the version that each returns."""
 
 _declared: dict[Any, dict[int, Callable[[Any], Any]]] = {}
 
@@ -180,11 +178,6 @@ def renames_of(kind: type) -> dict[str, str]:
     return {old: new for base in reversed(kind.__mro__) for old, new in _renames.get(base, {}).items()}
 
 
-def label_of(hint: Any) -> str:
-    """Return the name in a type such as `Annotated[int, "cents"]`, or an empty string."""
-    return next((it for it in getattr(hint, "__metadata__", ()) if isinstance(it, str)), "")
-
-
 def _key(kind: Any) -> Any:
     """Leave out other metadata, which a field may add to such a name."""
     return (kind.__origin__, label_of(kind)) if typing.get_origin(kind) is Annotated else kind
@@ -230,3 +223,6 @@ def base_with_migration(kind: Any, version: int) -> type | None:
     """Return the base class for which the function of this version of a record was written, if there is one."""
     function = migrations_of(kind).get(version) if isinstance(kind, type) else None
     return function and next((it for it in kind.__mro__[:0:-1] if function in _declared.get(it, {}).values()), None)
+
+
+MIGRATION_SOURCE.connect(migrations_of)

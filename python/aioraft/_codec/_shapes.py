@@ -1,6 +1,9 @@
-"""`Shape`: the structure of a type, as far as it decides how values are encoded. Shapes are stored with the state.
+"""`Shape`: the structure of a type, as far as it decides how values are encoded.
 
 They are derived from annotations alone, so they are the same in all versions of Python, msgspec and pydantic.
+
+The binding uses shapes for the results and exceptions that it sends to clients. The floor above also stores them, and
+keeps on them what it knows about a type's history. Nothing in this package reads those attributes.
 """
 
 from __future__ import annotations
@@ -11,20 +14,20 @@ import datetime
 import decimal
 import enum
 import functools
-import json
 import sys
 import types
 import typing
 import uuid
-import zlib
-from collections.abc import Iterator
-from typing import Annotated, Any, Final, Literal, NewType, TypeVar, Union
+from collections.abc import Callable, Iterator, Mapping
+from typing import Annotated, Any, Final, Literal, NewType, TypeAlias, TypeVar, Union
 
 from .._errors import ConfigError
 from .._runtime._frozen import unfrozen
-from ._hints import Field, Style, fields_of, fill_in, hook_of, msgspec, style_of
-from ._migrations import Migrations, label_of, migrations_of, removals_of
+from ._hints import Field, Style, fields_of, fill_in, hook_of, label_of, msgspec, style_of
 from ._scalars import Scalar, literal_of, scalar_of, without_enum
+
+Migrations: TypeAlias = Mapping[int, Callable[[Any], Any]]
+"""The migrations of a type, by the version that each returns."""
 
 TAG: Final = "_type"
 """In a union of several records, each value has the name of its class under this key."""
@@ -34,9 +37,6 @@ VALUE_KEY: Final = "_value"
 
 UNSET_KEY: Final = "_unset"
 """A model lists the fields under this key that are not in its `model_fields_set`."""
-
-SPARE: Final = " (kept)"
-"""Ends the key of a field that stays in a value whose writer has another field of that name."""
 
 
 class Traits(typing.TypedDict, total=False):
@@ -265,6 +265,30 @@ def is_labelled(value: Any) -> bool:
     return issubclass(value.__class__, dict) and bool(value.keys() == {TAG, VALUE_KEY})
 
 
+class MigrationSource:
+    """Where a new shape gets its `migrations`. No type has any until the floor above is loaded, and calls `connect`."""
+
+    def __init__(self) -> None:
+        self._find: Callable[[Any], Migrations] | None = None
+        self._asked: dict[int, Any] = {}
+        """The types that have got a shape before that, by their ids: some cannot be hashed."""
+
+    def connect(self, find: Callable[[Any], Migrations]) -> None:
+        """`find` also gets the earlier types. Their shapes are cached, so it must refuse later migrations of them."""
+        self._find = find
+        while self._asked:
+            find(self._asked.popitem()[1])
+
+    def of(self, kind: Any) -> Migrations:
+        if self._find is None:
+            self._asked[id(kind)] = kind
+            return {}
+        return self._find(kind)
+
+
+MIGRATION_SOURCE: Final = MigrationSource()
+
+
 def shape_of(hint: Any) -> Shape:
     """Return the shape of a type. A class that the codec does not know has the kind "other"."""
     try:
@@ -317,7 +341,7 @@ class _Reader:
             shape.validated_as = alias
         if shape.style is None and shape.kind != "union":  # the shape of a record is shared
             shape.hint = shape.hint if shape.parts or shape.is_foreign or shape.name else alias  # keeps `msgspec.Meta`
-            if migrations := migrations_of(alias):
+            if migrations := MIGRATION_SOURCE.of(alias):
                 shape.name, shape.version, shape.migrations = name, max(migrations), migrations
         return shape
 
@@ -417,45 +441,6 @@ def _text_of(value: object) -> str:
 
 def _named(shape: Shape, cls: type) -> Shape:
     shape.name = cls.__name__.partition("[")[0]  # pydantic names a generic model with its parameters
-    shape.migrations = migrations_of(cls)
+    shape.migrations = MIGRATION_SOURCE.of(cls)
     shape.version = max(shape.migrations, default=1)
     return shape
-
-
-def dump(shape: Shape, seen: dict[Shape, int]) -> Any:
-    """Return a shape as builtin types. A record in `seen` is replaced by its number there; others are added."""
-    if shape in seen:
-        return seen[shape]
-    if not (shape.parts or shape.name or shape.detail):
-        return shape.kind
-    if shape.kind in ("record", "row"):
-        seen[shape] = len(seen)
-    parts = {key: dump(part, seen) for key, part in shape.parts.items()}
-    return (
-        [shape.kind, parts, shape.name, shape.version, shape.detail]
-        if shape.name or shape.detail
-        else [shape.kind, parts]
-    )
-
-
-def load(dumped: Any, seen: list[Shape]) -> Shape:
-    """Reverse `dump`. Shapes that were dumped with one `seen` are loaded in the same order, with one `seen`."""
-    if isinstance(dumped, int):
-        return seen[dumped]
-    if isinstance(dumped, str):
-        return Shape(dumped)
-    kind, parts, *rest = dumped
-    shape = Shape(kind, rest[0], rest[1], detail=rest[2]) if rest else Shape(kind)
-    if kind in ("record", "row"):
-        seen.append(shape)
-    shape.parts.update({key: load(part, seen) for key, part in parts.items()})
-    return shape
-
-
-@functools.cache
-def form(hint: Any) -> int:
-    """Return a digest of the shape of a type. It differs between two builds if they encode its values differently."""
-    shape = shape_of(hint)
-    has_models = any(part.style == "model" for part in shape.walk())  # they add `UNSET_KEY`
-    reused = [it.key for part in shape.walk() for it in part.fields if it.name in removals_of(part.cls)]
-    return zlib.crc32(json.dumps([dump(shape, {}), has_models, *reused]).encode())

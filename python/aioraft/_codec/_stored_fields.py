@@ -8,7 +8,8 @@ from typing import Any, Final
 from ._lowering import encoder
 from ._migrations import TypeChanged
 from ._pairing import is_map, over_records, without
-from ._shapes import SPARE, TAG, Shape
+from ._shapes import TAG, Shape
+from ._stored_shapes import SPARE
 from ._values import builtin
 
 _UNKNOWN: Final = Shape("Any")

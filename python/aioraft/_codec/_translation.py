@@ -29,7 +29,8 @@ from ._pairing import (
     swap_message,
     without,
 )
-from ._shapes import SPARE, TAG, UNSET_KEY, VALUE_KEY, Shape
+from ._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape
+from ._stored_shapes import SPARE
 from ._values import builtin, decoder, encoder
 
 WHOLE: Final = "the value"

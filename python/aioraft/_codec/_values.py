@@ -21,7 +21,7 @@ from ._composite import Reading, native_decoder
 from ._hints import hints_of, is_model, msgspec
 from ._lowering import Lower, LoweredKey, Lowering, encoder, lower_untyped, unchanged
 from ._mirrors import mirrored_decoder
-from ._shapes import Shape, form, shape_of
+from ._shapes import Shape, shape_of
 from ._validation import Role, Validation
 
 __all__ = [
@@ -32,8 +32,8 @@ __all__ = [
     "check_encodable",
     "checked_decoder",
     "decoder",
+    "decoder_of",
     "encoder",
-    "form",
     "has_floats",
     "plain_types",
     "raw",
@@ -54,6 +54,9 @@ def decoder(hint: Any) -> Callable[[bytes], Any]:
     shape = shape_of(hint)
     return native_decoder(hint) if shape.is_native and not shape.has_hooks else _mirrored_decoder(shape)
 
+
+decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
+"""As `decoder`, for the fixed types of aioraft's own messages and entries."""
 
 _mirrored_decoder: Final = functools.lru_cache(1024)(mirrored_decoder)
 """Shared, because every table of every group asks for one."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from .._codec._shapes import Shape, dump, load
+from .._codec._shapes import Shape
+from .._codec._stored_shapes import dump, load
 from .._codec._values import decoder, encoder
 
 F = TypeVar("F", bound=Callable[..., object])

@@ -8,17 +8,13 @@ have another state after the same commands, that part of the state is *revised*,
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any
 from zlib import crc32
 
 from .._codec._offsets import HEADER, ZONED, in_utc, row_number
 from .._codec._shapes import Shape
 from .._core import Rows
-
-_Parts: TypeAlias = Mapping[str, Sequence[int]]
-
-_REVISED: Final = 2**40
+from .checks import REVISED
 
 
 def revision_of(shape: Shape, *, compares_floats: bool) -> int:
@@ -26,21 +22,7 @@ def revision_of(shape: Shape, *, compares_floats: bool) -> int:
 
     Former releases let hooks change stored fields, leave out hidden ones, and tell 0 from 0.0 in comparisons.
     """
-    return _REVISED * (compares_floats or shape.has_hooks or any(part.has_hidden_fields for part in shape.walk()))
-
-
-def parts_for_check(parts: _Parts) -> dict[str, _Parts]:
-    """Put the revised parts under a key that former releases ignore, since they would take them for changed types."""
-    return {
-        "parts": {part: digest for part, digest in parts.items() if digest[0] < _REVISED},
-        "revised": {part: digest for part, digest in parts.items() if digest[0] >= _REVISED},
-    }
-
-
-def parts_in_check(check: Mapping[str, _Parts], ours: _Parts) -> _Parts:
-    """Undo `parts_for_check`. Leave out the parts that were revised since."""
-    parts = {**check.get("parts", {}), **check.get("revised", {})}
-    return {part: it for part, it in parts.items() if part not in ours or ours[part][0] != it[0] + _REVISED}
+    return REVISED * (compares_floats or shape.has_hooks or any(part.has_hidden_fields for part in shape.walk()))
 
 
 class UtcDigest:

@@ -12,7 +12,6 @@ from .._errors import MemoryLimitError, NotCommittedError, RaftError
 
 NEVER_FITS: Final = "; it would not fit into an empty store either"
 IN_PAGES: Final = "read less at once, as scan() does, or raise the limit"
-QUEUE_FULL: Final = "the queue is full, with"
 
 _MODULES: Final = {
     "aioraft": "aioraft._errors",
@@ -39,12 +38,6 @@ def from_node(error: NotCommittedError) -> NotCommittedError:
 def says_never_fits(error: MemoryLimitError) -> bool:
     """With a further argument, released clients would no longer recognise the class. Reads count too."""
     return NEVER_FITS in str(error) or IN_PAGES in str(error)
-
-
-def says_another_queue_full(error: BaseException, own_name: str | None) -> bool:
-    """Programs expect a plain OverflowError. Before format 7, it does not name its queue."""
-    text = str(error) if type(error) is OverflowError else ""
-    return text.startswith(QUEUE_FULL) and not text.endswith(f" of {own_name!r}")
 
 
 def says_id_retired(refusal: RaftError) -> bool:

@@ -37,7 +37,7 @@ class Commits(AsyncIterator["Entry"]):
     def __init__(self, log: Log, after: int | None) -> None:
         self._log = log
         self._core = log.core()
-        self._start = Start.now(log, None, _read_index) if after is None else None
+        self._start = Start.now(log, None, None, _read_index) if after is None else None
         after = self._core.applied if after is None else after
         self._fetched_index = after  # every entry up to this index was returned, or is in `_buffer`
         self._position = after

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import itertools
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar, cast
 
@@ -17,22 +16,22 @@ from .._errors import (
     UnknownFieldError,
     UnreadableValueError,
 )
-from .._runtime import runtime
 from .._runtime._pacing import Deadline, pause_after_failures
 from .._wire._entries import APPLICATION, OBJECT, Data, check_key, encode_key
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
+from ._backend import Backend, Outgoing
 from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
 from ._fences import Holding, fence_of
-from ._lines import Lines
 from ._room import propose_slices, wait_for_room
-from ._route import Call, Compound, Plain, Request, Route
+from ._route import Plain, Route
 from ._starts import STARTING, HeldWrites, Start
 
 T = TypeVar("T")
 
 _NO_FENCE: Final = 0, 0, 0
-"""The fence of a `Compound` without `holding=`. It always holds, and needs the same level as any other (rule R1)."""
+"""For an entry that needs a fence, from a caller without `holding=`. It always holds, and needs the same level as any
+other (rule R1)."""
 
 
 class Log:
@@ -41,7 +40,7 @@ class Log:
     | methods | if the node's copy moves | if the node joins anew |
     |---|---|---|
     | `propose`, `send` | repeated if nothing was sent | raise |
-    | `query`, `read`, `claim` | repeated | raise |
+    | `read`, `claim` | repeated | raise |
     | `wait` | repeated | repeated |
 
     A repeat gets what is left of its call's timeout.
@@ -59,13 +58,10 @@ class Log:
         """Whether `route` is a copy that is moving away. The next command opens a session: sessions for all groups
         would wake thousands of them at once (rule G3)."""
         self.starts: dict[str | None, Start] = {}
-        """The newest one that is being read, for each topic; under None, for `commits`."""
+        """The newest one that is being read: under None for `commits`, otherwise by `Backend.subjects_of`."""
         self.held_writes = HeldWrites()
-        self.lines = Lines()
-        self.repeated_writes: set[tuple[str, str]] = set()
-        """The objects and commands of which the rerun of a transaction has warned."""
-        self.numbers = itertools.count(runtime.random.getrandbits(63))
-        """For the entries of transactions."""
+        self.upper_floor: Any = None
+        """What the back ends of all its routes share. The binding never reads it."""
 
     # The route
 
@@ -109,8 +105,11 @@ class Log:
             )
         return self.send(Plain(data, key), timeout, holding)
 
-    async def send(self, request: Request, timeout: Timeout, holding: Holding | None = None) -> Any:
-        """Propose a request once it has a version, room and memory, and return its result."""
+    async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:
+        """Propose a request once there is room, and return its result.
+
+        A request that is not `Plain` is one of the route's back end, which encodes it, and has it wait for memory.
+        """
         seconds = began = deadline = None
         try:
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
@@ -119,12 +118,14 @@ class Log:
             if route.clock is not None:
                 began = route.clock()
             kind, key, fence, declined = OBJECT, None, None, None
-            if isinstance(request, tuple):
-                outgoing = route.prepare(request)
-            elif isinstance(request, Compound):
-                outgoing, fence = route.prepare(request), _NO_FENCE
+            backend: Backend | None = None
+            outgoing: Outgoing | None
+            if type(request) is not Plain:
+                if (backend := route.backend) is None:
+                    raise route.no_backend_error()
+                outgoing = backend.prepare(request)
             else:
-                outgoing, kind = (request.data, None, 0, False), APPLICATION
+                outgoing, kind = (request.data, None, 0, False, False), APPLICATION
                 if request.key is not None:
                     deadline = Deadline(seconds, began)
                     key = encode_key(check_key(request.key), await route.key_lifetime(deadline))
@@ -132,9 +133,9 @@ class Log:
             while True:
                 if outgoing is None:
                     deadline = deadline or Deadline(seconds, began)
-                    outgoing = await route.negotiate(cast("Call | Compound", request), declined, deadline)
+                    outgoing = await cast("Backend", backend).negotiate(request, declined, deadline)
                     seconds = deadline.seconds()
-                data, version, size_bytes, is_unchecked = outgoing
+                data, version, size_bytes, is_unchecked, needs_fence = outgoing
                 if STARTING and self.held_writes.must_wait(self, request):
                     data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it
                     deadline = deadline or Deadline(seconds, began)
@@ -145,11 +146,13 @@ class Log:
                     if core.full:
                         await wait_for_room(core, seconds)
                     size_bytes = 0
-                    if not isinstance(request, Plain):
-                        size_bytes = await route.reserve(request, bytes(data), version, deadline)
+                    if backend is not None:
+                        size_bytes = await backend.reserve(request, bytes(data), version, deadline)
                     seconds = deadline.seconds()
                 if holding is not None:
                     fence = fence_of(holding, self.id, core)
+                elif needs_fence:
+                    fence = _NO_FENCE
                 if budget is not None:
                     budget.taken_bytes += size_bytes
                 try:
@@ -160,7 +163,9 @@ class Log:
                 except ApplyError as error:
                     if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
                         raise error.__cause__ from None
-                    error.__cause__, error._group = route.cause_of(error, version), self.id.group
+                    if backend is not None:
+                        error.__cause__ = backend.cause_of(error, version)
+                    error._group = self.id.group
                     raise
                 except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
                     if budget is not None and kind == OBJECT:
@@ -169,8 +174,8 @@ class Log:
                 finally:
                     if budget is not None:
                         budget.ended_bytes += size_bytes
-            if route.is_remote:
-                return route.decode(request, version, result)
+            if backend is not None and route.is_remote:
+                return backend.decode(request, version, result)
             return result.value if type(result) is Encoded else result
         except Exception as error:
             if not (self.can_move and isinstance(error, CopyMovedError)):
@@ -220,15 +225,6 @@ class Log:
                 except CopyMovedError as moved:
                     self._go_on_after(moved)
                     left = Deadline(seconds, began).seconds()
-        except Exception:
-            await pause_after_failures()
-            raise
-
-    async def query(self, call: Call, timeout: Timeout, stale: bool) -> Any:
-        """Queries take the route of commands, so that a stale one sees those of this process."""
-        try:
-            seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            return await self.route.query(call, stale, seconds)
         except Exception:
             await pause_after_failures()
             raise

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
 
-from .._config import Timeout
 from .._core import Core
 from .._errors import FatalError, RaftError
 from .._runtime._pacing import UNREACHABLE_INDEX, Deadline, failure_of, has_succeeded
 from ._log import Log
-from ._route import Call, Route
+from ._route import Route
 
 T = TypeVar("T")
 
@@ -45,11 +44,6 @@ class MovingLog(Log):
         """The node has joined anew. Its former copy and session have ended. Raises if the group was removed."""
         self._open_session()
         self._drop_copy()
-
-    def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
-        return self.read(
-            lambda left: (self.current() if self.is_diverted else self.route).query(call, stale, left), timeout
-        )
 
     def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
         return self.read(lambda _: action(self.current()), None)

@@ -14,8 +14,8 @@ from .._codec._values import encoder
 from .._core import Core
 from .._runtime._other_loops import post_soon
 from .._runtime._pacing import paced_call
+from .._wire._object_questions import Wait
 from .._wire._outcomes import await_query
-from .._wire._questions import Wait
 
 Send: TypeAlias = Callable[[bytes], Awaitable[tuple[int, bytes]]]
 

@@ -11,16 +11,13 @@ import asyncio
 import contextvars
 import weakref
 from collections import Counter, OrderedDict
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, Protocol, TypeAlias
 
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, ignore_failure
 from ._fences import LogId
-from ._route import Compound, Plain, Request, Route, not_sent_error
-
-if TYPE_CHECKING:
-    from ..objects._classes._replicated import Replicated
+from ._route import Plain, Route, not_sent_error
 
 
 class Log(Protocol):
@@ -32,8 +29,9 @@ class Log(Protocol):
     held_writes: HeldWrites
 
 
-Read: TypeAlias = Callable[[Any, "Replicated | None"], Awaitable[Any]]
-"""Takes a log, and returns the position of its object; with None, its own. It is linearizable, and has no deadline."""
+Read: TypeAlias = Callable[[Any, Any], Awaitable[Any]]
+"""Takes a log and a *subject*, which is what an iteration follows in that log, and returns the position of the subject.
+None stands for the commands of the state machine. The read is linearizable, and has no deadline."""
 
 STARTING: Final[dict[weakref.ref[Log], int]] = {}
 """The logs that have `starts` or `held_writes`, on any thread, with the id of their process. Usually empty."""
@@ -42,8 +40,8 @@ STARTING: Final[dict[weakref.ref[Log], int]] = {}
 class Start:
     """Its reads are tasks of their own, so writes do not depend on whether the iteration runs, or is cancelled."""
 
-    def __init__(self, log: Log, target: Replicated | None, read: Read) -> None:
-        self._log, self._name, self._read = log, _name_of(target), read
+    def __init__(self, log: Log, name: str | None, subject: object, read: Read) -> None:
+        self._log, self._name, self._read = log, name, read
         self._earlier = log.starts.get(self._name)
         """A read for this start also serves that one, so a write waits for one read however many iterations begin."""
         self._found: list[tuple[Log, Any]] = []
@@ -51,16 +49,16 @@ class Start:
         self._reads: dict[Log, asyncio.Task[None]] = {}
         self.is_asked = False
         """Whether a read has begun. Until then, further iterations can share this start."""
-        self.own_read = self._read_through(log, target)
+        self.own_read = self._read_through(log, subject)
         self.own_read.add_done_callback(self._end)
         log.starts[self._name] = self
         _register(log)
 
     @classmethod
-    def now(cls, log: Log, target: Replicated | None, read: Read) -> Start:
-        """Return a start for the messages of `target`; with None, for the commands of the state machine."""
-        newest = log.starts.get(_name_of(target))
-        return cls(log, target, read) if newest is None or newest.is_asked else newest
+    def now(cls, log: Log, name: str | None, subject: object, read: Read) -> Start:
+        """Return a start for the subject with this name. Both are None for the commands of the state machine."""
+        newest = log.starts.get(name)
+        return cls(log, name, subject, read) if newest is None or newest.is_asked else newest
 
     @property
     def position(self) -> Any:
@@ -70,10 +68,10 @@ class Start:
     def _holds_back(self, log: Log) -> bool:
         return _is_same(log, self._log) is not False and not any(_is_same(log, it) for it, _ in self._found)
 
-    def _read_through(self, log: Log, target: Replicated | None) -> asyncio.Task[None]:
+    def _read_through(self, log: Log, subject: object) -> asyncio.Task[None]:
         async def read() -> None:
             self.is_asked = True
-            self._note(log, await self._read(log, target))
+            self._note(log, await self._read(log, subject))
 
         if log not in self._reads or self._reads[log].done():
             self._reads[log] = task = asyncio.create_task(read(), context=contextvars.Context())
@@ -101,19 +99,19 @@ class Start:
 
 
 class HeldWrites:
-    """The writes of one log that wait for starts. They leave in their order, and later ones of their objects follow."""
+    """The writes of one log that wait for starts. They leave in their order, and later ones to a subject follow."""
 
     def __init__(self) -> None:
         self.counts = Counter[str | None]()
         """How many have yet to resume, by the keys of `Log.starts`."""
         self._waiting = OrderedDict[asyncio.Future[None], list[asyncio.Task[None]]]()
 
-    def must_wait(self, log: Log, request: Request) -> bool:
-        return bool(self.counts.keys() & _targets_of(request) or _reads_before(log, request))
+    def must_wait(self, log: Log, request: object) -> bool:
+        return bool(self.counts.keys() & _subjects_of(log, request) or _reads_before(log, request))
 
-    async def wait(self, log: Log, request: Request, deadline: Deadline) -> float | None:
+    async def wait(self, log: Log, request: object, deadline: Deadline) -> float | None:
         """Return the seconds that are left. If a read fails with its route, the write gets an error of its own."""
-        loop, names = asyncio.get_running_loop(), Counter(_targets_of(request).keys())
+        loop, names = asyncio.get_running_loop(), Counter(_subjects_of(log, request).keys())
         self._waiting[turn := loop.create_future()] = _reads_before(log, request)
         self.counts += names
         _register(log)
@@ -149,25 +147,20 @@ def _register(log: Log) -> None:
         STARTING.pop(weakref.ref(log), None)
 
 
-def _reads_before(log: Log, request: Request) -> list[asyncio.Task[None]]:
+def _reads_before(log: Log, request: object) -> list[asyncio.Task[None]]:
     """Return the reads that must end before `request` is sent, and begin those that `log` has to make."""
     return [
-        start._read_through(log, target)
+        start._read_through(log, subject)
         for find_log, pid in STARTING.copy().items()
         if pid == runtime.pid() and (other := find_log()) is not None
-        for name, target in _targets_of(request).items()
+        for name, subject in _subjects_of(log, request).items()
         if (start := other.starts.get(name)) is not None and start._holds_back(log)
     ]
 
 
-def _name_of(target: Replicated | None) -> str | None:
-    return None if target is None else target._name
-
-
-def _targets_of(request: Request) -> dict[str | None, Replicated | None]:
-    if isinstance(request, Compound):
-        return {it.target._name: it.target for it in request.methods}
-    return {None: None} if isinstance(request, Plain) else {request[0]._name: request[0]}
+def _subjects_of(log: Log, request: object) -> Mapping[str | None, object]:
+    backend = log.route.backend
+    return {None: None} if backend is None or isinstance(request, Plain) else backend.subjects_of(request)
 
 
 def _is_same(log: Log, other: Log) -> bool | None:

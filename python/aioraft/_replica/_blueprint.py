@@ -6,6 +6,7 @@ import logging
 from collections.abc import Mapping
 from typing import Any
 
+from .._runtime._code_digest import digest_of
 from ..objects._classes._replicated import UNATTACHED, Replicated, check_objects, check_target
 
 _log = logging.getLogger("aioraft.objects")
@@ -27,6 +28,16 @@ class Blueprint:
                 check_target(name, target)
             values, writers = vars(target), target._schema().writers
             self._fields[name] = {field: write(values[field]) for field, write in writers.items() if field in values}
+
+    def classes(self) -> dict[str, type]:
+        return {name: target._made_with[0] for name, target in self._originals.items()}
+
+    def code_digests(self) -> dict[str, str]:
+        """Return a digest of the application's code that each object can reach."""
+        return {
+            name: digest_of(*target._made_with, getattr(target, "__orig_class__", None))
+            for name, target in self._originals.items()
+        }
 
     def make(self) -> dict[str, Replicated]:
         """Return new objects."""

@@ -1,4 +1,4 @@
-"""`ComparedMachine`: the state machine of a node or group without replicated objects, as the core sees it."""
+"""`ComparedMachine`: the `Applier` of the application's state machine, which is also what the core calls."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, cast
 
+from .. import _upper_floor
 from .._core import Entry
 from .._errors import BuildRefusal
 from .._log._route import Route
-from .._state_machine import StateMachine, has_snapshot, is_durable, is_refusal
+from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
 from .._wire._entries import APPLICATION, NOTE, OBJECT
+from ._applier import Applier
 from ._checks._comparison import STATE_DIGEST_PART, Digests, StateComparison, decode_report, encode_report, value_digest
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
-from ._contents._catalog import has_rows
-from ._objects import Objects
-from ._snapshot_mismatch import SnapshotMismatch
+from ._outdated import hide_machine
 from ._snapshots import OBJECTS_MAGIC
 
 _entry_kind = operator.attrgetter("kind")
@@ -32,25 +32,31 @@ class ObjectsMissing(BuildRefusal):
     """
 
 
-class ComparedMachine:
+class ComparedMachine(Applier):
     """Wraps the application's state machine for the Rust core, and compares its state with that of the other nodes.
 
     The state machine sees only the entries of `Node.propose`. The state is compared after the first of them in each
     period of 20 seconds.
     """
 
-    _is_midway = False
-
     def __init__(self, machine: StateMachine[Any]) -> None:
         self.copies = StateComparison(f"{type(machine).__name__}.apply", encode_report)
         self.replay: ReplayCheck | None = None
         self._raised: RaisedEntries | None = None
         self.route: Route | None = None
-        self._machine = machine
+        self.own = self._machine = machine
+        self.has_digests = _overrides(machine, "state_digest")
         self.own_apply = machine.apply
         """The core calls this instead of `apply` for entries of `Node.propose` while no comparison is due."""
         self.query, self.snapshot = machine.query, machine.snapshot
         self.make_durable, self.durable_applied = machine.make_durable, machine.durable_applied
+
+    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
+        self.route, self.replay, self._raised = route, replay, raised
+        return self
+
+    def hide_state(self) -> None:
+        hide_machine(self._machine)
 
     def apply(self, entry: Entry) -> Any:
         if entry.kind != APPLICATION:
@@ -113,16 +119,9 @@ class ComparedMachine:
         self._machine.restore(data)
 
     def _restore_without_objects(self, chunks: Iterator[bytes]) -> None:
-        """Restore the snapshot of a build that had objects, or no state machine. Raises if an object has a state."""
+        """Restore the snapshot of a build that had objects, or no state machine. Only the floor above can read it."""
         can_be_beside_objects = has_snapshot(self._machine) and not is_durable(self._machine)
-        objects = Objects({}, self._machine if can_be_beside_objects else None)
-        objects.restore(chunks)
-        for name, target in objects.targets.items():
-            if has_rows(target) or vars(target).get("total"):
-                raise SnapshotMismatch(
-                    f"the snapshot holds the object {name!r}, which this node was not given: see objects=. With "
-                    "objects={}, it holds ready-made objects without using them"
-                )
+        _upper_floor.restore_without_objects(chunks, self._machine if can_be_beside_objects else None)
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         state = self._machine.state_digest()

@@ -15,7 +15,7 @@ from ..objects._classes._growth import ENTRY_COPIES, SMALL_BYTES
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ..objects._queues._state import QueueState
-from ._site import CopySite
+from ._object_site import ObjectSite
 
 NO_ROOM_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "
@@ -31,7 +31,7 @@ _RETRY_S: Final = 0.005
 class Gate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
-    def __init__(self, site: CopySite, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:
+    def __init__(self, site: ObjectSite, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:
         """`receipts` returns the size of the idempotency keys and their results."""
         self._receipts = receipts
         self.budget, self.is_common = site.budget, site.is_common

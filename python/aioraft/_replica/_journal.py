@@ -17,15 +17,15 @@ import functools
 import math
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
-from .._core import Entry
 from .._memory import Budget
 from .._transactions._keys import converter_of
 from .._transactions._scopes import keyed_table
 from .._wire._transactions import KEY_CHARS_MAX
 from ..objects._classes._replicated import Attributes, Replicated, attributes_of
 from ..objects._declarations import ready_made_base
+from ..objects._progress import Progress
 from ..objects._tables._history import History
 from ..objects._tables._table import How, Record, Table
 
@@ -42,15 +42,6 @@ _CHANGE_BYTES: Final = 300
 
 Change: TypeAlias = tuple[int, Replicated, str, str, Any, Any, int]
 """The index of its entry; the object; its table or field; how it was changed; the key; what was there; its bytes."""
-
-
-class State(Protocol):
-    """What the parts of a replica see of its `Objects`."""
-
-    entry: Entry
-
-    @property
-    def targets(self) -> Mapping[str, Replicated]: ...
 
 
 def base_schema(target: Replicated) -> Attributes:
@@ -79,8 +70,8 @@ class Journal:
     on_drop: Callable[[], None]
     """`Past` sets both. This is called when `horizon` has moved."""
 
-    def __init__(self, host: State) -> None:
-        self.host = host
+    def __init__(self, progress: Progress, targets: Mapping[str, Replicated]) -> None:
+        self.progress, self._targets = progress, targets
         self.trails = defaultdict[str, Trail](Trail)
         self.undoable: dict[int, Replicated] = {}
         """While transactions read: the ready-made objects, by their ids."""
@@ -105,7 +96,7 @@ class Journal:
 
     def _recorder(self, trail: Trail, target: Replicated, name: str, table: Table[Any, Any]) -> Record:
         def record(how: How, key: Any, before: Any) -> None:
-            entry = self.host.entry
+            entry = self.progress.entry
             if table is trail.keyed and (history := trail.history) is not None:
                 if how == "clear":
                     history.note_all(entry)
@@ -133,20 +124,20 @@ class Journal:
     def _record_assignment(self, base: Attributes, target: Replicated, name: str, value: object) -> object:
         checked = target._schema().checked(target, name, value)
         if name in base.fields:  # all are immutable
-            self._add((self.host.entry.index, target, name, "set", None, getattr(target, name), _CHANGE_BYTES))
+            self._add((self.progress.entry.index, target, name, "set", None, getattr(target, name), _CHANGE_BYTES))
         elif name in base.tables:  # by a command of a subclass
             self.forget_changes()
         return checked
 
     def note_wake(self, target: Replicated) -> None:
         trail = self.trails[target._name]
-        trail.changed_at = trail.woken_at = self.host.entry.index
+        trail.changed_at = trail.woken_at = self.progress.entry.index
 
     # Histories
 
     def history(self, target: Replicated) -> History:
         """The first call for an object begins its history."""
-        trail, entry = self.trails[target._name], self.host.entry
+        trail, entry = self.trails[target._name], self.progress.entry
         if trail.history is None:
             trail.history = History(entry, converter_of(target))
             trail.is_read, trail.changed_at, trail.keyed = True, entry.index, keyed_table(target)
@@ -166,9 +157,9 @@ class Journal:
     def note_read(self, index: int) -> None:
         """A transaction has read the state after this entry."""
         if self._timer is None:
-            self.budget.pasts[self], self.horizon = None, self.host.entry.index
+            self.budget.pasts[self], self.horizon = None, self.progress.entry.index
             self._timer = asyncio.get_running_loop().call_later(_SPAN_S, self._review)
-            self.undoable = {id(it): it for it in self.host.targets.values() if ready_made_base(it.__class__)}
+            self.undoable = {id(it): it for it in self._targets.values() if ready_made_base(it.__class__)}
             for target in self.undoable.values():
                 object.__setattr__(target, "_checked", functools.partial(self._record_assignment, base_schema(target)))
                 self.connect(target)
@@ -190,7 +181,7 @@ class Journal:
     def _review(self) -> None:
         if self._oldest_read == math.inf:
             return self.forget_changes()
-        self._drop_until(min(self._oldest_read, self.host.entry.index))
+        self._drop_until(min(self._oldest_read, self.progress.entry.index))
         self._timer, self._oldest_read = asyncio.get_running_loop().call_later(_SPAN_S, self._review), math.inf
 
     def _add(self, change: Change) -> None:

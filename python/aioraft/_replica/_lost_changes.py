@@ -18,7 +18,6 @@ from .._errors import ConfigError, safe_repr
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated, tables_of
 from ..objects._tables._table import Table
-from ._objects import Objects
 
 
 class LostChange(ConfigError):
@@ -60,13 +59,8 @@ class _WatchedTable(Table[Any, Any]):
             copies.of_rows[id(self), key] = [(value, data)]  # the earlier copies are outdated
 
 
-def find_lost_changes(machine: object) -> None:
-    """If `machine` has replicated objects, make their commands raise `LostChange`."""
-    if isinstance(machine, Objects):
-        machine.wrap_command = _watching
-
-
-def _watching(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+def find_lost_changes(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a command of the application, so that it raises `LostChange`."""
     is_own = not method.signature.function.__module__.startswith("aioraft.")
     return functools.partial(_run, call, method.target, method.signature.what) if is_own else call
 

@@ -7,16 +7,13 @@ import contextlib
 import functools
 import logging
 import math
-import types
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final, cast
 
 from .._codec._migrations import TypeChanged
-from .._core import Core, Entry
-from .._errors import BuildRefusal, ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
-from .._importing import publish_errors
-from .._log._log import Log
+from .._core import Entry
+from .._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from .._log._route import Route
 from .._runtime import runtime
 from .._state_machine import (
@@ -29,16 +26,18 @@ from .._state_machine import (
     has_snapshot,
     is_refusal,
 )
-from .._transactions._scopes import ready_made_methods
 from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
 from .._wire._entries import OBJECT, TIME
 from .._wire._headers import split_header
 from .._wire._levels import BEGIN_MENDS
 from .._wire._outcomes import Encoded
-from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded, Receipt, decoder_of
+from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
 from ..objects._classes._methods import Method, Methods
 from ..objects._classes._replicated import Replicated, check_objects, check_target
 from ..objects._collections._dict import Dict
+from ..objects._log._backend import Backend
+from ..objects._log._object_log import ObjectLog
+from ..objects._progress import Progress
 from ..objects._queues._queue import Queue
 from ._builds._agreement import Agreement
 from ._builds._known_commands import KnownCommands
@@ -50,9 +49,11 @@ from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._contents._catalog import Catalog, has_rows
 from ._contents._fields import InitialFields, read_fields, write_fields
-from ._contents._lookup import Lookup, ObjectGoneError
+from ._contents._lookup import Lookup
+from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
 from ._drafts._past import Past
-from ._journal import Journal, Trail
+from ._journal import Journal
+from ._object_site import ObjectSite
 from ._serving._answers import Answers
 from ._serving._client_waits import ClientWaits
 from ._serving._orders import Orders
@@ -61,7 +62,7 @@ from ._shared_watches import restore_watches
 from ._site import CopySite
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
-from ._transactions._ledger import Ledger, Step
+from ._transactions._ledger import Ledger
 from ._upkeep import Upkeep
 
 _ALARM_MAX_S: Final = 9e9
@@ -78,24 +79,7 @@ on these numbers."""
 _WAKES_IN_STEPS: Final = Dict[object].wake, Queue[object].wake
 """The `wake` of an application's class cannot pause."""
 
-_IN_STEPS: Final = object()
-"""Takes the place of `Signature.reply` for a command that returns a generator of its steps."""
-
-_STEPWISE: Final = {"delete_prefix": "_delete_in_steps", "retry_failed": "_retry_in_steps"}
-"""The ready-made commands whose work has no bound, each with the method that does it in steps (rule C8)."""
-
 _log = logging.getLogger("aioraft.objects")
-
-
-class ObjectsMismatch(BuildRefusal):
-    """The log contains a command that this node's objects do not have. The node must not skip the command, so it stops.
-
-    This exception is the cause of the node's `FatalError`. It is a BaseException, because an Exception that `apply`
-    raises is the result of the entry, and does not stop the node.
-    """
-
-
-publish_errors("aioraft.objects", [ObjectsMismatch])
 
 
 class Objects(StateMachine[Any]):
@@ -110,6 +94,9 @@ class Objects(StateMachine[Any]):
     A `state_machine` beside the objects applies the commands of `Node.propose`, one entry at a time.
     """
 
+    _APPLIES_IN_STEPS: Final = True
+    """Lets the core call `_apply_step` instead of `apply_batch`; not in a subclass, which may override that."""
+
     def __init__(self, objects: Mapping[str, Any], state_machine: StateMachine[Any] | None = None) -> None:
         """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
         for name, target in check_objects(objects).items():
@@ -118,65 +105,79 @@ class Objects(StateMachine[Any]):
         if state_machine is not None:
             _check_state_machine(state_machine)
         self.own = state_machine
-        self.entry = Entry(0, 0, b"")
+        self._progress = Progress()
         self.agreement: Agreement | None = None
-        self.open_log: Log | None = None
+        self.open_log: ObjectLog | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
         self.is_frozen = False
         """Whether changes of the state are refused. True from the node's start on, except while the node applies
         entries or restores a snapshot."""
         self.route: Route | None = None
-        self.log: Log | None = None
-        self._core: Core | None = None
-        self._is_applying = self._is_midway = False
+        self._backend: Backend | None = None
+        self.log: ObjectLog | None = None
+        self._is_applying = False
         self._step: tuple[Iterator[None], list[Any]] | None = None
-        """While `_is_midway`: the rest of the work, and the results so far."""
+        """While an entry is applied only in part: the rest of the work, and the results so far."""
         self._alarm: float | None = None
         self.replay: ReplayCheck | None = None
         self._raised: RaisedEntries | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
-        self._journal = Journal(self)
-        self.upkeep = Upkeep(self, self._journal.note_wake, self._on_dates)
+        self.orders: Orders | None = None
+        self.wrap_command: Wrap = lambda method, call: call
+        """For `aioraft.testing`."""
+        self._build_parts()
+        self._add_entry_kinds()
+        self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
+
+    def _build_parts(self) -> None:
+        """Each part gets the earlier ones that it uses, and a function for each event that concerns later ones."""
+        progress = self._progress
+
+        # The objects, and what happens to them between commands
+        self.targets = dict(self.declared)
+        self._journal = journal = Journal(progress, self.targets)
+        self.upkeep = Upkeep(progress, journal.note_wake, self._on_dates)
         for name, target in self.declared.items():
             self._adopt(name, target)
         initial_fields = InitialFields(self.declared)
-        self.catalog = catalog = Catalog(self.declared, initial_fields, self._adopt)
-        self.targets = catalog.targets
-        catalog.on_change = self._on_catalog_change
-        self._ledger = Ledger(self, self._journal)
-        self._digests = ObjectDigests(self.targets, state_machine)
+        self.catalog = Catalog(self.declared, self.targets, initial_fields, self._adopt, self._on_catalog_change)
+
+        # Their commands, in this build and in those of the other members
         self._methods = Methods(self.declared)
-        self.lookup = Lookup(catalog, self._methods, self.upkeep.hiding)
-        self.orders: Orders | None = None
-        self._dispatch_info = _Dispatch(self._find_step)
-        self._dispatched: dict[bytes, Method] = {}
-        """The commands among these."""
-        self.wrap_command: Callable[[Method, Callable[..., Any]], Callable[..., Any]] = lambda method, call: call
-        """For `aioraft.testing`."""
-        for head, call, hint in (
-            (DECLARE, functools.partial(self._change_catalog, self._declare), tuple[list[Registration]]),
-            (MEND_TYPES, functools.partial(self._change_catalog, self._mend_types), tuple[Mend]),
-            (RELEASE, functools.partial(self._change_catalog, self._release), tuple[str]),
-            (DROP, functools.partial(self._change_catalog, catalog.drop), tuple[str]),
-            (COMMIT, self._ledger.apply_commit, tuple[Commit]),
-            (GUARDED, self._ledger.apply_guarded, tuple[Guarded]),
-            (UNLIMITED, self._ledger.lift_limit, tuple[()]),
-            (BEGIN_MENDS, self._begin_mends, tuple[bytes, ...]),
-        ):
-            self._dispatch_info[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, Trail()
-        self._known_commands = KnownCommands(
-            self._methods.versions(), initial_fields, LoggedTypes(self.declared), catalog
+        self.lookup = lookup = Lookup(self.catalog, self._methods, self.upkeep.hiding)
+        logged_types = LoggedTypes(self.declared, self._forget_steps)
+        self._known_commands = known = KnownCommands(
+            self._methods.versions(), initial_fields, logged_types, self.catalog
         )
-        self.copies = StateComparison(_describe(self.targets), self._known_commands.encode_report, self._find_key)
-        self._known_commands.types.on_change = self._forget_steps
-        self.answers = Answers(self.lookup, self._ledger)
-        self.results = Results(self, self.lookup, self._journal)
-        self.client_waits = ClientWaits(self, self.answers, self.results)
-        self._snapshot_codec = SnapshotCodec(self._known_commands, self._ledger, state_machine)
+
+        # Applying entries, and checking the outcome
+        self._digests = ObjectDigests(self.targets, self.own)
+        self.copies = StateComparison(_describe(self.targets), known.encode_report, self._find_key)
+        self._dispatcher = Dispatcher(lookup, known, journal.trails, self.copies, self._wrap)
+        self._ledger = Ledger(progress, self.catalog, journal, self._dispatcher, self.move_alarm)
+        self._snapshot_codec = SnapshotCodec(known, self._ledger, self.own)
         self.copies.migrated = self._snapshot_codec.migrated
-        self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
+
+        # Reads and waits
+        self.answers = Answers(lookup, self._ledger)
+        self.results = Results(progress, lookup, journal)
+        self.client_waits = ClientWaits(progress, self.answers, self.results)
+
+    def _add_entry_kinds(self) -> None:
+        add, ledger = self._dispatcher.add, self._ledger
+        add(DECLARE, functools.partial(self._change_catalog, self._declare), tuple[list[Registration]])
+        add(MEND_TYPES, functools.partial(self._change_catalog, self._mend_types), tuple[Mend])
+        add(RELEASE, functools.partial(self._change_catalog, self._release), tuple[str])
+        add(DROP, functools.partial(self._change_catalog, self.catalog.drop), tuple[str])
+        add(COMMIT, ledger.apply_commit, tuple[Commit])
+        add(GUARDED, ledger.apply_guarded, tuple[Guarded])
+        add(UNLIMITED, ledger.lift_limit, tuple[()])
+        add(BEGIN_MENDS, self._begin_mends, tuple[bytes, ...])
+
+    def _wrap(self, method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+        return self.wrap_command(method, call)  # looked up now, since tests replace it
 
     def _adopt(self, name: str, target: Replicated) -> None:
         target._adopt_by(self, name)
@@ -187,17 +188,23 @@ class Objects(StateMachine[Any]):
             getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
 
     def attach(self, site: CopySite) -> None:
-        self._core, self.open_log = site.core, self.log
+        site = ObjectSite.of(site)
+        self._progress.core, self.open_log = site.core, self.log
         self.agreement = Agreement(
             site, self.lookup, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
         )
         self.is_frozen = True
         self.upkeep.attach(site)
         self.agreement.on_end += self._journal.forget_changes, lambda: self.upkeep.attach(None)
-        self.answers.attach(self.agreement, Past(self._journal, site.budget))
+        self.answers.attach(self.agreement, Past(self._journal, site.budget), self.upkeep.hides_keys)
         self.orders = Orders(site, self._known_commands)
         self.client_waits.attach(site.core, self.orders)
         self.move_alarm()
+
+    @property
+    def entry(self) -> Entry:
+        """The entry that is being applied, or was applied last."""
+        return self._progress.entry
 
     @property
     def parts(self) -> list[object]:
@@ -209,7 +216,7 @@ class Objects(StateMachine[Any]):
         return self._known_commands.has_mends
 
     def _draw_salt(self) -> str:
-        return self._known_commands.draw_salt(self.entry)
+        return self._known_commands.draw_salt(self._progress.entry)
 
     def _begin_mends(self, salt: bytes = b"") -> None:
         if not self._known_commands.has_mends:  # several nodes may have proposed it
@@ -238,11 +245,11 @@ class Objects(StateMachine[Any]):
         work, results = self._step or (self._work_through(entries, results), results)
         self.open_log, self._is_applying, self.is_frozen, self._step = None, True, False, None
         try:
-            self._is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
+            self._progress.is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
         finally:
             self._is_applying, self.is_frozen = False, self.agreement is not None
             self.open_log = self.log if self.is_frozen else None
-        if self._is_midway:
+        if self._progress.is_midway:
             self._step = work, results
             return []
         if self.agreement is not None:
@@ -254,12 +261,12 @@ class Objects(StateMachine[Any]):
 
     def _work_through(self, entries: Sequence[Entry], results: list[Any]) -> Iterator[None]:
         """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
-        steps, upkeep, clock = self._dispatch_info, self.upkeep, runtime.monotonic
+        steps, progress, upkeep, clock = self._dispatcher.steps, self._progress, self.upkeep, runtime.monotonic
         until = clock() + _STEP_S if len(entries) > 1 else math.inf
         for entry in entries:
             if results and clock() > until:
                 return
-            self.entry = entry
+            progress.entry = entry
             try:
                 if self._due <= entry.timestamp:
                     yield from self._run_due(entry)
@@ -272,17 +279,17 @@ class Objects(StateMachine[Any]):
                     call, decode, plain, copy, trail = steps[data[:end]]
                     arguments = decode(data[end:])
                 except (IndexError, KeyError, ValueError) as error:
-                    raise self._mismatch_error(data, error) from None
+                    raise self._dispatcher.mismatch_error(data, error) from None
                 if trail.is_read:
                     trail.changed_at = entry.index
                 try:
                     result = call(*arguments)
                 except Exception as error:
-                    if (method := self._dispatched.get(data[:end])) is not None:
+                    if (method := self._dispatcher.methods.get(data[:end])) is not None:
                         log_if_defect(method, error)
                     raise
                 if type(result) not in plain:
-                    result = cast("int", (yield from result)) if copy is _IN_STEPS else copy(result)
+                    result = cast("int", (yield from result)) if copy is IN_STEPS else copy(result)
                 results.append(result)
             except Exception as error:  # the core decides which exceptions are results
                 results.append(error)
@@ -293,7 +300,7 @@ class Objects(StateMachine[Any]):
         """Whether the command or the state machine has declared `error`. The core does not log it then."""
         if entry.kind != OBJECT:
             return self.own is not None and is_refusal(self.own, error)
-        method = self._dispatched.get(split_header(entry.data)[0])
+        method = self._dispatcher.methods.get(split_header(entry.data)[0])
         return method is not None and isinstance(error, method.signature.raises)
 
     def query(self, question: bytes) -> Any:
@@ -312,7 +319,7 @@ class Objects(StateMachine[Any]):
         """Return the state of all objects, and of the application's state machine."""
         if self.agreement is not None:
             self._known_commands.forget_others(self.agreement.members())
-        return self._snapshot_codec.take(self.entry, self.copies.migrated)
+        return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
         """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
@@ -334,9 +341,9 @@ class Objects(StateMachine[Any]):
         self._journal.forget_changes()
         self.is_frozen = False
         try:
-            is_new = self.entry.index == 0
+            is_new = self._progress.entry.index == 0
             entry, saved = self._snapshot_codec.restore(staged, is_new=is_new)
-            self.entry = entry or self.entry
+            self._progress.entry = entry or self._progress.entry
             self._ledger.restore(staged.ledger)
             self.copies.restart()
             self.copies.migrated = self._snapshot_codec.migrated
@@ -356,19 +363,10 @@ class Objects(StateMachine[Any]):
 
     def decode_step(self, data: bytes) -> Step:
         """Decode a command that is inside of the entry which is being applied."""
-        try:
-            head = data[: data[0] + 1]
-            arguments, method = self._dispatch_info[head][1](data[len(head) :]), self._dispatched[head]
-        except (IndexError, KeyError, ValueError) as error:
-            raise self._mismatch_error(data, error) from None
-        return method, arguments
+        return self._dispatcher.decode_step(data)
 
     def logged_target(self, name: str) -> Replicated:
-        if name in self.catalog.dropped:
-            raise ConfigError(str(ObjectGoneError(name)))
-        if name not in self.targets:
-            raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
-        return self.targets[name]
+        return self._dispatcher.logged_target(name)
 
     def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
         """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
@@ -405,7 +403,7 @@ class Objects(StateMachine[Any]):
         self.catalog.declare(registrations)
         for held in self.catalog.held.values():
             if held.kind == "Topic" and has_rows(held.target):
-                held.target.wake_at(self.entry.timestamp)
+                held.target.wake_at(self._progress.entry.timestamp)
             elif held.kind == "Dict" and any(held.limits):
                 self.upkeep.request(cast("Dict[Any]", held.target))
         if self.agreement is not None and self.catalog.own_limits:  # a note may have come since it was proposed
@@ -417,7 +415,8 @@ class Objects(StateMachine[Any]):
     def _release(self, name: str) -> None:
         was_held = name in self.catalog.held
         self.catalog.release(name)
-        if was_held and self._core is not None and self._core.leads:  # it may have left only to convert its keys
+        core = self._progress.core
+        if was_held and core is not None and core.leads:  # it may have left only to convert its keys
             self._take_back_soon()
 
     def _take_back_soon(self) -> None:
@@ -437,27 +436,8 @@ class Objects(StateMachine[Any]):
 
     # Internal methods
 
-    def _find_step(self, head: bytes) -> tuple[Any, ...]:
-        """Return what `apply_batch` needs of a method. Raises KeyError and `ObjectGoneError`."""
-        if (method := self.lookup.logged_command(head)) is None:
-            raise KeyError(head)
-        self._dispatched[head], signature = method, method.signature
-        if method.in_catalog and method.command in method.target._unlisted and not method.command.startswith("_"):
-            method.target._note_use(method.command)
-        call: Callable[..., Any] = types.MethodType(signature.function, method.target)
-        reply: object = signature.reply
-        if method.command in _STEPWISE and method.command in ready_made_methods(type(method.target)):
-            call, reply = getattr(method.target, _STEPWISE[method.command]), _IN_STEPS
-        call = self.wrap_command(method, call)
-        decode = signature.decode
-        if not method.in_catalog:
-            has_catalog = self.catalog.is_in_use or self.catalog.is_new
-            decode = self._known_commands.types.decoder(method, self.copies.node, has_catalog=has_catalog)
-        return call, decode, signature.plain, reply, self._journal.trails[method.target._name]
-
     def _forget_steps(self) -> None:
-        while self._dispatched:
-            del self._dispatch_info[self._dispatched.popitem()[0]]
+        self._dispatcher.forget()
 
     def _digests_for_comparison(self) -> Digests:
         return self._digests.for_comparison(self._known_commands.initial_fields.logged_values)
@@ -469,25 +449,6 @@ class Objects(StateMachine[Any]):
             target.load(saved[name])
         self.results.note_replaced(self.targets)
         self.move_alarm()
-
-    def _mismatch_error(self, data: bytes, error: Exception) -> BaseException:
-        if isinstance(error, ObjectGoneError):
-            return ConfigError(str(error))
-        if isinstance(error, TypeChanged):
-            return ObjectsMismatch(str(error))
-        head, _ = split_header(data)
-        method = self.lookup.command(head)
-        if method is not None and method.in_catalog:  # no build can apply it, so it is a result
-            return TypeError(f"{method.signature.what} has got wrong arguments: {error}")
-        if method is None:
-            return ObjectsMismatch(
-                f"this node does not know {head[1:].decode(errors='replace')!r} (object/command/version), which others "
-                "have used: start it with the same objects, in a build that is not older"
-            )
-        return ObjectsMismatch(
-            f"{method.signature.what} takes other arguments on this node than on the caller, both in version "
-            f"{method.version}: give a changed command the next version ({error}). Run the newest build on this node"
-        )
 
     def _apply_other(self, entry: Entry) -> Any:
         if entry.kind == TIME:
@@ -598,25 +559,15 @@ class Objects(StateMachine[Any]):
                 entry_at = at if entry_at is None or at < entry_at else entry_at
         self._alarm = alarm
         self._update_due()
-        if self._core is not None:
+        if (core := self._progress.core) is not None:
             # A microsecond later: `entry.timestamp` is a rounded float, and could be before the alarm otherwise.
-            self._core.set_alarm(None if entry_at is None else int(min(_ALARM_MAX_S, entry_at) * 1e9) + 1000)
+            core.set_alarm(None if entry_at is None else int(min(_ALARM_MAX_S, entry_at) * 1e9) + 1000)
 
 
 def _describe(targets: Mapping[str, Replicated]) -> str:
     """Name what applies the entries, for errors."""
     names = ", ".join(map(repr, islice(targets, 5))) + (", ..." if len(targets) > 5 else "")
     return f"a command of {names}" if targets else "apply"
-
-
-class _Dispatch(dict[bytes, tuple[Any, ...]]):
-    """What `apply_batch` needs for each header, looked up once instead of for each entry."""
-
-    def __init__(self, find: Callable[[bytes], tuple[Any, ...]]) -> None:
-        self._find = find
-
-    def __missing__(self, head: bytes) -> tuple[Any, ...]:
-        return self.setdefault(head, self._find(head))
 
 
 def _after(hook: Callable[[], None], call: Callable[..., Any], *arguments: Any) -> Any:

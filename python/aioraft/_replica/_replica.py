@@ -3,33 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import functools
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from .._config import Config
 from .._core import Core
-from .._errors import ConfigError, FatalError
 from .._log._claims import Leftovers
 from .._log._log import Log
+from .._log._route import Route
 from .._memory import Budget, check_read
+from .._runtime._pacing import Deadline
 from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
 from .._wire._entries import plain_index
+from .._wire._moved import CopyMovedError
 from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
-from ..objects._classes._hidden import hide_machine, hide_state
-from ..objects._tables._listing import Listing
+from ._applier import Applier
 from ._checks._comparison import StateComparison
 from ._checks._raised import RaisedEntries
 from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._compared_machine import ComparedMachine
-from ._objects import Objects
-from ._route import LocalRoute
-from ._site import CopySite, NodeCatalogs
-
-_TRIAL_POLL_S: Final = 0.02
-
-_ELECTIONS_UNTIL_VERDICT: Final = 5
+from ._site import CopySite
 
 
 class NodeParts(NamedTuple):
@@ -56,8 +51,8 @@ class Placement(NamedTuple):
     leftovers: Callable[[], Leftovers]
 
 
-class Replica(LocalRoute):
-    """Wires a state to a core, with its comparison, the check of its replay, and the admission of commands.
+class Replica(Route):
+    """The local route. It wires an `Applier` to a core, with the comparison of its state and the check of its replay.
 
     Call `open`, and `attach` once the core runs.
     """
@@ -76,39 +71,45 @@ class Replica(LocalRoute):
     ) -> None:
         """With `log`, it is to replace the route of that one."""
         beside = group.first if group is not None else None if log is None else log.route
-        super().__init__(machine, name, config, beside, 0 if group is None else group.id)
+        super().__init__(name, config, beside, 0 if group is None else group.id)
+        self.machine = machine
+        self.replay: ReplayCheck | None = None
+        """Set if the state is checked after a restart. It must not be shown before."""
         self._group = group
+        self._is_outdated = False
+        self.applier = make_applier(machine, self)
+        self.backend = self.applier.backend
         self.serve(log or Log(self))
 
     def serve(self, log: Log) -> None:
-        """Let the objects of this copy call `log`."""
+        """Let the back end of this copy call `log`."""
         self.log = log
-        if isinstance(objects := self.machine, Objects):
-            objects.log, objects.open_log = log, objects.open_log and log
+        if self.backend is not None:
+            self.backend.serve(log)
 
     def open(self, node: NodeParts, make_core: Callable[[object, bool, bool], Core], durable_index: int = 0) -> Core:
         """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots.
 
         `durable_index` is the plain index up to which a state that is durable by itself has applied the log.
         """
-        machine, group = self.machine, self._group
-        wrapper = machine if isinstance(machine, Objects) else ComparedMachine(machine)
-        self.node, self.copies, wrapper.route = node, wrapper.copies, self
+        machine, applier, own, group = self.machine, self.applier, self.applier.own, self._group
+        self.node, self.copies = node, applier.copies
         if group is None:
             self.copies.node = node.id
-            if isinstance(machine, Objects) or _overrides(machine, "state_digest"):
+            if applier.has_digests:
                 self.copies.compare_when_quiet()
         else:
             self.copies.begin_group(group.path, group.first.copies)
             self.clock = asyncio.get_running_loop().time
-        own = self.state_machine
-        if not isinstance(own, Objects):
-            self.copies.raised = wrapper._raised = RaisedEntries(self.copies, durable_index)
+        if own is not None:
+            self.copies.raised = RaisedEntries(self.copies, durable_index)
         if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
-            snapshot_check = SnapshotCheck(own) if node.is_in_test and _overrides(own, "state_digest") else None
-            path = None if group is None else group.path
-            self.replay = wrapper.replay = ReplayCheck(node.checks, wrapper, path, snapshot_check)
-        self.core = core = make_core(wrapper, has_batch(machine), has_snapshot(machine))
+            snapshot_check = None
+            if node.is_in_test and _overrides(self.state_machine, "state_digest"):
+                snapshot_check = SnapshotCheck(self.state_machine)
+            self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
+        for_core = applier.open(self, self.replay, self.copies.raised)
+        self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
         if self.replay is not None:
             self.replay.attach(core)
         if self.copies.raised is not None:
@@ -135,61 +136,54 @@ class Replica(LocalRoute):
             node_core, budget, is_common = core, Budget(self.node.id, core, self.config), True
         else:
             node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
-        self.budget, catalogs = budget, NodeCatalogs() if group is None else group.first.site.catalogs
-        path = None if group is None else group.path
+        self.budget = budget
+        path, shared = (None, {}) if group is None else (group.path, group.first.site.shared)
         self.site = CopySite(
-            self.node.id, self.config, core, node_core, budget, is_common, self.running_core, catalogs, path
+            self.node.id, self.config, core, node_core, budget, is_common, self.running_core, path, shared
         )
-        if isinstance(self.machine, Objects):
-            self.machine.attach(self.site)
-            self._agreed, self._answers = self._agreement.agreed, self.machine.answers
+        self.applier.attach(self.site)
         self.copies.attach(core)
 
-    async def check_types(self) -> None:
-        """Raise `FatalError` if this build has a new type that cannot read the stored values (rule E8).
-
-        This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
-        """
-        if not isinstance(self.machine, Objects) or await self._refusal(is_guess=True) is None:
-            return
-        core, registrar = self.started_core(), self._agreement.registrar
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self.config.election_timeout):
-                while not registrar.has_caught_up:
-                    await core.wait_applied(core.applied)
-        if (refusal := await self._refusal(is_guess=False)) is not None:
-            raise FatalError(refusal, False)
-
-    async def _refusal(self, *, is_guess: bool) -> str | None:
-        registrar = self._agreement.registrar
-        while (refusal := registrar.first_refusal(is_guess=is_guess)) is None and registrar.is_trying:
-            await asyncio.sleep(_TRIAL_POLL_S)
-            self.running_core()
-        return refusal
+    # The calls of this node
 
     @property
-    def awaits_verdict(self) -> bool:
-        """See `Agreement.awaits_verdict`. A plain state machine has passed all its checks once its node has started."""
-        agreement = self.machine.agreement if isinstance(self.machine, Objects) else None
-        return agreement is not None and agreement.awaits_verdict
+    def state_machine(self) -> StateMachine[Any]:
+        """That of the application, if it has one."""
+        return self.machine if self.applier.own is None else self.applier.own
 
-    @property
-    def may_refuse_build(self) -> bool:
-        agreement = self.machine.agreement if isinstance(self.machine, Objects) else None
-        return agreement is not None and agreement.registrar.may_refuse
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return self.config.key_lifetime
+
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        self.running_core()
+        await self.wait_until_readable(stale, seconds)
+        return self.state_machine.query(question)
+
+    async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
+        """Wait until the state may be shown; unless `stale`, also until it has all that was committed before."""
+        if not stale:
+            await self.started_core().read_barrier_in_task(seconds)
+        elif self.replay is not None:
+            await self.replay.wait()
+        while self.applier.is_midway:
+            core = self.started_core()
+            await core.wait_applied(core.applied)
+        if self._is_outdated:  # the wait has ended just before the copy
+            raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
+
+    # The calls of clients
 
     def answer(self, question: bytes) -> object:
         """Answer a client. Called by `_outcomes.ask`."""
         if question[:1] == ABOUT_NODE:
             return self.node.answer(decode_node_question(question))
-        if not isinstance(self.machine, Objects):
-            raise ConfigError("these nodes have no replicated objects")
-        result = self.machine.query_object(question)
-        return result.answer(copies=3 if self.node.has_workers else 1) if type(result) is Listing else result
+        return self.applier.answer(question, has_workers=self.node.has_workers)
 
     def check_answer(self, size_bytes: int) -> None:
         """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""
         check_read(size_bytes)
+
+    # The end of a copy
 
     def _leftovers(self) -> Leftovers | None:
         return None if self._group is None else self._group.leftovers()
@@ -206,10 +200,10 @@ class Replica(LocalRoute):
         that has kept the state would take it for current.
         """
         self._is_outdated = True
-        if not isinstance(self.machine, Objects):
-            hide_machine(self.machine)
-            return
-        for target in self.objects.values():
-            for name in target._schema().state:
-                vars(target).pop(name, None)  # `Replicated` refuses `del` for its state
-            hide_state(target)
+        self.applier.hide_state()
+
+
+@functools.singledispatch
+def make_applier(machine: StateMachine[Any], replica: Replica) -> Applier:
+    """Return the applier for a new replica, by the class of its state."""
+    return ComparedMachine(machine)

@@ -15,7 +15,7 @@ from .._errors import RaftError
 from .._wire._entries import NOTE
 from ..objects._classes._replicated import Replicated
 from ..objects._watching._waiting import Changes
-from ._site import CopySite
+from ._object_site import ObjectSite
 
 
 def changes_of(target: Replicated | None) -> Changes[Any] | None:
@@ -39,7 +39,7 @@ def restore_watches(targets: Mapping[str, Replicated], head: Mapping[str, Any], 
 
 
 class WatchAnnouncer:
-    def __init__(self, site: CopySite, note_for: Callable[[str], bytes]) -> None:
+    def __init__(self, site: ObjectSite, note_for: Callable[[str], bytes]) -> None:
         self._site, self._note_for = site, note_for
         self._pending: dict[str, asyncio.Future[Any]] = {}
         """For each object, its note, or the wait for a leader."""

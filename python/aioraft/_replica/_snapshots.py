@@ -220,7 +220,7 @@ def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Ite
 
     Return the steps that are left, between which the core lets other tasks run.
     """
-    # `Objects`, but no subclass: that may override `restore`.
+    # Only if its own class has the method: a subclass may override `restore`.
     in_steps: Callable[[object, Chunks], Iterable[None]] | None = vars(type(machine)).get("_restore_in_steps")
     if is_chunked and in_steps is not None:
         return in_steps(machine, chunks)

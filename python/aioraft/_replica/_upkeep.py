@@ -17,9 +17,9 @@ from .._wire._transactions import KEY, PREFIX, WHOLE
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
 from ..objects._collections._dict import Caretaker, Dict
+from ..objects._progress import Progress
 from ._drafts._draft import Draft
-from ._journal import State
-from ._site import CopySite
+from ._object_site import ObjectSite
 
 _PAUSE_MIN_S: Final = 0.125
 """Dates that follow each other this closely share an entry."""
@@ -29,10 +29,12 @@ _PAUSE_MAX_S: Final = 5.0
 
 
 class Upkeep(Caretaker):
-    def __init__(self, host: State, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]) -> None:
+    def __init__(
+        self, progress: Progress, on_change: Callable[[Replicated], None], on_dates: Callable[[], None]
+    ) -> None:
         """`on_dates` is called when an object gets its first date, or loses its last."""
-        self._host, self._on_change, self._on_dates = host, on_change, on_dates
-        self._site: CopySite | None = None
+        self._progress, self._on_change, self._on_dates = progress, on_change, on_dates
+        self._site: ObjectSite | None = None
         self.pending: dict[str, Dict[Any]] = {}
         """The objects that need `run` after the present entry."""
         self.first_date = math.inf
@@ -41,7 +43,7 @@ class Upkeep(Caretaker):
         self._first_dates: dict[str, float] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def attach(self, site: CopySite | None) -> None:
+    def attach(self, site: ObjectSite | None) -> None:
         """None: the node has ended."""
         self._site = site
         self._set_timer()
@@ -54,7 +56,7 @@ class Upkeep(Caretaker):
 
     def run(self) -> Iterator[None]:
         """Remove what is due at the present entry, and yield after each key."""
-        wall_time = self._host.entry.wall_time or 0.0
+        wall_time = self._progress.entry.wall_time or 0.0
         targets = self._dated | self.pending if self.first_date <= wall_time else self.pending.copy()
         for name, target in targets.items():
             size = len(rows := target._items._rows)
@@ -88,7 +90,7 @@ class Upkeep(Caretaker):
             pause_s = min(max(self.first_date - _wall_time(), _PAUSE_MIN_S), _PAUSE_MAX_S)
             self._timer = asyncio.get_running_loop().call_later(pause_s, self._log_time, self._site)
 
-    def _log_time(self, site: CopySite) -> None:
+    def _log_time(self, site: ObjectSite) -> None:
         """The core's alarm cannot do this: it follows replicated time, which stands still during an outage."""
         has_leader = site.core.leadership[2] is not None  # without one, the entry would delay the closing of the node
         if self.first_date <= _wall_time() and (site.core.leads or (has_leader and self.hides_keys())):
@@ -100,7 +102,7 @@ class Upkeep(Caretaker):
     def hides_keys(self) -> bool:
         if not self._dated or self._site is None or self.first_date > _wall_time():
             return False
-        return self._host.entry.term < self._site.core.leadership[1]
+        return self._progress.entry.term < self._site.core.leadership[1]
 
     def hiding(self, target: Any, query: str, signature: Signature) -> Signature:
         """Return a query that leaves out the overdue keys while `hides_keys`."""
@@ -116,7 +118,7 @@ class Upkeep(Caretaker):
                 found = ((key, dates.get(key, math.inf)) for key in (args[0] if query == "get_many" else args[:1]))
             else:
                 found = dates._under(args[0] if scope == PREFIX else "")
-            with Draft(target).at(self._host.entry) as draft:
+            with Draft(target).at(self._progress.entry) as draft:
                 draft._items._rows.hide(key for key, date in found if date <= now)
                 return signature.function(draft, *args)
 

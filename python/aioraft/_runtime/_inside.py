@@ -7,9 +7,11 @@ from collections.abc import Callable, Coroutine, Generator
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
+from .._background._loops import OF_ONE_CALL
+
 
 class _DirectCalls(Protocol):
-    """`DirectCalls` of `aioraft._transactions`, as the modules below it know it."""
+    """`DirectCalls` of the package `_transactions`, as the modules below it know it."""
 
     def before_command(self, call: Any, *, is_nested: bool = False) -> None: ...
     def before_query(self, log: Any, target: Any, query: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
@@ -18,6 +20,7 @@ class _DirectCalls(Protocol):
 
 
 DIRECT_CALLS: Final[ContextVar[_DirectCalls | None]] = ContextVar("aioraft: direct calls", default=None)
+OF_ONE_CALL.append(DIRECT_CALLS)
 
 
 @contextlib.contextmanager

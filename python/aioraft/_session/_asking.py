@@ -13,8 +13,8 @@ from .._core import Core
 from .._errors import ConfigError, RaftError, ReadTimeoutError
 from .._runtime._pacing import Deadline, failure_of, paced_call
 from .._wire._entries import OBJECT
+from .._wire._object_questions import AdmitEntries, TryEntries, encode_object_question
 from .._wire._outcomes import await_query
-from .._wire._questions import AdmitEntries, TryEntries, encode_question
 
 _POLL_INTERVAL_MIN_S: Final = 0.01
 """The shortest time between two polls for the same condition, if entries are applied all the time."""
@@ -108,7 +108,7 @@ class AdmissionBatcher:
         if self._open_batch is batch:
             self._open_batch = None
         try:
-            answer = self._core.query(encode_question(self._kind(batch.entries)), OBJECT, True, batch.seconds)
+            answer = self._core.query(encode_object_question(self._kind(batch.entries)), OBJECT, True, batch.seconds)
         except RaftError as error:
             answer = self._loop.create_future()
             answer.set_exception(error)

@@ -18,7 +18,7 @@ from .._errors import ConfigError, RemoteError
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, ignore_failure
 from .._wire._catalog import NAME_BYTES_MAX, STAMP_MIN, UNCHECKED
-from .._wire._questions import OTHER_GENERATION, Introduce
+from .._wire._object_questions import OTHER_GENERATION, Introduce
 from ..objects._classes._replicated import Replicated, Schema
 from ..objects._classes._stored_types import types_of
 from ..objects._declarations import declaration_of, is_plain, value_hint

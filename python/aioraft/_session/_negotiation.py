@@ -8,15 +8,15 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final, TypeAlias
 
-from .._codec._values import builtin
+from .._codec._values import builtin, decoder_of
 from .._core import Core
 from .._errors import ConfigError, NotCommittedError, ReadTimeoutError
 from .._former.errors import from_node
-from .._log._route import CHECK_AGAIN_S, before_sending, not_sent_error
+from .._log._route import before_sending, not_sent_error
 from .._runtime._pacing import Deadline, ignore_failure
 from .._wire._catalog import STAMP_MIN
 from .._wire._entries import OBJECT
-from .._wire._questions import (
+from .._wire._object_questions import (
     AdmitCall,
     AdmitEntries,
     Admitted,
@@ -24,13 +24,13 @@ from .._wire._questions import (
     ReportWait,
     TryCall,
     TryEntries,
-    encode_question,
+    encode_object_question,
 )
 from .._wire._status import NO_LEADER
-from .._wire._transactions import decoder_of
 from ..objects._classes._builds import describe_unknown_version, why_not_held
 from ..objects._classes._methods import Method
 from ..objects._classes._stored_types import Described
+from ..objects._log._backend import CHECK_AGAIN_S
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
 _TURNS: Final = 8
@@ -72,7 +72,7 @@ class Negotiation:
                 try:
                     if reason is not None:
                         self._report_wait(method, reason)
-                    _, answer = await poll.next(encode_question(ListBuilds(method.head)), deadline)
+                    _, answer = await poll.next(encode_object_question(ListBuilds(method.head)), deadline)
                 except ConfigError:  # the host lacks this object or command, which it will say at the admission
                     known[method] = []
                     break
@@ -82,7 +82,9 @@ class Negotiation:
         """Let the host show the wait to operators. Its answer does not matter."""
         if self._time() >= self._next_reports.get(method, 0.0):
             self._next_reports[method] = self._time() + CHECK_AGAIN_S
-            asked = self._core.query(encode_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S)
+            asked = self._core.query(
+                encode_object_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S
+            )
             ignore_failure(asked)
 
     async def _wait_for_admission(
@@ -97,7 +99,7 @@ class Negotiation:
         # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
         # voter that has never reported which commands it knows stops counting once it is disconnected.
         polls = [
-            (Poll(self._core, CHECK_AGAIN_S), encode_question(kind(newest.target._name, newest.command, part)))
+            (Poll(self._core, CHECK_AGAIN_S), encode_object_question(kind(newest.target._name, newest.command, part)))
             for part in parts
         ]
         lacking: list[int] = []

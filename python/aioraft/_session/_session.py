@@ -3,82 +3,58 @@
 from __future__ import annotations
 
 import asyncio
-import typing
-from collections.abc import Mapping
-from typing import Any
+from typing import Any, Protocol
 
-from .._codec._hints import parameters
+from .._codec._values import decoder_of
 from .._config import Config
 from .._core import Core, Entry
-from .._errors import ConfigError, NodeClosedError, RaftError
+from .._errors import ApplyError, NotCommittedError
+from .._former.errors import from_node
+from .._log._backend import Backend
 from .._log._log import Log
-from .._log._remote_wait import RemoteWait
 from .._log._route import Route
 from .._memory import fit_to_memory
 from .._runtime import runtime
-from .._runtime._pacing import wait_uninterrupted
+from .._runtime._pacing import Deadline, wait_uninterrupted
 from .._wire import _outcomes
 from .._wire._declared_errors import is_declared
-from .._wire._entries import APPLICATION
-from ..objects._classes._hidden import hide_state
-from ..objects._classes._replicated import Replicated, check_object_name, check_objects, check_target
-from ._route import RemoteRoute
+from .._wire._entries import APPLICATION, OBJECT
+from .._wire._questions import NodeQuestion, encode_question
+from ._key_lifetime import KeyLifetime
 
 
-class _SessionHome:
-    """The `Home` of objects whose state is on the nodes."""
+class SessionBackend(Backend, Protocol):
+    """The back end of a session, which follows its start."""
 
-    entry = Entry(0, 0, b"")
-    is_frozen = False
-    """Always false: `hide_state` refuses every use of a field."""
-    _is_midway = False
-    _has_mends = True
+    def use(self, core: Core) -> None:
+        """The session has made its core, in the running event loop."""
+        ...
 
-    def __init__(self, route: Session) -> None:
-        self.route = route
-        self.log = route.log
-        self.open_log: Log | None = None
-        self.unfinished = route.unfinished
-
-    def remote_wait(self, target: Replicated) -> RemoteWait:
-        return self.route.wait(target)
-
-    def _draw_salt(self) -> str:
-        """No command runs here."""
-        return ""
-
-    def move_alarm(self) -> None:
-        """Do nothing: an object's `wake` runs only on nodes."""
-
-    def refusal(self, what: str) -> RaftError:
-        return NodeClosedError(f"{what}: the client of this object is not connected yet")
+    def attach(self) -> None:
+        """The session takes calls from now on."""
+        ...
 
 
-class Session(RemoteRoute):
-    """A session in a log, on one of the nodes that have a copy, with the objects that use it."""
+class Session(Route):
+    """The remote route: a session in a log, on one of the nodes that have a copy. That node is its *host*."""
 
-    def __init__(
-        self,
-        name: str,
-        config: Config,
-        ttl: float,
-        objects: Mapping[str, Replicated],
-        beside: Route | None = None,
-        group: int = 0,
-    ) -> None:
-        """`ttl` is in seconds. Raises `ConfigError` for objects that cannot be replicated, or that belong to a node."""
+    def __init__(self, name: str, config: Config, ttl: float, beside: Route | None = None, group: int = 0) -> None:
+        """`ttl` is in seconds."""
         super().__init__(name, config, beside, group)
+        self.is_remote = True
         self.session_ttl = ttl  # the session's end frees all its locks, so no lease may be longer
         self.log: Log = Log(self)
         self.has_ended = False
-        """Whether the client is closed, or could not start. Then its objects can be given to another client."""
-        self.unfinished: set[asyncio.Task[None]] = set()
-        self._given = frozenset(check_objects(objects))
-        self._found: dict[tuple[str, Any], Replicated] = {}
-        """The objects that `find` has made, by their names and classes."""
-        self._home_of_given, self._home_of_found = _SessionHome(self), _SessionHome(self)
-        for key, target in objects.items():
-            self._adopt(key, target, self._home_of_given)
+        """Whether the client is closed, or could not start."""
+        self.log_here: Log | None = None
+        """That of the node behind this client's socket, while it runs on this event loop."""
+        self.seen_here = 0
+        """The index of the last read that went straight to that node's copy."""
+        self._backend: SessionBackend | None = None
+
+    def set_backend(self, backend: SessionBackend) -> None:
+        """Call this before `make_core`."""
+        self.backend = self._backend = backend
 
     def make_core(
         self, addresses: list[str], cluster: str, shared: Core | None = None, *, keeps_host: bool = False
@@ -97,68 +73,65 @@ class Session(RemoteRoute):
             group=None if shared is None else (shared, self.log_id.group, self.name),
             keeps_host=keeps_host,
         )
-        self._use(core)
+        self.core, self.clock = core, asyncio.get_running_loop().time
+        self._lifetime = KeyLifetime(core, self.config.key_lifetime)
+        if self._backend is not None:
+            self._backend.use(core)
         return core
 
     def attach(self) -> None:
-        """Let the objects send their calls."""
-        self._home_of_given.open_log = self._home_of_found.open_log = self.log
+        """Let the back end send its calls."""
+        if self._backend is not None:
+            self._backend.attach()
 
     def serve(self, log: Log) -> None:
-        """Let the given objects call `log`. The others stay with this session: a copy would not have their types."""
-        self._home_of_given.log = self._home_of_given.open_log = log
+        """Let the back end call `log`."""
+        if self._backend is not None:
+            self._backend.serve(log)
 
     async def abandon(self) -> None:
         """Close a core whose start has failed or was cancelled."""
         self.has_ended = self.is_closing = True
         await wait_uninterrupted(self.started_core().close(0))
 
-    def declares(self, name: str) -> bool:
-        return name in self._given
+    def forget_log_here(self) -> None:
+        """The node has ended. The next one answers stale reads only once it has got as far as the direct reads here."""
+        self.log_here = None
+        if self.core is not None and self.seen_here:
+            self.core.note_seen(self.seen_here)
 
-    def find(self, kind: type[Replicated], name: str) -> Replicated:
-        """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
-        cls: Any = typing.get_origin(kind) or kind
-        first = self.objects.get(name)
-        if first is not None:
-            declared = parameters(getattr(first, "__orig_class__", None) or type(first))
-            asked = parameters(kind).items()
-            is_vague = name in self._given and all(hint is Any for _, hint in asked)
-            if (
-                cls not in type(first).__mro__
-                or kind is cls
-                or is_vague
-                or all(declared.get(it) == to for it, to in asked)
-            ):
-                return first
-        if (name, kind) not in self._found:
-            try:
-                target = kind()
-            except TypeError as error:
-                if first is not None:
-                    return first
-                raise ConfigError(
-                    f"{kind.__name__} cannot be made without arguments: make one, and connect(objects={{{name!r}: it}})"
-                ) from error
-            self._adopt(name, target, self._home_of_found)
-            self._found[name, kind] = target
-        return self._found[name, kind]
+    # Questions to the host
 
-    def inherit(self, former: Session) -> None:
-        """Take over all objects of a client that has ended, or has never started."""
-        self.objects, self._given, self._found = former.objects, former._given, former._found
-        for target in (*self.objects.values(), *self._found.values()):
-            target._adopt_by(self._home_of_given, target._name)
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return await self._lifetime.seconds(deadline)
 
-    def _adopt(self, name: str, target: Replicated, home: _SessionHome) -> None:
-        former = getattr(target, "_home", None)
-        if isinstance(former, _SessionHome) and former.route.has_ended:
-            check_object_name(name)
-        else:
-            check_target(name, target)
-            hide_state(target)
-        target._adopt_by(home, name)
-        self.objects.setdefault(name, target)
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        return await _outcomes.await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
+
+    async def ask(
+        self, question: NodeQuestion, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+    ) -> Any:
+        """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
+        return await self.ask_encoded(encode_question(question), hint, seconds, stale=stale, local=local)
+
+    async def ask_encoded(
+        self, question: bytes, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+    ) -> Any:
+        core = self.started_core()
+        try:
+            if local:
+                _, answer = await core.query_local(question, stale, seconds)
+            else:
+                _, answer = await core.query_in_task(question, OBJECT, stale, seconds)
+        except ApplyError as error:
+            raise refusal_in(error) from None
+        return decoder_of(hint)(answer)
+
+
+def refusal_in(error: ApplyError) -> BaseException:
+    """Return what the host has raised for a question."""
+    cause = error.__cause__ or error
+    return from_node(cause) if isinstance(cause, NotCommittedError) else cause
 
 
 class ResultDecoder:
@@ -167,7 +140,7 @@ class ResultDecoder:
     def apply(self, entry: Entry) -> Any:
         if entry.kind == APPLICATION:
             return _outcomes.decode(entry.data)
-        return entry.index, _outcomes.unwrap_result(entry.data)  # the replicated object knows the type, and decodes it
+        return entry.index, _outcomes.unwrap_result(entry.data)  # the back end knows the type, and decodes it
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
         """Whether the core need not log `error`, whose caller was cancelled."""

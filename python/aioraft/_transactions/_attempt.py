@@ -9,6 +9,7 @@ import functools
 from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
 from typing import Any, Final, cast
 
+from .._codec._values import decoder_of
 from .._errors import (
     ConfigError,
     NotCommittedError,
@@ -17,8 +18,7 @@ from .._errors import (
     ReadTimeoutError,
     UnreadableValueError,
 )
-from .._log._log import Log
-from .._log._route import Call, Route, not_sent_error
+from .._log._route import not_sent_error
 from .._memory import UNCHECKED_BYTES, check_read
 from .._runtime._inside import DIRECT_CALLS
 from .._runtime._pacing import Deadline
@@ -43,7 +43,6 @@ from .._wire._transactions import (
     Read,
     Reading,
     Receipt,
-    decoder_of,
     has_draft,
     own_command_error,
     reads_objects,
@@ -53,6 +52,8 @@ from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
 from ..objects._classes._traced import as_submit
 from ..objects._declarations import ready_made_base
+from ..objects._log._backend import Backend, Call
+from ..objects._log._object_log import ObjectLog
 from ..objects._queues._queue import Queue
 from ..objects._queues._state import new_lease
 from ._marks import STRANGER, Marks
@@ -88,12 +89,12 @@ class Conflict(BaseException):
 class Attempt:
     """`Transaction` adds the calls of the function, `DirectCalls` the reads beside them, and `Run` commits it."""
 
-    def __init__(self, log: Log, deadline: Deadline, expected: list[Wanted]) -> None:
+    def __init__(self, log: ObjectLog, deadline: Deadline, expected: list[Wanted]) -> None:
         """`expected` is read together with the first read, and so from the same state."""
         self.log = log
-        self.route = log.current()
+        self.backend = log.current()
         """That of its reads. Another copy may lag behind them, so a change is a conflict."""
-        self.route.check_transactions()
+        self.backend.check_transactions()
         self._deadline = deadline
         self._task_id = id(asyncio.current_task(deadline.loop))
         self._expected = [*expected]
@@ -206,7 +207,7 @@ class Attempt:
             self.outer.before_command((target, command, args, kwargs), is_nested=True)
         if command == "take" and ready_made_base(target.__class__) is Queue:
             command, args = "_take_as", (new_lease(), *args)  # the index of the entry is not known yet
-        method = self.route.agreed(target, command) or await self._agree((target, command, args, kwargs))
+        method = self.backend.agreed(target, command) or await self._agree((target, command, args, kwargs))
         if tracing.is_on and (submit := as_submit((target, command, args, kwargs), self.log)) is not None:
             return await self._command(target, submit[1], False, *submit[2:])
         data = method.head + method.signature.encode(args, kwargs)
@@ -235,7 +236,7 @@ class Attempt:
     async def _agree(self, call: Call) -> Method:
         left_s = self._deadline.seconds()
         try:
-            return await self.log.on_route(lambda route: route.agree(call, self._deadline))
+            return await self.log.on_backend(lambda backend: backend.agree(call, self._deadline))
         except ProposalTimeoutError:
             self._raise_if_late(left_s)
             raise
@@ -286,7 +287,7 @@ class Attempt:
     async def _fetch(self, call: Wanted, step_count: int) -> Answer:
         """Ask for a call, and in the same question for those that are expected."""
         self.unanswered = call
-        if self.route.is_remote and id(asyncio.current_task(self._deadline.loop)) != self._task_id:
+        if self.backend.route.is_remote and id(asyncio.current_task(self._deadline.loop)) != self._task_id:
             await asyncio.sleep(0)  # tasks that were gathered with this one make their calls
         may_share = (self._expected or self.calls > 1) and (call.is_query or call.target._name not in self.steps_of)
         others = self._take_expected(call) if may_share else {}
@@ -305,7 +306,7 @@ class Attempt:
                 elif has_draft(asks[0]):
                     self._may_draft = len(asks[0].earlier[0]) != NEW_DRAFT_BYTES
                 elif isinstance(refusal, ConfigError):
-                    await self.route.follow_generation(call.target, asks[0].generation, refusal, self._deadline)
+                    await self.backend.follow_generation(call.target, asks[0].generation, refusal, self._deadline)
                 else:
                     raise
             else:
@@ -340,7 +341,7 @@ class Attempt:
         if step_count:
             step = None if call.is_query else call.data
             earlier = self.steps_of[name].earlier(step_count, call.subject, step, may_draft=self._may_draft)
-        return Ask(name, self.route.generation(call.target), query, call.data, earlier)
+        return Ask(name, self.backend.generation(call.target), query, call.data, earlier)
 
     def _forget_drafts(self) -> None:
         for steps in self.steps_of.values():
@@ -376,19 +377,19 @@ class Attempt:
     ) -> Reading:
         left_s = self._deadline.seconds()
         try:
-            return await self.log.on_route(functools.partial(self._read_from, reads, asks, targets))
+            return await self.log.on_backend(functools.partial(self._read_from, reads, asks, targets))
         except ReadTimeoutError as error:
             self._raise_if_late(left_s)
             raise not_sent_error("the transaction", str(error)) from error
 
     def _read_from(
-        self, reads: Collection[Read] | None, asks: list[Ask], targets: Sequence[Replicated], route: Route
+        self, reads: Collection[Read] | None, asks: list[Ask], targets: Sequence[Replicated], backend: Backend
     ) -> Awaitable[Reading]:
-        if route is not self.route and self.index is not None:
+        if backend is not self.backend and self.index is not None:
             self.has_conflict = True
             raise Conflict
-        self.route = route
-        return route.read(self.index, reads, asks, self._deadline, targets)
+        self.backend = backend
+        return backend.read(self.index, reads, asks, self._deadline, targets)
 
     async def add_reads(self, others: list[tuple[Read, int, object]]) -> None:
         """Add reads of other states, each with its index and subject. Raises `Conflict`.
@@ -472,7 +473,7 @@ class _Caller:
     signature: Signature
 
     def in_catalog(self) -> bool:
-        return self.attempt.route.generation(self.target) >= STAMP_MIN
+        return self.attempt.backend.generation(self.target) >= STAMP_MIN
 
     def query(self, name: str, *args: Any) -> Awaitable[Any]:
         [call] = _as_wanted(self.target, name, args, {})

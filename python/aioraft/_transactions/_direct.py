@@ -9,13 +9,13 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from .._config import Timeout, resolve_timeout
 from .._errors import ReadTimeoutError, ReentrantCallError
-from .._log._log import Log
-from .._log._route import Call
 from .._runtime._pacing import Deadline, pause_after_failures
 from .._usage import warn_of_usage
 from .._wire._transactions import READS_MAX, WHOLE, Read
 from ..objects._classes._replicated import Replicated
 from ..objects._declarations import ready_made_base
+from ..objects._log._backend import Call
+from ..objects._log._object_log import ObjectLog
 from ._attempt import Attempt, Conflict, subject_of
 from ._scopes import may_change, ready_made_methods
 
@@ -51,12 +51,12 @@ class DirectCalls:
         outer = [] if self.outer is None else self.outer._running()
         return outer if self.attempt.has_ended else [self, *outer]
 
-    def _running_in(self, log: Log | None) -> list[DirectCalls]:
+    def _running_in(self, log: ObjectLog | None) -> list[DirectCalls]:
         return [it for it in self._running() if log is not None and it.attempt.log.id == log.id]
 
     # Warnings
 
-    def warn(self, log: Log | None, message: str) -> None:
+    def warn(self, log: ObjectLog | None, message: str) -> None:
         """Warn once for all attempts."""
         if (running := self._running_in(log)) and message not in running[0]._warned:
             warn_of_usage(message)
@@ -108,7 +108,7 @@ class DirectCalls:
     # Reads
 
     def before_query(
-        self, log: Log, target: Replicated, query: str
+        self, log: ObjectLog, target: Replicated, query: str
     ) -> Callable[[Call, Timeout, bool], Coroutine[Any, Any, Any]]:
         """Return what to call in the place of `log.query`."""
         query = "scan" if query == "_scan_page" else query
@@ -123,7 +123,7 @@ class DirectCalls:
         can_be_written = ready_made_base(target.__class__) is not None
         return functools.partial(self._query, log) if can_be_written else log.query
 
-    async def _query(self, log: Log, call: Call, timeout: Timeout, stale: bool) -> Any:
+    async def _query(self, log: ObjectLog, call: Call, timeout: Timeout, stale: bool) -> Any:
         """The answer to a query names neither its index nor what it depends on. So a transaction asks first."""
         target, query, args, kwargs = call
         deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
@@ -136,7 +136,7 @@ class DirectCalls:
                 await pause_after_failures()
                 raise error.__cause__ from None
             reads = {(target._name, WHOLE, None): None}
-        self._note(log, probe.index or log.core().applied, reads)
+        self._note(log, probe.index or log.base.core().applied, reads)
         return await log.query(call, deadline.seconds(), stale)
 
     def note_nested(self, inner: Attempt) -> None:
@@ -144,7 +144,7 @@ class DirectCalls:
         written = _written_by(inner, inner.reads)
         self._note(inner.log, inner.index or 0, {it: key for it, key in inner.reads.items() if it not in written})
 
-    def _note(self, log: Log, index: int, reads: dict[Read, Any]) -> None:
+    def _note(self, log: ObjectLog, index: int, reads: dict[Read, Any]) -> None:
         for it in self._running_in(log):
             for read, subject in reads.items():
                 if read not in it.reads or index < it.reads[read].since:

@@ -16,11 +16,11 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
 from .._codec._offsets import in_utc
-from .._codec._values import builtin, encoder, raw
+from .._codec._values import builtin, decoder_of, encoder, raw
 from .._errors import ConfigError, KeyReusedError, describe_type
 from .._runtime._reaching import SyncObject
 from .._wire._outcomes import of_error
-from .._wire._transactions import KEY, RECEIPTS, Read, Receipt, decoder_of
+from .._wire._transactions import KEY, RECEIPTS, Read, Receipt
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ._scopes import ready_made_methods

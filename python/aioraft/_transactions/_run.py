@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, NamedTuple
 from .._codec._hints import hints_of
 from .._codec._results import Stamped, result_decoder, stamped_shape
 from .._codec._values import writer
+from .._config import Timeout, resolve_timeout
 from .._errors import (
     AppliedWithoutResultError,
     ConfigError,
@@ -30,7 +31,6 @@ from .._errors import (
 from .._log._fences import Holding, claim_of
 from .._log._lines import Line, Turn
 from .._log._log import Log
-from .._log._route import Compound
 from .._memory import UNCHECKED_BYTES
 from .._runtime import runtime
 from .._runtime._inside import DIRECT_CALLS
@@ -54,6 +54,8 @@ from .._wire._transactions import (
     reads_objects,
 )
 from ..objects._classes._guarded import result_of
+from ..objects._log._backend import Compound
+from ..objects._log._object_log import ObjectLog
 from ..objects._tables._history import shortened
 from ._attempt import Attempt, Conflict, Wanted
 from ._direct import DirectCalls
@@ -112,6 +114,14 @@ class Keyed(NamedTuple):
         return cls(digest_key(key, ""), marks_of_function(function, name, digest_fingerprint(fingerprint)))
 
 
+def new_run(
+    log: Log, function: Callable[..., Any], key: Keyed | None, holding: Holding | None, timeout: Timeout
+) -> Run:
+    """Return the run for a call of `transact`. Raises unless the node or client runs."""
+    log.running_core()
+    return Run(ObjectLog.of(log), function, key, holding, resolve_timeout(timeout, log.config.propose_timeout))
+
+
 class Run:
     """Call `begin`, the function inside of `with`, and `commit`, until that returns True. Always call `close`."""
 
@@ -120,7 +130,12 @@ class Run:
     """The newest attempt, and the calls beside it."""
 
     def __init__(
-        self, log: Log, function: Callable[..., Any], key: Keyed | None, holding: Holding | None, seconds: float | None
+        self,
+        log: ObjectLog,
+        function: Callable[..., Any],
+        key: Keyed | None,
+        holding: Holding | None,
+        seconds: float | None,
     ) -> None:
         self._log, self._counts = log, log.id.home.transactions
         self.function = function
@@ -204,7 +219,7 @@ class Run:
             self._age = self._age or (attempt.index, next(self._log.numbers))
             commit = Commit(next(self._log.numbers), attempt.index, reads, [], self._age, favour_s, None, None)
             with contextlib.suppress(RaftError):  # the next attempt meets the same trouble, and reports it
-                await self._log.send(Compound(_WHAT, commit, []), self._deadline.seconds())
+                await self._log.base.send(Compound(_WHAT, commit, []), self._deadline.seconds())
 
     def _note_conflict(self, about: Read, how: str) -> None:
         name, scope, key = about
@@ -249,7 +264,10 @@ class Run:
                 await self._direct.protect_reads()
             except Conflict:
                 return False
-        self._age = age = self._age or (attempt.index or attempt.route.started_core().applied, next(self._log.numbers))
+        self._age = age = self._age or (
+            attempt.index or attempt.backend.route.started_core().applied,
+            next(self._log.numbers),
+        )
         if self._turn is None and (lines := self._log.lines).by_read:
             for read in attempt.reads:
                 if lines.find(read) and attempt.may_change(read):
@@ -308,7 +326,7 @@ class Run:
         await self._attempt.read([])
 
     async def _propose(self, age: tuple[int, int], result: object) -> Decision:
-        attempt, route, index = self._attempt, self._log.current(), self._attempt.index or 0
+        attempt, route, index = self._attempt, self._log.base.current(), self._attempt.index or 0
         reads, key, kept, shape = [*attempt.reads], None, None, b""
         if self._key is not None:
             key = RequestKey(self._key.digest, await route.key_lifetime(self._deadline))
@@ -321,7 +339,9 @@ class Run:
         after = index or route.started_core().applied
         record = Compound(_WHAT, commit, attempt.methods)
         try:
-            decision: Decision | Literal[True] = await self._log.send(record, self._deadline.seconds(), self._holding)
+            decision: Decision | Literal[True] = await self._log.base.send(
+                record, self._deadline.seconds(), self._holding
+            )
         except AppliedWithoutResultError:
             return await self._find_verdict(commit.number, after), None, None
         return (Verdict.APPLIED, None, None) if decision is True else decision
@@ -333,7 +353,7 @@ class Run:
             "repeated, with the same key, and is applied once in any case"
         )
         try:
-            was_applied = await self._log.on_route(lambda route: route.was_applied(number, after, self._deadline))
+            was_applied = await self._log.on_backend(lambda backend: backend.was_applied(number, after, self._deadline))
         except RaftError as error:
             if isinstance(error, FatalError | NodeClosedError):
                 error.outcome = Outcome.UNKNOWN

@@ -10,11 +10,11 @@ from .._errors import (
     describe_type,
 )
 from .._log._fences import Holding
-from .._log._route import Call
 from ..objects._classes._commands import Command
 from ..objects._classes._guarded import Guards
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import GUARDS, Replicated, members_of
+from ..objects._log._backend import Call
 from ._marks import digest_fingerprint, mark_of_command
 
 T = TypeVar("T", bound=Replicated)

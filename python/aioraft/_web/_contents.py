@@ -11,7 +11,8 @@ from .._cluster._node import Node
 from .._config import is_utf8
 from .._errors import ConfigError, safe_repr
 from .._wire._contents import ListedObject, ListedTimer
-from .._wire._questions import Browse
+from .._wire._object_questions import Browse
+from ..objects._log._backend import backend_of
 from ..objects._queues._queue import Queue
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 
@@ -52,7 +53,7 @@ async def read_rows(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any
         raise ConfigError(f"limit = {safe_repr(limit)}: it must be a number of rows")
     target, part, prefix, start = (_text(arguments, it) for it in ("object", "part", "prefix", "start"))
     question = Browse(target, part, prefix, start, limit)
-    return dict(await (await _log_of(node, arguments))._log.on_route(lambda route: route.browse(question)))
+    return dict(await (await _log_of(node, arguments))._log.on_route(lambda route: backend_of(route).browse(question)))
 
 
 async def retry_job(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:

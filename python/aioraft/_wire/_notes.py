@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from collections.abc import Sequence
+from typing import Any, TypeAlias
 
 from .._codec._hints import msgspec
 from .._former.notes import todays_note
@@ -49,13 +49,6 @@ class Note:
     """The name of a `Dict` whose changes every replica records from now on."""
     state: bytes | None = None
     """A `DigestReport`, as JSON."""
-
-
-class DigestReport(NamedTuple):
-    """The digests of a node's state after an entry. With `at` = 0 it asks all nodes for theirs."""
-
-    at: int
-    digests: Mapping[str, Sequence[int]]
 
 
 def decode_note(data: bytes) -> Note:

@@ -131,7 +131,7 @@ def too_long_error(size_bytes: int, max_bytes: int) -> ValueError:
 
 
 def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes | LongAnswer:
-    """Run a client's query, `question`, on the state machine or on its replicated objects, and encode the answer."""
+    """Run a client's query, `question`, on the state machine or on its replica, and encode the answer."""
     try:
         replica = getattr(machine, "route", None)
         if kind == APPLICATION:
@@ -151,15 +151,15 @@ def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes | LongA
 def admits(machine: Any, commands: list[bytes]) -> bool:
     """Return whether all these commands of a client may be proposed. If not, the client asks for the reason."""
     try:
-        return bool(machine.admits_commands(commands))
+        return bool(machine.route.applier.admits(commands))
     except Exception:
         return False
 
 
 def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
-    """Begin a client's wait at the replicated objects. Without a `question`, end it."""
-    if hasattr(machine, "query_object"):
-        machine.client_waits.handle(token, question)
+    """Begin a client's wait at the replica's `Applier`. Without a `question`, end it."""
+    if (replica := getattr(machine, "route", None)) is not None:
+        replica.applier.handle_wait(core, token, question)
     elif question is not None:
         core.answer_wait(token, of_error(ConfigError(NO_OBJECTS)))
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import base64
 import enum
-import functools
 import hashlib
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from .._codec._values import decoder, encoder
+from .._codec._values import encoder
 from .._errors import ConfigError
 from ._entries import check_key
 
@@ -150,9 +149,6 @@ Answer: TypeAlias = tuple[Read | None, bytes, Any]
 
 Reading: TypeAlias = tuple[int, list[Answer]] | None
 """The index at which these answers and the earlier reads are all valid; None if there is none."""
-
-
-decoder_of: Callable[[Any], Callable[[bytes], Any]] = functools.cache(decoder)
 
 
 def entry_of(record: Commit | Guarded) -> bytes:

@@ -37,13 +37,15 @@ from ._watching._query_watch import wait_until, watch_query
 from ._watching._waiting import Update, Waiters, Watch
 
 if _typing.TYPE_CHECKING:
-    from .._replica._objects import Objects, ObjectsMismatch
+    from .._replica._dispatcher import ObjectsMismatch
+    from .._replica._objects import Objects
 else:
 
     def __getattr__(name: str) -> object:
         """The replica is built on this package, so its public classes are loaded when they are used."""
         if name not in ("Objects", "ObjectsMismatch"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        _importlib.import_module("aioraft.objects._for_binding")
         return getattr(_importlib.import_module("aioraft._replica._objects"), name)
 
 

@@ -10,7 +10,8 @@ from typing import Any, Final
 from .._codec._descent import describe, fingerprint, shape_in
 from .._codec._hints import fill_in, parameters
 from .._codec._keys import builtin_hint, is_holdable
-from .._codec._shapes import Shape, dump, load, shape_of
+from .._codec._shapes import Shape, shape_of
+from .._codec._stored_shapes import dump, load
 from .._codec._values import builtin, encoder, raw
 from .._wire._catalog import STAMP_MIN, Declaration
 from ._classes._replicated import Replicated, Schema, members_of, schema_of

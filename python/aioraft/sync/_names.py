@@ -33,7 +33,7 @@ from .._log._fences import Holding
 from .._runtime._reaching import SyncObject
 from .._state_machine import StateMachine
 from .._transactions._options import check_options
-from .._transactions._run import Keyed
+from .._transactions._run import Keyed, new_run
 from .._wire._entries import Data
 from ..coordination import Grant, Shard, _lock, _presence, _timer
 from ..objects._classes._blocking import Blocking
@@ -305,7 +305,7 @@ class Calls(ReachedProxy, Generic[R]):
         """As `aioraft.Node.transact`, for a plain function, which runs on this thread."""
         check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
         keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
-        run = self._run(lambda calls: calls._begin_run(function, keyed, timeout, holding))
+        run = self._run(lambda calls: new_run(calls._log, function, keyed, holding, timeout))
         return cast(T, transact(self._per_process.runner(), run, function, args))
 
     drop_object = blocking(_Calls.drop_object)

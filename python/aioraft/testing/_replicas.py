@@ -11,7 +11,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from .._core import Entry
-from .._replica._lost_changes import LostChange, find_lost_changes
+from .._replica._applier import begin_test_checks
+from .._replica._lost_changes import LostChange
 from .._replica._objects import Objects
 from .._replica._snapshots import _as_bytes, _as_iterator
 from .._state_machine import StateMachine, has_batch, has_snapshot
@@ -183,7 +184,7 @@ class SimulatedReplica(StateMachine[R]):
         self._clock = clock
         self._apply = machine.apply
         self._has_objects = isinstance(machine, Objects)
-        find_lost_changes(machine)
+        begin_test_checks(machine)
         self._rng = rng
         self._next_reordering = 0
         self._pending: deque[Entry] = deque()

@@ -34,7 +34,10 @@ pub const BATCH: usize = 256;
 /// A call of `apply_batch` gets no further entry once it has this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// The method of `Objects` that takes the place of `apply_batch`. It reads the clock, and may return the results of only
+/// The attribute by which a class asks for calls of [`APPLY_STEP`].
+const APPLIES_IN_STEPS: &str = "_APPLIES_IN_STEPS";
+
+/// The method that may take the place of `apply_batch`. It reads the clock, and may return the results of only
 /// the first entries. With no result it has paused within an entry, and must get the same ones again (rule C8).
 const APPLY_STEP: &str = "_apply_step";
 
@@ -94,9 +97,8 @@ pub struct ApplyFailed {
 impl Machine {
     /// Calls `object.apply`, or `object.apply_batch` if `is_batch`.
     pub fn new(object: &Bound<'_, PyAny>, is_batch: bool) -> PyResult<Self> {
-        // Not for a subclass, which may override `apply_batch`, or for a class of the application with such a method.
-        let objects = object.py().import("aioraft._replica._objects")?.getattr("Objects")?;
-        let takes_steps = object.get_type().is(&objects);
+        // Only the object's own class counts: a subclass may override `apply_batch`.
+        let takes_steps = object.get_type().getattr("__dict__")?.contains(APPLIES_IN_STEPS)?;
         let batch_method = if takes_steps { APPLY_STEP } else { "apply_batch" };
         let apply_method = object.getattr(if is_batch { batch_method } else { "apply" })?.unbind();
         let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();

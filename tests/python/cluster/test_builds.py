@@ -110,7 +110,7 @@ class Times(OwnDict[datetime.datetime]):
     pass
 
 
-async def test_own_classes_get_times_in_utc_while_a_member_runs_the_former_release(tmp_path):
+async def test_times_keep_their_offsets_although_the_log_has_a_note_of_format_5(tmp_path):
     def present():
         return Objects({"times": Times()})
 
@@ -130,7 +130,4 @@ async def test_own_classes_get_times_in_utc_while_a_member_runs_the_former_relea
                 await asyncio.gather(*ways_to_put(sender, times, at, 30))
                 yield {it.hour for it in (await times.items()).values()}
 
-        assert [it async for it in hours()] == [{22}, {22}]
-        await (await cluster.restart(2)).objects["times"].clear()
-        await cluster.nodes[0].read_barrier()
         assert [it async for it in hours()] == [{7}, {7}]

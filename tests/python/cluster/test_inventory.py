@@ -9,7 +9,7 @@ from pydantic import SecretStr, create_model
 import aioraft
 from aioraft._cluster import _inventory
 from aioraft._cluster._series import samples_of
-from aioraft._wire._questions import Browse
+from aioraft._wire._object_questions import Browse
 from aioraft.coordination._last_ticks import keep_ns, last_and_next
 from aioraft.coordination._schedules import Interval
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, Topic
@@ -32,7 +32,7 @@ async def listed(node, what, condition=bool):
 async def all_rows(node, name, part="", prefix=""):
     rows, start = [], ""
     while start is not None:
-        page = await node._log.route.browse(Browse(name, part, prefix, start, 2))
+        page = await node._log.route.backend.browse(Browse(name, part, prefix, start, 2))
         rows, start = rows + page["rows"], page["next"]
     return [(it["key"], it["value"]) for it in rows]
 

@@ -214,7 +214,7 @@ async def test_a_promise_to_a_client_expires(monkeypatch: pytest.MonkeyPatch) ->
     async with Unequal() as cluster, cluster.connect() as client:
         items: Any = List[Any].on(client, "list")
         await items.append(0)
-        assert await items._home.route._negotiation._admission.admits(
+        assert await items._home._backend._negotiation._admission.admits(
             bytes(List[str].append.encode("list", VALUE * 12)), None
         )  # and never sent
         assert await items.append(VALUE.upper() * 12) == 2

@@ -41,7 +41,7 @@ class Builds:
 
 
 def switch(calls):
-    return calls._log.route.order("switch", "")
+    return calls._log.route.backend.order("switch", "")
 
 
 async def test_expiries_leases_and_watches_come_through_and_a_later_build_joins(founded_before, tmp_path):
@@ -114,7 +114,7 @@ async def test_a_client_names_its_shape_after_the_switch(founded_before, monkeyp
         with pytest.raises(TypeError, match="paid"):
             await items.put("a", Paid("bolt", 7, paid=True))
         await switch(cluster.nodes[0])
-        await until(lambda: client._log.route.generation(items) > 0, "the client has asked again")
+        await until(lambda: client._log.route.backend.generation(items) > 0, "the client has asked again")
         await items.put("a", Paid("bolt", 7, paid=True))
         assert (await items.get("a")).paid
 

@@ -135,7 +135,7 @@ async def test_no_call_sees_a_part_of_an_entry(place):
         async with beside(anext(last)):  # it is cancelled before the entry reaches its key
             advance = asyncio.ensure_future(cluster.advance(600))
             await until_midway(cluster[1])
-        assert cluster.nodes[0]._log.route.answers_at(0) is None
+        assert cluster.nodes[0]._log.route.backend.answers_at(0) is None
         whole, *found = await asyncio.gather(
             anext(keys.watch()),
             keys.size(stale=True),

@@ -88,8 +88,8 @@ def test_w2_stale_reads_wait_for_the_index_of_a_direct_read():
     async def script():
         host = scene.apps[scene.host]
         await scene.host.call(host.tallies[0].get)
-        assert host.worker._session._seen_here
-        host.worker._session._seen_here += 100  # as if the next node did not know that these entries are committed
+        assert host.worker._session.seen_here
+        host.worker._session.seen_here += 100  # as if the next node did not know that these entries are committed
         with scene.world.isolate(scene.machine):
             await scene.host.call(scene.host.node.aclose)
             await asyncio.sleep(5)

@@ -93,8 +93,8 @@ async def test_a_copy_answers_only_for_its_own_clients_and_while_it_is_current()
         for _ in range(20):
             await put(other, 1)
         copy = other._log.route
-        assert copy.answers_at(copy.core.applied) is not None
-        assert copy.answers_at(copy.core.applied + 1) is None
+        assert copy.backend.answers_at(copy.core.applied) is not None
+        assert copy.backend.answers_at(copy.core.applied + 1) is None
         async with (
             aioraft.Node(objects={"stock": Dict[int]()}, **place) as host,
             aioraft.connect(host.address, objects={"stock": Dict[int]()}) as client,
@@ -102,4 +102,4 @@ async def test_a_copy_answers_only_for_its_own_clients_and_while_it_is_current()
             client._session.log_here = other._log  # as in a worker that has gone to another machine's node
             await put(client, 2)
             assert await get(client) == await get_in_transaction(client) == 2
-    assert copy.answers_at(0) is None
+    assert copy.backend.answers_at(0) is None

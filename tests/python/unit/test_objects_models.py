@@ -19,7 +19,8 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._codec._values import decoder, encoder, form, writer
+from aioraft._codec._stored_shapes import form
+from aioraft._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
 from replicas import alone
 

@@ -1,10 +1,10 @@
-"""aioraft._wire._questions: they keep the bytes of released nodes, and are checked against their types."""
+"""aioraft._wire._object_questions: they keep the bytes of released nodes, and are checked against their types."""
 
 import pytest
 from msgspec import msgpack
 
 import aioraft
-from aioraft._wire._questions import RunQuery, WasApplied, decode_object_question, encode_question
+from aioraft._wire._object_questions import RunQuery, WasApplied, decode_object_question, encode_object_question
 
 
 @pytest.mark.parametrize(
@@ -16,7 +16,7 @@ from aioraft._wire._questions import RunQuery, WasApplied, decode_object_questio
     ],
 )
 def test_the_encoding(question, sent):
-    assert encode_question(question) == msgpack.encode(sent)
+    assert encode_object_question(question) == msgpack.encode(sent)
     assert decode_object_question(msgpack.encode(sent)) == question
 
 

@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from aioraft._cluster._client import Client
 from aioraft._errors import ConfigError, RaftError
 from aioraft._wire._outcomes import NO_OBJECTS
+from aioraft.objects._log._backend import backend_of
 
 from .._client import add_client_arguments, call_log, client_config, connect_client, exit_status_of, open_log
 from .._command import CommandError, ExitStatus, Subcommand
@@ -58,7 +59,8 @@ class _Switch:
         for log in logs:
             try:
                 async with asyncio.timeout(self._arguments.timeout):
-                    names = await (await open_log(client, log))._log.on_route(lambda route: route.order("switch", ""))
+                    calls = await open_log(client, log)
+                    names = await calls._log.on_route(lambda route: backend_of(route).order("switch", ""))
                 self.switched += bool(names)
             except CommandError as error:
                 self.refused[log] = error

@@ -9,10 +9,9 @@ from types import GenericAlias
 from typing import Any
 
 from aioraft._codec._lineage import Tag, split
-from aioraft._codec._shapes import dump, load
-from aioraft._codec._values import builtin, encoder, raw
+from aioraft._codec._stored_shapes import dump, load
+from aioraft._codec._values import builtin, decoder_of, encoder, raw
 from aioraft._replica._contents._held import Held
-from aioraft._wire._transactions import decoder_of
 
 from ._content import Record
 

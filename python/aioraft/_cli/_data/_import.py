@@ -302,7 +302,7 @@ async def _check_on_nodes(
     async def refusal(batch: list[_Line]) -> Exception | None:
         target = targets[batch[0].object]
         try:
-            await target._home.route.check_command(target, *_call_for(batch))
+            await target._home._backend.check_command(target, *_call_for(batch))
         except (TypeError, ConfigError, ProposalTooLargeError) as error:
             return error
         return None

@@ -7,10 +7,10 @@ import json
 from collections.abc import Sequence
 from typing import Any, cast
 
-from aioraft._codec._shapes import dump, load
+from aioraft._codec._stored_shapes import dump, load
 from aioraft._codec._values import builtin, encoder
 from aioraft._errors import ConfigError
-from aioraft._wire._questions import Exported
+from aioraft._wire._object_questions import Exported
 from aioraft.objects._classes._stored_types import stored_types
 
 from .._files import LineError
@@ -77,7 +77,7 @@ async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choi
         shape = types and types[key]
         exported = Exported(command, position, shape, choices.migrates, choices.drops_fields, values, descent)
         try:
-            converted, refusal = await target._home.route.convert_exported(target, exported)
+            converted, refusal = await target._home._backend.convert_exported(target, exported)
         except ConfigError as error:
             if types is None and not choices.migrates:
                 return  # likewise; or the node's release cannot convert, and takes the values as they are

@@ -9,9 +9,10 @@ from typing import Any
 
 from aioraft._cluster._calls import Calls
 from aioraft._errors import format_bytes
-from aioraft._wire._contents import FAILED, Page, Row
-from aioraft._wire._questions import Browse
+from aioraft._wire._object_questions import Browse
+from aioraft._wire._pages import FAILED, Page, Row
 from aioraft.objects import Objects, Queue
+from aioraft.objects._log._backend import backend_of
 
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
@@ -31,7 +32,9 @@ def _page_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _print_page(arguments: argparse.Namespace, part: str, prefix: str) -> ExitStatus:
     question = Browse(arguments.name, part, prefix, arguments.start, arguments.limit)
-    page: Page = call_log(arguments, lambda calls: calls._log.on_route(lambda it: it.browse(question)), is_stale=True)
+    page: Page = call_log(
+        arguments, lambda calls: calls._log.on_route(lambda route: backend_of(route).browse(question)), is_stale=True
+    )
     lines = [line for row in page["rows"] for line in _lines_of(row)] or ["nothing was found"]
     if page["next"] is not None:
         lines.append(f"the next page: --start={shlex.quote(page['next'])}")

@@ -6,17 +6,16 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Final, Generic, TypeVar, cast
 
+from ... import _upper_floor
 from ..._errors import (
     ConfigError,
     safe_repr,
 )
 from ..._log._log import Log
-from ..._replica._objects import Objects
 from ..._replica._replica import Replica
 from ..._state_machine import StateMachine, _overrides, claim, is_claimed
 from ..._wire._members import MemberInfo
 from ..._wire._metrics import LockMetrics
-from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls, ReplicaCalls
 
 S = TypeVar("S")
@@ -105,29 +104,26 @@ def make_state(make: Callable[[], S]) -> S:
         raise ConfigError(f"`make` raised {safe_repr(error)}: see the cause") from error
 
 
-def check_state(state: object) -> None:
+def check_state(state: Any) -> None:
     """Raise `ConfigError` unless `make` has returned the state of a new group."""
-    if not isinstance(state, (Replicated, StateMachine)):
+    if not isinstance(state, StateMachine):
+        _upper_floor.check_group_state(state)
+    elif is_claimed(machine := cast(Any, state)):
         raise ConfigError(
-            f"`make` returned {safe_repr(state)}: it must return an instance of a subclass of aioraft.Replicated or "
-            "aioraft.StateMachine"
-        )
-    untyped = cast(Any, state)
-    if is_claimed(untyped) if isinstance(state, StateMachine) else untyped._home is not UNATTACHED:
-        raise ConfigError(
-            f"`make` returned {safe_repr(untyped)}, which is in use already: it must make a new state each time"
+            f"`make` returned {safe_repr(machine)}, which is in use already: it must make a new state each time"
         )
 
 
-def machine_of(state: Replicated | StateMachine[Any]) -> StateMachine[Any]:
+def machine_of(state: Any) -> StateMachine[Any]:
     """Return the state machine for a group's state. A replicated object is wrapped in `Objects`."""
     check_state(state)
-    if isinstance(state, Replicated):
-        return Objects({STATE: state})
-    if _overrides(state, "durable_applied"):
+    if not isinstance(state, StateMachine):
+        return _upper_floor.Objects({STATE: state})
+    machine: StateMachine[Any] = cast(Any, state)
+    if _overrides(machine, "durable_applied"):
         raise ConfigError("the state of a group cannot be durable by itself: remove durable_applied()")
-    claim(state)
-    return state
+    claim(machine)
+    return machine
 
 
 def display_name(kind: str, name: str) -> str:

@@ -20,7 +20,6 @@ from ..._runtime._pacing import JobQueue, paced_calls
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
-from ...objects._classes._replicated import Replicated
 from .._calls import Calls
 from ._arrival import Arrival
 from ._group import Group, display_name, machine_of, make_state
@@ -225,7 +224,7 @@ class Kind(Generic[S]):
         try:
             state: Any = make_state(self._make)
             self.copies[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
-            if isinstance(state, Replicated):
+            if not isinstance(state, StateMachine):
                 self._single_objects.add(name)
             self.on_change(name)
         except (NodeClosedError, FatalError):
@@ -291,7 +290,7 @@ class NodeGroups:
         return self._arrival.is_complete(self.node._log.running_core(), self._may_refuse_build)
 
     def _may_refuse_build(self) -> bool:
-        return any(it.may_refuse_build for it in (self.first, *self) if isinstance(it, Replica))
+        return any(it.applier.may_refuse_build for it in (self.first, *self) if isinstance(it, Replica))
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""

@@ -6,19 +6,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final, Generic, Never, TypeVar
 from weakref import WeakValueDictionary
 
+from ... import _upper_floor
 from ..._core import Core
 from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, RaftError
 from ..._former.errors import says_copy_stopped
-from ..._replica._objects import Objects
 from ..._runtime import runtime
 from ..._runtime._pacing import paced_calls
 from ..._session._session import Session
+from ..._state_machine import StateMachine
 from ..._wire._questions import WhyStopped
-from ...objects._classes._replicated import UNATTACHED, Replicated
 from .._calls import Calls
 from ._group import STATE, Group, check_state, display_name, make_state
 
@@ -50,13 +50,10 @@ class RemoteGroup(Group[S]):
         self._forget = forget
         self.obstacle: str | None = None
         """Why `connect` has not ended, if a copy of the group has stopped."""
-        objects: Mapping[str, Replicated] = {STATE: state} if isinstance(state, Replicated) else {}
-        if isinstance(state, Objects):
-            objects = state.targets
-            for target in objects.values():
-                target._home = UNATTACHED  # they belong to the session instead
-        self.session = Session(display_name(kind, name), home.config, session_ttl, objects, home._log.route, group_id)
-        super().__init__(home, self.session.log, kind, name, is_object=isinstance(state, Replicated))
+        self.session = session = Session(display_name(kind, name), home.config, session_ttl, home._log.route, group_id)
+        if _upper_floor.is_loaded():  # otherwise this process has no object that could use the session
+            session.set_backend(_upper_floor.RemoteBackend(session, _upper_floor.objects_of_group(STATE, state)))
+        super().__init__(home, session.log, kind, name, is_object=not isinstance(state, StateMachine))
 
     async def connect(self, addresses: list[str]) -> None:
         """Open a session in the group, on one of the nodes at `addresses`."""

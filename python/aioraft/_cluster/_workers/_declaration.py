@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import typing
 import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final
 
+from ... import _upper_floor
 from ..._errors import ConfigError, safe_repr
-from ..._replica._blueprint import Blueprint
 from ..._runtime import runtime
 from ..._runtime._code_digest import digest_of
 from ..._state_machine import StateMachine
-from ...objects._declarations import ready_made_base
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
 from .._stop_log import LastFailure
@@ -35,15 +33,13 @@ class Declaration:
                 f"state_machine = {safe_repr(make_machine)}: each start of the node needs a new one: give its class, "
                 "or a function that makes it"
             )
-        self.blueprint = None if objects is None else Blueprint(objects)
-        self.classes: dict[str, type] = {name: it._made_with[0] for name, it in (objects or {}).items()}
+        self.blueprint = None if objects is None else _upper_floor.Blueprint(objects)
+        self.classes: dict[str, type] = {} if self.blueprint is None else self.blueprint.classes()
         self.make_machine = make_machine
         self.kinds: dict[str, tuple[Callable[[], Any], int | None]] = {}
         self.loaded_at = runtime.monotonic()
-        self.code = {
-            f"object {name}": digest_of(*it._made_with, getattr(it, "__orig_class__", None))
-            for name, it in (objects or {}).items()
-        }
+        digests = {} if self.blueprint is None else self.blueprint.code_digests()
+        self.code = {f"object {name}": digest for name, digest in digests.items()}
         """As `Card.code`. Taken now, before the running program changes its global variables."""
         if make_machine is not None:
             self.code["state machine"] = digest_of(make_machine)
@@ -142,7 +138,9 @@ class Build:
         """Whether the node would call the application: a state machine, a class, or a function that makes a group."""
         return any(
             it.make_machine is not None
-            or not all(map(_is_ready_made, [*it.classes.values(), *(make for make, _ in it.kinds.copy().values())]))
+            or not all(
+                map(_upper_floor.is_ready_made, [*it.classes.values(), *(make for make, _ in it.kinds.copy().values())])
+            )
             for it in self._parts
         )
 
@@ -163,13 +161,8 @@ class Build:
         code = {key: digest for key, digest in self.code.items() if key.startswith("groups ")}
         for part in self._parts:
             for kind, (make, replicas) in part.kinds.copy().items():
-                if is_apart and not _is_ready_made(make):
+                if is_apart and not _upper_floor.is_ready_made(make):
                     groups.allow(kind, replicas or 0)  # the other workers then wait for the node's move
                 elif kind not in groups.kinds:
                     groups.of_kind(kind, make, replicas)
         return code
-
-
-def _is_ready_made(make: object) -> bool:
-    cls = typing.get_origin(make) or make
-    return isinstance(cls, type) and ready_made_base(cls) is cls

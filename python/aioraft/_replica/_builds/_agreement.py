@@ -19,7 +19,7 @@ from ..._errors import (
     NodeClosedError,
     ProposalTooLargeError,
 )
-from ..._log._route import CHECK_AGAIN_S, before_sending
+from ..._log._route import before_sending
 from ..._memory import Size
 from ..._runtime import runtime
 from ..._runtime._chores import Chores
@@ -30,10 +30,11 @@ from ..._wire._status import why_no_leader
 from ...objects._classes._builds import describe_unknown_version
 from ...objects._classes._methods import Method
 from ...objects._classes._replicated import Replicated
+from ...objects._log._backend import CHECK_AGAIN_S
 from .._contents._lookup import Lookup
 from .._gate import Gate
+from .._object_site import ObjectSite
 from .._shared_watches import WatchAnnouncer
-from .._site import CopySite
 from ._known_commands import KnownCommands
 from ._logged_types import Builds
 from ._registrar import Registrar
@@ -48,7 +49,7 @@ class Agreement:
 
     def __init__(
         self,
-        site: CopySite,
+        site: ObjectSite,
         lookup: Lookup,
         known_commands: KnownCommands,
         chores: Chores,

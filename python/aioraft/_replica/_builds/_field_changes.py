@@ -13,7 +13,7 @@ from ...objects._tables._encoded import value_in
 from ...objects._tables._table import Table
 from .._contents._held import Held
 from .._contents._lookup import Lookup
-from .._site import CopySite
+from .._object_site import ObjectSite
 from ._known_commands import KnownCommands
 
 _log: Final = logging.getLogger("aioraft.objects")
@@ -24,7 +24,9 @@ _OVERWRITING: Final = ("Dict", "List", "Map")
 
 
 class FieldChanges:
-    def __init__(self, site: CopySite, known: KnownCommands, lookup: Lookup, serving: Callable[[], list[int]]) -> None:
+    def __init__(
+        self, site: ObjectSite, known: KnownCommands, lookup: Lookup, serving: Callable[[], list[int]]
+    ) -> None:
         self._site, self._known, self._catalog = site, known, known.catalog
         self._lookup, self._serving = lookup, serving
 

@@ -46,15 +46,15 @@ def later_builds(builds: Builds, node: int, own: Described) -> list[Described]:
 class LoggedTypes:
     """The types of each node's objects."""
 
-    def __init__(self, targets: Mapping[str, Replicated]) -> None:
+    def __init__(self, targets: Mapping[str, Replicated], on_change: Callable[[], None]) -> None:
+        """`on_change` is called when `decoder` may return other functions than before."""
         self._targets = targets
         self.own = {name: types_of(target._schema()).described for name, target in targets.items()}
         self.announced: dict[str, Described] = dict(self.own)
         """The types that this node's notes carry."""
         self.node: int | None = None
         """The id of this node, once it runs."""
-        self.on_change: Callable[[], None] = lambda: None
-        """Called when `decoder` may return other functions than before."""
+        self._on_change = on_change
         self._builds: dict[str, Builds] = {}
         self._has_others = False
 
@@ -206,4 +206,4 @@ class LoggedTypes:
         had_others = self._has_others
         self._has_others = any(it != own for name, own in self.own.items() for it in self._builds.get(name, ()))
         if had_others or self._has_others:
-            self.on_change()
+            self._on_change()

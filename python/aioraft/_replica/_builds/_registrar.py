@@ -36,7 +36,7 @@ from .._contents._held import Held
 from .._contents._lookup import Lookup
 from .._contents._own_classes import why_no_heir, why_unreadable
 from .._contents._trials import Trial
-from .._site import CopySite
+from .._object_site import ObjectSite
 from .._views import ViewSignature
 from ._field_changes import FieldChanges
 from ._known_commands import KnownCommands
@@ -50,7 +50,7 @@ Serving: TypeAlias = Callable[[], list[int]]
 
 
 class Registrar:
-    def __init__(self, site: CopySite, known: KnownCommands, lookup: Lookup, serving: Serving) -> None:
+    def __init__(self, site: ObjectSite, known: KnownCommands, lookup: Lookup, serving: Serving) -> None:
         self._site, self._known, self._catalog = site, known, known.catalog
         self._lookup, self._serving = lookup, serving
         self._fields = FieldChanges(site, known, lookup, serving)

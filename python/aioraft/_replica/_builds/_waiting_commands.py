@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from ..._log._route import CHECK_AGAIN_S
 from ..._runtime import runtime
 from ...objects._classes._methods import Method
+from ...objects._log._backend import CHECK_AGAIN_S
 
 _SILENCE_S: Final = 4 * CHECK_AGAIN_S
 """A waiting call is checked again and again. So it has ended after this time without a check, even if its client has

@@ -25,7 +25,7 @@ from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._chores import Chores
 from ..._runtime._pacing import has_succeeded, ignore_failure
 from ..._wire._entries import NOTE
-from ..._wire._notes import DigestReport
+from ..._wire._reports import DigestReport
 from ..._wire._status import describe_doubt, is_only_doubt
 from ._doubt import Doubt
 from ._quiet import Quiet

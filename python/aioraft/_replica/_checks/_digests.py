@@ -8,7 +8,8 @@ from typing import Any, Final
 from zlib import crc32
 
 from ..._codec._offsets import in_utc
-from ..._codec._shapes import form, shape_of
+from ..._codec._shapes import shape_of
+from ..._codec._stored_shapes import form
 from ..._codec._values import has_floats
 from ..._former.digests import revision_of
 from ..._state_machine import StateMachine

@@ -21,7 +21,7 @@ from typing import Final, Protocol
 
 from ..._core import Core
 from ..._errors import WrongLoopError
-from ..._former.digests import parts_for_check, parts_in_check
+from ..._former.checks import parts_for_check, parts_in_check
 from ..._runtime import runtime
 from ..._runtime._pacing import UNREACHABLE_INDEX, JobQueue
 from ._comparison import Digests, StateComparison
@@ -60,13 +60,13 @@ _log = logging.getLogger("aioraft.copies")
 
 
 class CheckedState(Protocol):
-    """What the core applies entries to: `Objects`, or a `ComparedMachine`."""
+    """What a check needs of an `Applier`, whose module imports this one."""
 
     @property
     def copies(self) -> StateComparison: ...
 
     @property
-    def _is_midway(self) -> bool: ...
+    def is_midway(self) -> bool: ...
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         """Return digests of the parts of the state, and whether these are all parts."""
@@ -269,7 +269,7 @@ class ReplayCheck:
 
     def store(self) -> None:
         """Store a check of the present state."""
-        if self._core is None or not self._is_passed or self._machine._is_midway:
+        if self._core is None or not self._is_passed or self._machine.is_midway:
             if not self.has_ended:
                 self._schedule.add(self)
             return

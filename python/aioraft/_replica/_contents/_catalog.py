@@ -30,11 +30,18 @@ def has_rows(target: Replicated) -> bool:
 
 class Catalog:
     def __init__(
-        self, declared: Mapping[str, Replicated], initial: InitialFields, adopt: Callable[[str, Replicated], None]
+        self,
+        declared: Mapping[str, Replicated],
+        targets: dict[str, Replicated],
+        initial: InitialFields,
+        adopt: Callable[[str, Replicated], None],
+        on_change: Callable[[str, bool], None],
     ) -> None:
-        """`adopt` makes a new instance a part of the replica."""
+        """`targets` begins as a copy of `declared`, and the catalog changes it in place. `adopt` makes a new instance a
+        part of the replica. `on_change` gets the name of an object, and whether another instance has its state now.
+        """
         self.declared = declared
-        self.targets = dict(declared)
+        self.targets = targets
         """The instances that have the state, sorted by their names."""
         self.held: dict[str, Held] = {}
         self.dropped: set[str] = set()
@@ -70,7 +77,7 @@ class Catalog:
         self.uses = Uses()
         self.noted_at = 0
         """The index of the last note of a member, once the catalog is in use."""
-        self.on_change: Callable[[str, bool], None] = lambda name, has_left: None
+        self._on_change = on_change
         self._initial, self._adopt = initial, adopt
 
     @property
@@ -119,7 +126,7 @@ class Catalog:
                 held.add_member(self.stamp_on(note.node, name))
             if name in stamps and (number := held.lineage.numbers.get(stamps[name][0], held.current)) != held.current:
                 held.current = number
-                self.on_change(name, False)
+                self._on_change(name, False)
         self.uses.receive(note, self.held, before)
         return stamps != before
 
@@ -133,7 +140,7 @@ class Catalog:
                     held.register(declarations)
                     if fields is not None:
                         held.current, held.keys = held.lineage.numbers.get(own.stamp, held.current), own.keys
-                    self.on_change(name, False)
+                    self._on_change(name, False)
             elif fields is not None:
                 self._add(name, own, fields, takes_rows=takes_rows)
             if fields is not None:
@@ -146,7 +153,7 @@ class Catalog:
         if (held := self.held.get(mend.name)) is not None:
             is_valid = mend.noted_at >= self.noted_at and {*mend.members} <= held.lineage.removing
             held.update(held.lineage.mended(), (mend.members if is_valid else ()) or held.members)
-            self.on_change(mend.name, False)
+            self._on_change(mend.name, False)
 
     def _add(self, name: str, declaration: Declaration, fields: dict[str, bytes], *, takes_rows: bool) -> None:
         if name in self.declared and has_rows(self.declared[name]):
@@ -168,7 +175,7 @@ class Catalog:
             changes.reset()
         self.dropped.discard(name)
         self._update_targets()
-        self.on_change(name, False)
+        self._on_change(name, False)
 
     def release(self, name: str) -> None:
         """Give an object to the class that this build declares for it. Raises `TypeChanged`."""
@@ -177,7 +184,7 @@ class Catalog:
             hand_over(name, held, self.declared.get(name))
             self.held.pop(name).set_limits(NO_LIMITS)
             self._update_targets()
-        self.on_change(name, held is not None)
+        self._on_change(name, held is not None)
 
     def drop(self, name: str) -> None:
         if (held := self.held.pop(name, None)) is None:
@@ -196,7 +203,7 @@ class Catalog:
         self._initial.forget(name)
         self.dropped.add(name)
         self._update_targets()
-        self.on_change(name, True)
+        self._on_change(name, True)
 
     def _make(self, name: str, kind: str, keys: bytes, links: list[Any], current: int) -> Held:
         held, before = Held(kind, keys, links, current, self._with_one_name.get(name)), self.held.get(name)
@@ -246,4 +253,4 @@ class Catalog:
         self.held, self.dropped = held, set(saved.get("dropped", ()))
         self._update_targets()
         for name in sorted(changed):
-            self.on_change(name, before.get(name) is not self.targets.get(name))
+            self._on_change(name, before.get(name) is not self.targets.get(name))

@@ -8,13 +8,13 @@ from typing import Final, Protocol
 from ..._codec._descent import mended
 from ..._codec._keys import why_keys_misread
 from ..._codec._lineage import Lineage, Link
-from ..._codec._shapes import load
+from ..._codec._stored_shapes import load
 from ..._codec._values import builtin
 from ..._errors import ConfigError
 from ..._transactions._scopes import ready_made_methods
 from ..._wire._catalog import NEEDS_CATALOG, STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire
 from ..._wire._headers import command_header
-from ..._wire._questions import OTHER_GENERATION, Introduce
+from ..._wire._object_questions import OTHER_GENERATION, Introduce
 from ...objects._classes._methods import Method, Methods
 from ...objects._classes._replicated import Replicated
 from ...objects._classes._signature import Signature

@@ -14,7 +14,8 @@ from typing import Any
 from ..._codec._conversion import Conversion
 from ..._codec._lineage import Lineage, Tag, prefix_of, split
 from ..._codec._migrations import TypeChanged
-from ..._codec._shapes import Shape, load, shape_of
+from ..._codec._shapes import Shape, shape_of
+from ..._codec._stored_shapes import load
 from ..._codec._translation import WHOLE, Misfit
 from ..._codec._values import builtin, decoder, encoder, raw
 from ..._errors import ConfigError, UnreadableValueError

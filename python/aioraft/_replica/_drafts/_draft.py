@@ -40,7 +40,8 @@ class Draft:
 
     def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
         """Without a `moment` it lies on the present state, which must not change meanwhile."""
-        self._home.entry, self._home._has_mends, self._moment = entry, self._target._home._has_mends, moment
+        self._home._progress.entry, self._moment = entry, moment
+        self._home._has_mends = self._target._home._has_mends
         return self
 
     def begin(self) -> Any:

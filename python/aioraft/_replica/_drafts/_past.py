@@ -81,7 +81,7 @@ class Past:
         journal.budget, journal.on_drop = budget, self._drop_moments
 
     def at(self, index: int, target: Replicated) -> Moment | None:
-        now = self._journal.host.entry.index
+        now = self._journal.progress.entry.index
         if not self._journal.horizon <= index <= now or id(target) not in self._journal.undoable:
             return None
         moment = self._moments.pop((index, id(target)), None) or Moment(target, index)

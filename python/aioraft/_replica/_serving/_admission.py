@@ -13,14 +13,14 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ..._codec._values import encoder
+from ..._codec._values import decoder_of, encoder
 from ..._errors import ConfigError, ProposalTooLargeError, RaftError
 from ..._memory import ROW_BYTES
 from ..._transactions._scopes import ready_made_methods
 from ..._wire._catalog import STAMP_MIN, split_version
 from ..._wire._entries import OBJECT
 from ..._wire._headers import command_header, split_header
-from ..._wire._questions import AdmitCall, Admitted, TryCall
+from ..._wire._object_questions import AdmitCall, Admitted, TryCall
 from ..._wire._transactions import (
     COMMIT,
     GUARDED,
@@ -30,7 +30,6 @@ from ..._wire._transactions import (
     UNLIMITED,
     Commit,
     Guarded,
-    decoder_of,
     own_command_error,
     steps_of,
 )
@@ -39,9 +38,10 @@ from ...objects._classes._growth import check_decodable
 from ...objects._classes._methods import Method
 from .._builds._agreement import Agreement
 from .._contents._lookup import Lookup, unknown_method_error
+from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
 from .._gate import NO_ROOM_YET
-from .._transactions._ledger import Ledger, Step
+from .._transactions._ledger import Ledger
 
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""
@@ -66,7 +66,7 @@ class Admission:
             if (delay := self._agreement.delay(method, data)) is not None:
                 return delay[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
-            is_everywhere = name in self._ledger.host.catalog.held or name == RECEIPTS
+            is_everywhere = name in self._ledger.catalog.held or name == RECEIPTS
             if not is_everywhere and (lacking := self._agreement.lacking_object(self._lookup.target(name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what

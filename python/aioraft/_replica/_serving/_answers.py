@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from ..._errors import MemoryLimitError, NodeClosedError
 from ..._former.errors import to_client
-from ..._wire._outcomes import of_error
-from ..._wire._questions import (
+from ..._wire._object_questions import (
     AdmitCall,
     AdmitEntries,
     AdmitRecord,
@@ -24,6 +24,7 @@ from ..._wire._questions import (
     WasApplied,
     decode_object_question,
 )
+from ..._wire._outcomes import of_error
 from ..._wire._transactions import Reading
 from ...objects._classes._growth import check_decodable
 from ...objects._classes._replicated import Replicated
@@ -48,9 +49,9 @@ class Answers:
         self._ledger = ledger
         self.lookup = lookup
 
-    def attach(self, agreement: Agreement, past: Past) -> None:
+    def attach(self, agreement: Agreement, past: Past, hides_keys: Callable[[], bool]) -> None:
         self.admission = Admission(self._ledger, self.lookup, agreement)
-        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial)
+        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, hides_keys)
 
     def answer(self, question: bytes, agreement: Agreement | None) -> Any:
         """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""

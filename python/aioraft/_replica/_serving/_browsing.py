@@ -12,8 +12,9 @@ from ..._codec._masking import Mask
 from ..._codec._shapes import shape_of
 from ..._codec._values import builtin, decoder, raw
 from ..._errors import ConfigError, safe_repr
-from ..._wire._contents import InGroup, ListedJobs, ListedObject, Page, Row
-from ..._wire._questions import Browse
+from ..._wire._contents import InGroup, ListedJobs, ListedObject
+from ..._wire._object_questions import Browse
+from ..._wire._pages import Page, Row
 from ...objects._classes._replicated import Replicated, Schema, schema_of, tables_of
 from ...objects._collections._ready_made import List, Map
 from ...objects._declarations import key_hint, ready_made_base, value_hint

@@ -8,21 +8,20 @@ from __future__ import annotations
 import asyncio
 from typing import Any, cast
 
-from ..._codec._values import encoder
+from ..._codec._values import decoder_of, encoder
 from ..._config import check_timeout
 from ..._core import Core
 from ..._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
 from ..._former.errors import to_client
 from ..._memory import check_read
+from ..._wire._object_questions import RunQuery, Wait, decode_object_question
 from ..._wire._outcomes import SHORT_ANSWER_BYTES, Encoded, of_error, of_result
-from ..._wire._questions import RunQuery, Wait, decode_object_question
-from ..._wire._transactions import decoder_of
-from ...objects._classes._replicated import Home
 from ...objects._collections._dict import Dict
+from ...objects._progress import Progress
 from ...objects._queues._queue import Queue
 from ...objects._topics._audience import Listening
 from ...objects._topics._topic import Topic
-from ...objects._watching._waiting import Cursor, entry_ended
+from ...objects._watching._waiting import Cursor
 from ._answers import Answers
 from ._orders import Orders
 from ._results import Results
@@ -31,8 +30,8 @@ from ._results import Results
 class ClientWaits:
     """The waits of clients at the objects of one log, by their tokens."""
 
-    def __init__(self, home: Home, answers: Answers, results: Results) -> None:
-        self._home = home
+    def __init__(self, progress: Progress, answers: Answers, results: Results) -> None:
+        self._progress = progress
         self._answers = answers
         self._results = results
         self._core: Core | None = None
@@ -74,7 +73,7 @@ class ClientWaits:
             return encoder()(await self._orders.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
         if not isinstance(asked := decode_object_question(wait.query), RunQuery):
             raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
-        await entry_ended(self._home)
+        await self._progress.entry_ended()
         (kind, detail, _), (_, query, arguments, _) = wait, asked
         target, signature = self._answers.find_query(*asked)
         if kind == "result" and isinstance(detail, bytes | None):

@@ -16,11 +16,12 @@ from ..._codec._descent import describe, describe_stored, mended, shape_in
 from ..._codec._lineage import Lineage, Link, Tag, lineage_of, unpack_lineage
 from ..._codec._losses import losses
 from ..._codec._offsets import ZONED, encode_in_utc
-from ..._codec._shapes import dump, load, shape_of
+from ..._codec._shapes import shape_of
+from ..._codec._stored_shapes import dump, load
 from ..._codec._traits import reused_keys
 from ..._codec._translation import LosesField, Manner
 from ..._codec._values import builtin, checked_decoder, encoder, writer
-from ..._wire._questions import Converted, Exported
+from ..._wire._object_questions import Converted, Exported
 from ...objects._declarations import declaration_of, key_hint, value_hint
 from .._contents._held import link_of
 from .._contents._lookup import Lookup

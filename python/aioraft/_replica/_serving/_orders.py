@@ -18,7 +18,7 @@ from ..._wire._notes import Note
 from ...objects._classes._replicated import tables_of
 from .._builds._known_commands import KnownCommands
 from .._contents._fields import write_fields
-from .._site import CopySite
+from .._object_site import ObjectSite
 from .._snapshot_codec import originals_of
 
 _log: Final = logging.getLogger("aioraft.objects")
@@ -27,7 +27,7 @@ _ANSWER_S: Final = 10.0
 
 
 class Orders:
-    def __init__(self, site: CopySite, known: KnownCommands) -> None:
+    def __init__(self, site: ObjectSite, known: KnownCommands) -> None:
         self._site, self._known, self._catalog = site, known, known.catalog
         self._copies: dict[int, dict[int, Note]] = {}
         """The members' answers, for each comparison that this node has asked for."""

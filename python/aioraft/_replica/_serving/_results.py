@@ -11,14 +11,15 @@ from typing import Any, Final, TypeAlias
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._transactions._scopes import ready_made_methods, scope_of
+from ..._wire._object_questions import RunQuery
 from ..._wire._outcomes import digest_of
-from ..._wire._questions import RunQuery
 from ..._wire._transactions import KEY
-from ...objects._classes._replicated import Home, Replicated
+from ...objects._classes._replicated import Replicated
 from ...objects._collections._ready_made import Map
 from ...objects._declarations import ready_made_base
+from ...objects._progress import Progress
 from ...objects._tables._listing import Listing
-from ...objects._watching._waiting import Waiters, entry_ended
+from ...objects._watching._waiting import Waiters
 from .._contents._lookup import Lookup
 from .._journal import Journal
 
@@ -107,8 +108,8 @@ class _Watched:
 class Results:
     """The queries for whose results tasks and clients wait at this node."""
 
-    def __init__(self, home: Home, lookup: Lookup, journal: Journal) -> None:
-        self._home, self._lookup, self._journal = home, lookup, journal
+    def __init__(self, progress: Progress, lookup: Lookup, journal: Journal) -> None:
+        self._progress, self._lookup, self._journal = progress, lookup, journal
         self.watched: dict[str, _Watched] = {}
         """By the names of their objects."""
         self._due: dict[_Result, None] = {}
@@ -168,11 +169,11 @@ class Results:
 
     async def _refresh_after_entry(self, outdated: deque[_Result]) -> None:
         with contextlib.suppress(RaftError):  # the end of the node reaches each watcher itself
-            await entry_ended(self._home)
+            await self._progress.entry_ended()
             self._refresh(outdated)
 
     def _refresh(self, outdated: deque[_Result]) -> None:
-        if self._home._is_midway:
+        if self._progress.is_midway:
             self._paused = asyncio.create_task(self._refresh_after_entry(outdated))
             return
         began = runtime.monotonic()

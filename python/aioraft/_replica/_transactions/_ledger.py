@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final
 
 from ..._codec._values import encoder
 from ..._core import Entry
@@ -37,18 +37,16 @@ from ...objects._classes._methods import Method
 from ...objects._classes._replicated import Replicated
 from ...objects._collections._dict import Dict
 from ...objects._declarations import ready_made_base
+from ...objects._progress import Progress
 from ...objects._queues._queue import Queue
 from ...objects._tables._history import Recent, shortened
 from .._checks._defects import log_if_defect
 from .._contents._catalog import Catalog
+from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
-from .._journal import Journal, State
-from .._upkeep import Upkeep
+from .._journal import Journal
 from ._favour import Favours, Written
 from ._receipts import RESULT_SHAPES, Receipts
-
-Step: TypeAlias = "tuple[Method, Sequence[Any]]"
-"""A command, and its decoded arguments."""
 
 _WORKERS_WAIT_MAX_S: Final = 0.5
 """A favoured read of a whole queue holds up the calls about one job for this long at most. Verdicts depend on it."""
@@ -56,17 +54,6 @@ _WORKERS_WAIT_MAX_S: Final = 0.5
 _NAME: Final = operator.itemgetter(0)
 
 _APPLIED: Final[Decision] = Verdict.APPLIED, None, None
-
-
-class Host(State, Protocol):
-    """What a `Ledger` needs of its `Objects`."""
-
-    catalog: Catalog
-    upkeep: Upkeep
-
-    def decode_step(self, data: bytes) -> Step: ...
-    def move_alarm(self) -> None: ...
-    def logged_target(self, name: str) -> Replicated: ...
 
 
 class SavedLedger:
@@ -101,8 +88,17 @@ class Ledger:
     """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
     _favours: Favours
 
-    def __init__(self, host: Host, journal: Journal) -> None:
-        self.host = host
+    def __init__(
+        self,
+        progress: Progress,
+        catalog: Catalog,
+        journal: Journal,
+        dispatcher: Dispatcher,
+        move_alarm: Callable[[], None],
+    ) -> None:
+        """`move_alarm` is called when the first receipt to expire is another one."""
+        self.progress, self.catalog = progress, catalog
+        self._dispatcher, self._move_alarm = dispatcher, move_alarm
         self.journal, self._trails = journal, journal.trails
         self._drafts: dict[str, Draft] = {}
         self.restore(SavedLedger())
@@ -114,7 +110,7 @@ class Ledger:
 
         The check of a replay does not look into tuples. It notices another verdict only because True is a scalar.
         """
-        entry = self.host.entry
+        entry = self.progress.entry
         try:
             decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
         except ConfigError as error:  # an object is gone
@@ -129,7 +125,7 @@ class Ledger:
         reads = self._tracked_reads(commit, entry)
         if reads is None:
             return Verdict.UNTRACKED, None, None
-        is_former = not self.host.catalog.is_in_use
+        is_former = not self.catalog.is_in_use
         if (changed := self._first_changed(reads, commit.read_index)) is not None:
             self._favours.note_conflict(commit, changed[0], entry.timestamp, is_former=is_former)
             return Verdict.CONFLICT, changed[0 if is_former else 1], None
@@ -143,19 +139,19 @@ class Ledger:
         untracked: set[str] = set()
         for name in dict.fromkeys(map(_NAME, commit.reads)):
             if name != RECEIPTS:
-                history = self.journal.history(self.host.logged_target(name))
+                history = self.journal.history(self._dispatcher.logged_target(name))
                 if history.replicated_at is None:
                     history.replicate(entry)
                 if commit.read_index < (history.replicated_at or 0):
                     untracked.add(name)
         if not untracked:
             return commit.reads
-        woken_at = (self._trails[self.host.targets[name]._name].woken_at for name in untracked)
+        woken_at = (self._trails[self.catalog.targets[name]._name].woken_at for name in untracked)
         is_next = entry.index == commit.read_index + 1 and entry.index not in woken_at
         return [read for read in commit.reads if read[0] not in untracked] if is_next else None
 
     def _apply_steps(self, commit: Commit, entry: Entry) -> Decision:
-        steps = [*map(self.host.decode_step, commit.steps)]
+        steps = [*map(self._dispatcher.decode_step, commit.steps)]
         try:
             if commit.key is not None:
                 self.receipts.make_room(entry.timestamp)
@@ -182,7 +178,7 @@ class Ledger:
 
     def _spoiled_by(self, commit: Commit, steps: list[Step], entry: Entry) -> Read | None:
         """Return what the steps would change of the reads of an older, favoured transaction."""
-        older = self._favours.older_than(commit, entry.timestamp) if self.host.catalog.is_in_use else []
+        older = self._favours.older_than(commit, entry.timestamp) if self.catalog.is_in_use else []
         for name, target in {it.target._name: it.target for it, _ in steps}.items():
             readers = [it for it in older if name in it.objects]
             if target._home._has_mends and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
@@ -197,7 +193,7 @@ class Ledger:
         return None
 
     def _written_by(self, target: Replicated, steps: list[Step], entry: Entry) -> Written:
-        has_same_keys = target._name in self.host.catalog.held or ready_made_base(target.__class__) is Dict  # rule X2
+        has_same_keys = target._name in self.catalog.held or ready_made_base(target.__class__) is Dict  # rule X2
         with self.draft(target).at(entry) as draft:
             _run_on(draft, target, steps)
             if not has_same_keys or (table := keyed_table(draft)) is None or (rows := table._rows).is_emptied:
@@ -215,8 +211,8 @@ class Ledger:
 
     def apply_guarded(self, guarded: Guarded) -> Receipt | str:
         """Apply a command unless its key was used. Return the receipt of the first call, or why there can be none."""
-        entry, key, mark = self.host.entry, guarded.key, NO_MARK
-        method, _ = step = self.host.decode_step(guarded.step)
+        entry, key, mark = self.progress.entry, guarded.key, NO_MARK
+        method, _ = step = self._dispatcher.decode_step(guarded.step)
         if key is not None:
             mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
             receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.in_catalog)
@@ -244,10 +240,10 @@ class Ledger:
         self.receipts.is_limited = False
 
     def _remember(self, key: RequestKey, mark: bytes, receipt: Receipt, shape: bytes = b"") -> None:
-        now, first_end = self.host.entry.timestamp, self.receipts.first_end()
+        now, first_end = self.progress.entry.timestamp, self.receipts.first_end()
         self.receipts.add(key, mark, now, receipt, shape)
         if first_end is None or now + key.lifetime_s < first_end:
-            self.host.move_alarm()
+            self._move_alarm()
 
     # Histories
 
@@ -258,7 +254,7 @@ class Ledger:
         """Find a read that may have another result now than after the entry `index` (rule X1). Return it, and the part
         of it that has changed.
         """
-        entry = self.host.entry
+        entry = self.progress.entry
         if index > entry.index or epoch_of(index) != epoch_of(entry.index):  # a recovery may have lost that entry
             return next(((read, read) for read in reads), None)
         ranges: dict[Recent, list[Read]] = {}
@@ -268,13 +264,13 @@ class Ledger:
                 if self.receipts.find(key, entry.timestamp) is not None:
                     return read, read
                 continue
-            if (target := self.host.targets.get(name)) is None:  # it was dropped
+            if (target := self.catalog.targets.get(name)) is None:  # it was dropped
                 return read, read
             trail = self._trails[target._name]
             history = trail.history or self.journal.history(target)
             if trail.changed_at <= index:
                 continue
-            if scope == PREFIX or (scope in (RANGE, KEYS) and self.host.catalog.is_in_use):
+            if scope == PREFIX or (scope in (RANGE, KEYS) and self.catalog.is_in_use):
                 ranges.setdefault(history.resized if scope == KEYS else history.keys, []).append(read)
             elif history.has_changed(key, index) if scope == KEY else scope != SIZE or history.resized_at > index:
                 return read, read
@@ -290,13 +286,13 @@ class Ledger:
     def begin_ranges(self) -> None:
         """The log gets its catalog. Until now, a replica that restored a snapshot has lost `History.resized`."""
         for _, history in self.journal.histories():
-            history.forget_resized(self.host.entry)
+            history.forget_resized(self.progress.entry)
 
     def begin_job_keys(self) -> None:
         """The log gets the mends. Until now, the histories of queues had only their leases."""
         for name, history in self.journal.histories():
-            if isinstance(self.host.targets.get(name), Queue):
-                history.note_all(self.host.entry)
+            if isinstance(self.catalog.targets.get(name), Queue):
+                history.note_all(self.progress.entry)
 
     def forget(self, name: str) -> None:
         """Another instance has the object's state now, or none."""
@@ -314,7 +310,7 @@ class Ledger:
         so former releases read the snapshots of unchanged programs.
         """
         parts: list[tuple[Any, ...]] = [
-            ("history", name, history.save(self._trails[name].changed_at, is_former=not self.host.catalog.is_in_use))
+            ("history", name, history.save(self._trails[name].changed_at, is_former=not self.catalog.is_in_use))
             for name, history in self.journal.histories()
             if history.replicated_at is not None
         ]
@@ -327,12 +323,12 @@ class Ledger:
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""
         self.receipts, self.rejected, self._favours = saved.receipts, saved.rejected, saved.favours
-        targets = self.host.targets
+        targets = self.catalog.targets
         for name, history in self.journal.histories():
-            self._trails[name].changed_at = history.restore(None, self.host.entry)
+            self._trails[name].changed_at = history.restore(None, self.progress.entry)
         for name in saved.histories.keys() & targets.keys():
             history = self.journal.history(target := targets[name])
-            self._trails[target._name].changed_at = history.restore(saved.histories[name], self.host.entry)
+            self._trails[target._name].changed_at = history.restore(saved.histories[name], self.progress.entry)
 
 
 def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:

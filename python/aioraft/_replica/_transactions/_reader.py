@@ -33,9 +33,10 @@ from ...objects._classes._replicated import Replicated
 from ...objects._classes._signature import Signature
 from ...objects._tables._listing import Listing
 from .._contents._lookup import Lookup
+from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
 from .._drafts._past import Moment, Past
-from ._ledger import Ledger, Step
+from ._ledger import Ledger
 
 _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""
@@ -45,10 +46,18 @@ _Call: TypeAlias = tuple[Replicated, str, Signature, Sequence[Any], int]
 
 
 class Reader:
-    def __init__(self, ledger: Ledger, lookup: Lookup, past: Past, check_step: Callable[[bytes], Step]) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        lookup: Lookup,
+        past: Past,
+        check_step: Callable[[bytes], Step],
+        hides_keys: Callable[[], bool],
+    ) -> None:
+        """`hides_keys` is that of the `Upkeep`."""
         self._ledger, self._lookup, self._past = ledger, lookup, past
-        self._host = ledger.host
-        self._check_step = check_step
+        self._progress, self._catalog = ledger.progress, ledger.catalog
+        self._check_step, self._hides_keys = check_step, hides_keys
 
     def read(self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask]) -> Reading:
         """Answer `asks` from the same state that the earlier `reads` have shown, which is that after the entry `index`.
@@ -56,8 +65,8 @@ class Reader:
         The present state will do if either what is asked or what was read has not changed since. It is preferred,
         because only then can a writer commit. The caller may leave out `reads` at first, if they are many.
         """
-        now, is_unchanged = self._host.entry.index, self._ledger.is_unchanged
-        if self._host.upkeep.hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
+        now, is_unchanged = self._progress.entry.index, self._ledger.is_unchanged
+        if self._hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
             return None  # the caller asks again, until an entry has removed them (rule E10)
         index = now if index is None else index
         self._ledger.journal.note_read(index)
@@ -81,10 +90,10 @@ class Reader:
         rejected = self._ledger.rejected
         if rejected.index_of(number):
             return False
-        return True if rejected.horizon <= after and epoch_of(after) == epoch_of(self._host.entry.index) else None
+        return True if rejected.horizon <= after and epoch_of(after) == epoch_of(self._progress.entry.index) else None
 
     def _answer_at(self, index: int, ask: Ask) -> Answer:
-        target = self._host.targets.get(ask.name)
+        target = self._catalog.targets.get(ask.name)
         is_ready_made = ask.query is None or ask.query in ready_made_methods(target.__class__)
         if target is not None and is_ready_made and (moment := self._past.at(index, target)) is not None:
             return self._answer(ask, moment)
@@ -99,7 +108,7 @@ class Reader:
         name, generation, query, data, steps = ask
         if name == RECEIPTS:
             receipt = self._ledger.receipts.find(
-                query, self._host.entry.timestamp, data, as_parcel=generation == AS_PARCEL
+                query, self._progress.entry.timestamp, data, as_parcel=generation == AS_PARCEL
             )
             return (RECEIPTS, KEY, query), encoder()(receipt), None
         target = self._lookup.target(name)
@@ -132,7 +141,7 @@ class Reader:
         if earlier is not None and (failure := self._run_steps(state, earlier, new_steps)) is not None:
             return (target._name, WHOLE, None), b"", failure
         read = read_of(target, called, arguments, earlier)
-        if read is not None and read[1] == PREFIX and generation >= STAMP_MIN and self._host.catalog.is_in_use:
+        if read is not None and read[1] == PREFIX and generation >= STAMP_MIN and self._catalog.is_in_use:
             read = narrowed(read, state, called, arguments, earlier)
         try:
             if type(result := signature.function(state, *arguments)) is Listing:
@@ -160,7 +169,7 @@ class Reader:
         return found
 
     def _following(self) -> Entry:
-        entry = self._host.entry
+        entry = self._progress.entry
         return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns)
 
 

@@ -15,12 +15,12 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from ..._codec._results import STAMP_BYTES, Stamped, parcel_of_declared
-from ..._codec._values import encoder
+from ..._codec._values import decoder_of, encoder
 from ..._core import Rows
 from ..._errors import NotCommittedError
 from ..._memory import Size
 from ..._transactions._marks import NO_MARK, reused_key_receipt
-from ..._wire._transactions import RECEIPTS, Receipt, RequestKey, decoder_of
+from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
 RESULT_SHAPES: Final = "\0shapes"
 """In a snapshot, former releases take this for the name of an unknown object, and ignore its part."""

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 from ..._codec._results import is_stamped
+from ..._codec._values import decoder_of
 from ..._config import Timeout, resolve_timeout
 from ..._errors import (
     AppliedWithoutResultError,
@@ -19,24 +20,15 @@ from ..._errors import (
     ReadTimeoutError,
 )
 from ..._log._fences import Holding, claim_of
-from ..._log._log import Log
-from ..._log._route import Call, Compound, not_sent_error
+from ..._log._route import not_sent_error
 from ..._runtime._pacing import Deadline, paced_call, pause_after_failures
 from ..._wire._catalog import STAMP_MIN
 from ..._wire._declared_errors import revive
+from ..._wire._object_questions import OTHER_GENERATION
 from ..._wire._outcomes import error_of
-from ..._wire._questions import OTHER_GENERATION
-from ..._wire._transactions import (
-    AS_PARCEL,
-    RECEIPTS,
-    RESULT_BYTES_MAX,
-    Ask,
-    Guarded,
-    Receipt,
-    RequestKey,
-    decoder_of,
-    digest_key,
-)
+from ..._wire._transactions import AS_PARCEL, RECEIPTS, RESULT_BYTES_MAX, Ask, Guarded, Receipt, RequestKey, digest_key
+from .._log._backend import Call, Compound
+from .._log._object_log import ObjectLog
 from ._signature import Signature
 
 
@@ -50,7 +42,7 @@ class Guards(NamedTuple):
     """Returns what tells a repeat from another call with this key."""
 
 
-async def call_guarded(log: Log, call: Call, timeout: Timeout, guards: Guards) -> Any:
+async def call_guarded(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards) -> Any:
     versions = call[0]._schema().commands[call[1]]
     try:
         deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
@@ -65,7 +57,9 @@ async def call_guarded(log: Log, call: Call, timeout: Timeout, guards: Guards) -
 
 
 @paced_call
-async def call_in_steps(log: Log, call: Call, timeout: Timeout, guards: Guards | None, signature: Signature) -> Any:
+async def call_in_steps(
+    log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None, signature: Signature
+) -> Any:
     deadline = Deadline(resolve_timeout(timeout, log.config.propose_timeout))
     caller, args = _Caller(log, call, guards, deadline, signature), signature.bind(*call[2:])
     return await (caller.send(args) if signature.steps is None else signature.steps(caller, signature, args))
@@ -75,7 +69,7 @@ async def call_in_steps(log: Log, call: Call, timeout: Timeout, guards: Guards |
 class _Caller:
     """See `Caller`. All steps share one deadline."""
 
-    log: Log
+    log: ObjectLog
     call: Call
     guards: Guards | None
     deadline: Deadline
@@ -91,7 +85,7 @@ class _Caller:
             raise not_sent_error(self.signature.what, str(error)) from error
 
     def command(self, name: str, *args: Any) -> Awaitable[Any]:
-        return self.log.send((self.call[0], name, args, {}), self.deadline.seconds())
+        return self.log.base.send((self.call[0], name, args, {}), self.deadline.seconds())
 
     def send(self, args: tuple[Any, ...]) -> Awaitable[Any]:
         call, seconds = (
@@ -99,7 +93,9 @@ class _Caller:
             self.deadline.seconds(),
         )
         return (
-            self.log.send(call, seconds) if self.guards is None else call_guarded(self.log, call, seconds, self.guards)
+            self.log.base.send(call, seconds)
+            if self.guards is None
+            else call_guarded(self.log, call, seconds, self.guards)
         )
 
 
@@ -109,7 +105,7 @@ class _GuardedCall:
     no repeats, so the receipt is looked up only when something is in the way.
     """
 
-    log: Log
+    log: ObjectLog
     call: Call
     guards: Guards
     deadline: Deadline
@@ -118,10 +114,10 @@ class _GuardedCall:
         """Return the version that was sent, if any, and the receipt."""
         if self.guards.key is None:
             return await self._send(None)
-        route, (target, command, _, _) = self.log.current(), self.call
+        backend, (target, command, _, _) = self.log.current(), self.call
         digest = digest_key(self.guards.key, f"{target._name}/{command}")  # one id can serve several commands
-        key = RequestKey(digest, await route.key_lifetime(self.deadline))
-        if route.agreed(target, command) is None and (first := await self._first_call(key, None)):
+        key = RequestKey(digest, await backend.route.key_lifetime(self.deadline))
+        if backend.agreed(target, command) is None and (first := await self._first_call(key, None)):
             return first
         remembered = Deadline(key.lifetime_s / 2)
         while True:
@@ -138,11 +134,13 @@ class _GuardedCall:
         log, (target, command, args, kwargs), (_, holding, fingerprint, _) = self.log, self.call, self.guards
         if holding is not None:
             claim_of(holding, log.id)
-        method = log.current().agreed(target, command) or await log.on_route(
-            lambda route: route.agree(self.call, self.deadline)
+        method = log.current().agreed(target, command) or await log.on_backend(
+            lambda backend: backend.agree(self.call, self.deadline)
         )
         guarded = Guarded(method.head + method.signature.encode(args, kwargs), key, fingerprint)
-        receipt = await log.send(Compound(method.signature.what, guarded, [method]), self.deadline.seconds(), holding)
+        receipt = await log.base.send(
+            Compound(method.signature.what, guarded, [method]), self.deadline.seconds(), holding
+        )
         if isinstance(receipt, str):
             raise NotCommittedError(receipt)
         return method.declared_version, receipt
@@ -154,7 +152,7 @@ class _GuardedCall:
         mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
         ask = Ask(RECEIPTS, AS_PARCEL, key.digest, mark, ())
         try:
-            reading = await log.on_route(lambda route: route.read(None, (), [ask], self.deadline))
+            reading = await log.on_backend(lambda backend: backend.read(None, (), [ask], self.deadline))
             receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
             if receipt and receipt.result and is_stamped(receipt.result):
                 receipt = receipt._replace(result=signature.from_receipt(receipt.result))

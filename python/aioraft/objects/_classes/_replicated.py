@@ -28,9 +28,8 @@ from ..._codec._values import check_encodable, decoder, plain_types, raw, writer
 from ..._config import DEFAULT_TIMEOUT, Timeout
 from ..._core import Entry
 from ..._errors import ConfigError, NodeClosedError, RaftError, describe_type, safe_repr
-from ..._log._log import Log
 from ..._log._remote_wait import RemoteWait
-from ..._log._route import Call, Route
+from ..._log._route import Route
 from ..._runtime._inside import DIRECT_CALLS
 from ..._runtime._pacing import raise_paced
 from ..._runtime._reaching import SyncCalls
@@ -38,6 +37,9 @@ from ..._runtime._tracing import traced_call, tracing
 from ..._state_machine import Raises, check_raises
 from ..._wire._headers import ObjectCommand, command_header
 from ...coordination._calls import CoordinationCalls
+from .._log._backend import Backend, Call, backend_of
+from .._log._object_log import ObjectLog
+from .._progress import Progress
 from .._tables._table import Table, frozen_state_error
 from ._first_puts import FirstPuts
 from ._guarded import Guards, call_guarded, call_in_steps
@@ -48,22 +50,29 @@ from ._traced import send_traced
 class Home(Protocol):
     """The owner of an object: a node, a client, or `Unattached` until the object is given to one of them."""
 
-    entry: Entry
-    """The entry that is being applied, or was applied last."""
+    @property
+    def _progress(self) -> Progress:
+        """How far the log is applied. It never advances where the state is on other nodes."""
+        ...
 
     @property
-    def log(self) -> Log | None:
+    def log(self) -> ObjectLog | None:
         """The log of the object's commands."""
         ...
 
     @property
-    def open_log(self) -> Log | None:
+    def open_log(self) -> ObjectLog | None:
         """The same; but None before the node or client has started, and while a command runs."""
         ...
 
     @property
     def route(self) -> Route | None:
         """The copy or session that has the object. Its log may have gone on to another one."""
+        ...
+
+    @property
+    def _backend(self) -> Backend | None:
+        """That of `route`."""
         ...
 
     @property
@@ -74,11 +83,6 @@ class Home(Protocol):
     @property
     def is_frozen(self) -> bool:
         """Whether the state must not change now: no command runs, and nothing is restored."""
-        ...
-
-    @property
-    def _is_midway(self) -> bool:
-        """Whether `entry` is applied only in part, so that the state must not be shown (rule C8)."""
         ...
 
     @property
@@ -106,16 +110,16 @@ class Home(Protocol):
 class Unattached:
     """The home of an object that belongs to no node yet."""
 
-    entry = Entry(0, 0, b"")
     log = None
     route = None
+    _backend = None
     open_log = None
     is_frozen = False
-    _is_midway = False
     _has_mends = True
 
     def __init__(self) -> None:
         self.unfinished: set[asyncio.Task[None]] = set()
+        self._progress = Progress()
 
     def _draw_salt(self) -> str:
         return ""
@@ -268,7 +272,7 @@ class Replicated:
     @property
     def entry(self) -> Entry:
         """The entry that is being applied; its `index` is a number that no other command has."""
-        return self._home.entry
+        return self._home._progress.entry
 
     @property
     def now(self) -> float:
@@ -344,7 +348,8 @@ def find_on(kind: Any, node: CoordinationCalls | SyncCalls, name: str) -> Any:
     if isinstance(node, SyncCalls):
         return cast("Any", node).object(kind, name)
     cls: Any = typing.get_origin(kind) or kind
-    found = node._log.nearest.find(kind, name)
+    route = node._log.nearest
+    found = None if route.backend is None else backend_of(route).find(kind, name)
     if not isinstance(found, cls):
         raise ConfigError(
             f"{cls.__name__}.on({node!r}, {safe_repr(name)}): "
@@ -435,12 +440,12 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
         if may_have_steps or guards is not None:
             return send(log, (target, name, args, kwargs), timeout, guards)
-        return log.send((target, name, args, kwargs), timeout)
+        return log.base.send((target, name, args, kwargs), timeout)
 
-    def send(log: Log, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
+    def send(log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None) -> Coroutine[Any, Any, Any]:
         if may_have_steps and (signature := call[0]._schema().commands[name].get(version)) and signature.steps:
             return call_in_steps(log, call, timeout, guards, signature)
-        return log.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
+        return log.base.send(call, timeout) if guards is None else call_guarded(log, call, timeout, guards)
 
     return call
 

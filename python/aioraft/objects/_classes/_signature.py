@@ -20,6 +20,7 @@ from ..._codec._values import (
     check_encodable,
     checked_decoder,
     decoder,
+    decoder_of,
     encoder,
     plain_types,
     raw,
@@ -32,7 +33,6 @@ from ..._errors import ConfigError, MemoryLimitError, describe_type
 from ..._memory import check_read
 from ..._wire._expiry import ttl_on_wire
 from ..._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
-from ..._wire._transactions import decoder_of
 from ._growth import SMALL_BYTES, check_decodable
 
 

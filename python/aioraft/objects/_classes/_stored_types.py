@@ -12,8 +12,9 @@ from ..._codec._conversion import Conversion, first_version_of, migrate, newer_v
 from ..._codec._determinism import vouched_in
 from ..._codec._losses import losses
 from ..._codec._migrations import TypeChanged, migrations_of
-from ..._codec._shapes import Shape, dump, load, shape_of
+from ..._codec._shapes import Shape, shape_of
 from ..._codec._stored_fields import Showing
+from ..._codec._stored_shapes import dump, load
 from ..._codec._traits import add_traits, reused_keys, traits_in
 from ..._codec._values import builtin, decoder, encoder
 from ..._former.classes import infer_arguments, todays_types

@@ -8,15 +8,15 @@ from typing import Any
 
 from ..._config import Timeout
 from ..._errors import ConfigError
-from ..._log._log import Log
-from ..._log._route import Call
 from ..._runtime._tracing import trace_context, tracing
 from ..._wire._catalog import STAMP_MIN
+from .._log._backend import Call
+from .._log._object_log import ObjectLog
 from ._guarded import Guards
 
 
 async def send_traced(
-    what: str, send: Callable[..., Awaitable[Any]], log: Log, call: Call, timeout: Timeout, guards: Guards | None
+    what: str, send: Callable[..., Awaitable[Any]], log: ObjectLog, call: Call, timeout: Timeout, guards: Guards | None
 ) -> Any:
     with tracing.tracer.call(what, call[0]._name):
         has_key = guards is not None and guards.key is not None  # a repeat must name the same command
@@ -27,7 +27,7 @@ async def send_traced(
         return await send(log, call, timeout, guards)
 
 
-def as_submit(call: Call, log: Log) -> Call | None:
+def as_submit(call: Call, log: ObjectLog) -> Call | None:
     """Return what to send for a `Queue.put`; None for other calls, and if no context can go with it."""
     target, command, args, kwargs = call
     if command != "put" or "submit" not in target._unlisted or not trace_context():

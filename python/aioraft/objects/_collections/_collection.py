@@ -10,7 +10,7 @@ from ..._codec._validation import looks_up
 from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
 from ..._runtime._pacing import Deadline
 from ..._wire._catalog import STAMP_MIN, UNCHECKED
-from ..._wire._questions import OTHER_GENERATION
+from ..._wire._object_questions import OTHER_GENERATION
 from .._classes._growth import grows
 from .._classes._options import command, query
 from .._classes._replicated import Replicated

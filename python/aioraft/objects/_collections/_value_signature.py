@@ -19,12 +19,11 @@ from ..._codec._mirrors import mirrored_check
 from ..._codec._shapes import shape_of
 from ..._codec._translation import WHOLE, Misfit
 from ..._codec._validation import Role, roles_of
-from ..._codec._values import PLAIN, argument_writer, builtin, decoder, encoder, raw
+from ..._codec._values import PLAIN, argument_writer, builtin, decoder, decoder_of, encoder, raw
 from ..._errors import Outcome, UnreadableValueError
 from ..._former.classes import with_short_calls
 from ..._state_machine import check_raises
 from ..._wire._outcomes import ENVELOPE, Envelope
-from ..._wire._transactions import decoder_of
 from .._classes._growth import check_decodable
 from .._classes._signature import Signature
 from .._tables._encoded import unreadable_error

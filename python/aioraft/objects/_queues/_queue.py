@@ -595,7 +595,7 @@ class Queue(QueueState[V]):
         async with Limit(seconds):
             return await self._wait_for_turn(condition, seconds)
         log = self._home.open_log
-        lacks_leader = log is not None and log.core().leadership[2] is None
+        lacks_leader = log is not None and log.base.core().leadership[2] is None
         hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
         raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}")
 

@@ -17,9 +17,10 @@ from ..._background._supervisor import HandlerCall
 from ..._codec._lineage import NIL
 from ..._codec._results import STAMP_BYTES, Stamped, bare, stamped
 from ..._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
-from ..._former.errors import says_another_queue_full, says_never_fits
-from ..._log._log import Log
+from ..._former.errors import says_never_fits
+from ..._former.queue_errors import says_another_queue_full
 from ..._wire._transactions import RESULT_BYTES_MAX
+from .._log._object_log import ObjectLog
 from ._calls import QueueCalls
 from ._jobs import Job, Terms
 from ._state import log_set_aside
@@ -37,7 +38,7 @@ Send: TypeAlias = Callable[..., Awaitable[object]]
 """Calls a command with one argument, by itself or in a transaction."""
 
 
-def log_of(queue: QueueCalls) -> Log:
+def log_of(queue: QueueCalls) -> ObjectLog:
     if (log := queue._home.log) is None:
         raise queue._home.refusal("Queue.consume")
     return log

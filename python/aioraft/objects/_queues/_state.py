@@ -22,7 +22,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
 from ..._core import ReadyItems
-from ..._former.errors import QUEUE_FULL
+from ..._former.queue_errors import QUEUE_FULL
 from ..._runtime import runtime
 from ..._wire._entries import epoch_of
 from .._classes._replicated import Local

@@ -8,12 +8,11 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
-from ..._codec._values import encoder
+from ..._codec._values import decoder_of, encoder
 from ..._core import LongAnswer
 from ..._errors import UnreadableValueError
 from ..._memory import UNCHECKED_BYTES, check_read
 from ..._wire._outcomes import ANSWER_BYTES_MAX, ENVELOPE, Envelope, too_long_error
-from ..._wire._transactions import decoder_of
 from ._table import Table
 
 T = TypeVar("T")

@@ -111,9 +111,9 @@ class Table(MutableMapping[K, V]):
             raise KeyError(key)
         value = self._read(data)
         if self._deriver is not None and not self._home.is_frozen:
-            self._deriver.origin(self._home.entry, value, data)
+            self._deriver.origin(self._home._progress.entry, value, data)
         if self._originals is not None and not self._home.is_frozen:
-            self._originals.note_read(self._home.entry, key)
+            self._originals.note_read(self._home._progress.entry, key)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
@@ -123,11 +123,13 @@ class Table(MutableMapping[K, V]):
         if self._home.is_frozen:
             raise frozen_state_error("a Table")
         if self._deriver is not None:
-            data = self._deriver.derive(data, self._deriver.origin(self._home.entry, value, self._rows.get(key)))
+            data = self._deriver.derive(
+                data, self._deriver.origin(self._home._progress.entry, value, self._rows.get(key))
+            )
         if self._utc_digest is not None:
             self._utc_digest.put(self._rows, key, data)
         if self._originals is not None:
-            self._originals.note_put(self._home.entry, key, data)
+            self._originals.note_put(self._home._progress.entry, key, data)
         before = self._rows.get(key) if self._is_undoable else None
         if is_new := self._rows.put(key, data):
             self._keys_version += 1

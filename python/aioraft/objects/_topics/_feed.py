@@ -12,14 +12,15 @@ import copy
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, cast
 
+from ..._codec._values import decoder_of
 from ..._errors import MissedMessagesError, RaftError, UnreadableValueError
 from ..._log._log import Log
-from ..._log._route import Call
 from ..._log._starts import Start
 from ..._runtime import runtime
-from ..._wire._transactions import decoder_of
 from .._classes._replicated import Replicated
 from .._collections._value_signature import V
+from .._log._backend import Call
+from .._log._object_log import ObjectLog
 from .._watching._prefixes import Prefixes
 from .._watching._waiting import Limit
 from ._audience import Listening
@@ -92,8 +93,8 @@ class Feed(Generic[V]):
         home = self._topic._home
         if (log := home.open_log) is None:
             raise home.refusal("Topic.subscribe")
-        _ = log.core().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
-        inbox.start = start = Start.now(log, self._topic, _read_position)
+        _ = log.base.core().stopped, asyncio.get_running_loop()  # these raise outside of the node's event loop
+        inbox.start = start = Start.now(log.base, self._topic._name, self._topic, _read_position)
 
         def end(read: asyncio.Task[None]) -> None:
             inbox.start, inbox.through = None, start.position
@@ -243,7 +244,7 @@ class Feed(Generic[V]):
 
 async def _read_position(log: Log, topic: Replicated | None) -> str:
     call: Call = cast("Replicated", topic), "_page", ("", None), {}
-    page: Page[object] = await log.wait(lambda: log.query(call, None, False))
+    page: Page[object] = await log.wait(lambda: ObjectLog.of(log).query(call, None, False))
     return page.through
 
 

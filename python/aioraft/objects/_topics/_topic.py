@@ -101,7 +101,7 @@ class Topic(Collection[V]):
         check_context(context)
         if isinstance(self._home, Unattached):  # a draft, whose entry has no index yet
             return
-        entry, last = self._home.entry, self._newest
+        entry, last = self._home._progress.entry, self._newest
         position = position_after(last, entry)
         if position[SALT] != last[SALT] and last != ORIGIN:
             self._ended[last[SALT]] = last
@@ -167,13 +167,13 @@ class Topic(Collection[V]):
 
     async def _wait_for_news(self, asked: Listening) -> Page[V] | None:
         home, query = self._home, self._schema().queries["_news"]
-        if home.open_log is None or home.route is None:
+        if home.open_log is None or home._backend is None:
             raise home.refusal("Topic.subscribe")
         if (remote := home.remote_wait(self)) is not None:
             return cast("Page[V] | None", await remote.ask("messages", None, "_news", query.encode(tuple(asked), {})))
-        home.route.running_core()
+        home._backend.route.running_core()
         await self._audience.wait(asked)
-        return cast("Page[V] | None", await home.route.query((self, "_news", tuple(asked), {}), True, None))
+        return cast("Page[V] | None", await home._backend.query((self, "_news", tuple(asked), {}), True, None))
 
     @query
     def _news(self, listener: int, version: int, after: str, added: list[str], removed: list[str]) -> Page[V] | None:

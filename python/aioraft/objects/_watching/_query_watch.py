@@ -106,6 +106,6 @@ class _QueryWatch(AsyncIterator[R]):
 
     def _read_from(self, owner: Replicated) -> Awaitable[bytes]:
         home = owner._home
-        if home.open_log is None or home.route is None:
+        if home.open_log is None or home._backend is None:
             raise home.refusal(self._signature.what)
-        return home.route.next_result(owner, self._query, self._arguments, self._seen)
+        return home._backend.next_result(owner, self._query, self._arguments, self._seen)

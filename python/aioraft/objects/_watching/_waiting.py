@@ -22,17 +22,10 @@ from ..._errors import NodeClosedError, UnreadableValueError
 from ..._log._remote_wait import RemoteWait
 from ..._runtime._pacing import paced_call
 from ..._wire._entries import epoch_of
-from .._classes._replicated import Home, Replicated
+from .._classes._replicated import Replicated
 from .._tables._scan import first_page, page_of
 from .._tables._table import Table
 from ._prefixes import Prefixes
-
-
-async def entry_ended(home: Home) -> None:
-    """Wait until no entry is applied only in part (rule C8). Raises `NodeClosedError` and `FatalError`."""
-    while home._is_midway and home.route is not None:
-        core = home.route.started_core()
-        await core.wait_applied(core.applied)
 
 
 class Waiters:
@@ -52,14 +45,14 @@ class Waiters:
         Raises `NodeClosedError` or `FatalError` when the node ends.
         """
         home = self._owner._home
-        if home.open_log is None or home.route is None:
+        if home.open_log is None or home._backend is None:
             raise home.refusal("Waiters.wait")
-        future = home.route.future()
+        future = home._backend.future()
         self.waiting[future] = None
         try:
             await future
-            if home._is_midway:
-                await entry_ended(home)
+            if home._progress.is_midway:
+                await home._progress.entry_ended()
         except asyncio.CancelledError:
             if not future.cancelled():
                 self.wake(1)  # this task was woken before it was cancelled: wake another one in its place
@@ -111,7 +104,7 @@ Awaited = TypeVar("Awaited", bound="Replicated")
 def current(owner: Awaited) -> Awaited:
     """Return the object at which to wait for changes of `owner`: another one once its copy of a group has moved."""
     log, route = owner._home.log, owner._home.route
-    if log is None or route is None or not log.can_move or (route.is_remote and route.is_open):
+    if log is None or route is None or not log.base.can_move or (route.is_remote and route.is_open):
         return owner
     return cast(Awaited, log.current().own(owner))
 
@@ -119,7 +112,7 @@ def current(owner: Awaited) -> Awaited:
 def wait_at(owner: Awaited, wait: Callable[[Awaited], Awaitable[T]]) -> Awaitable[T]:
     """`Log.wait`, at the `current` object."""
     log = owner._home.log
-    return wait(owner) if log is None else log.wait(lambda: wait(current(owner)))
+    return wait(owner) if log is None else log.base.wait(lambda: wait(current(owner)))
 
 
 V = TypeVar("V")
@@ -292,17 +285,17 @@ class Changes(Generic[V]):
 
     async def read(self, cursor: Cursor) -> tuple[list[Update[V]], str | None]:
         """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
-        if not self.is_shared and self._core is not None and (route := self._owner._home.route) is not None:
+        if not self.is_shared and self._core is not None and (backend := self._owner._home._backend) is not None:
             self.watch()
-            if (note := route.announce_watch(self._owner)) is not None and cursor.position is None:
+            if (note := backend.announce_watch(self._owner)) is not None and cursor.position is None:
                 await asyncio.wait([note])  # so that the reader's first position is one that all replicas can continue
-        await entry_ended(self._owner._home)
+        await self._owner._home._progress.entry_ended()
         while not (found := self.step(cursor))[0]:
             core = self._core
             if core is not None and (cursor.position or 0) > self._owner.entry.index:
                 # Either this node lags, or the index is from another history. Any entry can show which.
                 await core.wait_applied(core.applied)
-                await entry_ended(self._owner._home)
+                await self._owner._home._progress.entry_ended()
             else:
                 await self._wait(cursor)
         return found
@@ -313,7 +306,7 @@ class Changes(Generic[V]):
         try:
             await readers.wait()
         finally:
-            last_whole = self._owner.entry.index - self._owner._home._is_midway
+            last_whole = self._owner.entry.index - self._owner._home._progress.is_midway
             quiet_through = last_whole if readers.quiet_through is None else readers.quiet_through
             cursor.position = max(position, quiet_through)
             if quiet_through:
@@ -444,7 +437,7 @@ class Watch(AsyncIterator[Update[V]]):
         if isinstance(self._source, RemoteWait):
             return await self._ask(self._source)
         found = await self._source.read(self._cursor)
-        return found if (route := owner._home.route) is None else route.as_read(owner, "_watch_step", found)
+        return found if (backend := owner._home._backend) is None else backend.as_read(owner, "_watch_step", found)
 
     async def _ask(self, wait: RemoteWait) -> tuple[list[Update[V]], str | None]:
         """As `Changes.read`, at the host."""

@@ -19,9 +19,10 @@ from ..._config import Timeout, resolve_timeout
 from ..._errors import OutcomeUnknownError
 from ..._log._claims import Claim
 from ..._log._log import Log
-from ..._log._moving import MovingLog
-from ..._log._route import Call, Compound, Plain, Request
+from ..._log._route import Plain
 from ..._wire._entries import Data
+from ...objects._log._backend import Call, Compound, Request
+from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer
 from ...objects._queues._running_job import HeldJob
 from ._borders import on_this_thread
@@ -48,8 +49,8 @@ class Calls:
             (Log, "send", self._send),
             (Log, "propose", self._propose),
             (Log, "propose_many", self._propose_many),
-            (Log, "query", self._query),
-            (MovingLog, "query", self._query),
+            (ObjectLog, "query", self._query),
+            (MovingObjectLog, "query", self._query),
             (Log, "claim", self._claim),
             (Consumer, "_handle", self._take_job),
             (HandlerCall, "_guard", self._handle),
@@ -92,7 +93,9 @@ class Calls:
 
     # The wrappers. They look at the stack at once, because another task may await their result.
 
-    def _send(self, real: _Method, log: Log, request: Request, timeout: Timeout, *rest: object) -> Awaitable[Any]:
+    def _send(
+        self, real: _Method, log: Log, request: Request | Plain, timeout: Timeout, *rest: object
+    ) -> Awaitable[Any]:
         step = self._step(_name_of(request), _caller())
         return self._write(step, lambda: real(log, request, timeout, *rest), log, timeout)
 
@@ -110,7 +113,7 @@ class Calls:
 
         return propose()
 
-    def _query(self, real: _Method, log: Log, call: Call, *rest: object) -> Awaitable[Any]:
+    def _query(self, real: _Method, log: ObjectLog, call: Call, *rest: object) -> Awaitable[Any]:
         step = None if call[1].startswith("_") else self._step(_name_of(call), _caller())
         return self._tell(step, lambda: real(log, call, *rest))
 
@@ -152,7 +155,7 @@ def _caller() -> FrameType:
     return sys._getframe(3)
 
 
-def _name_of(request: Request) -> str:
+def _name_of(request: Request | Plain) -> str:
     if isinstance(request, Plain):
         return "propose"
     return request.what if isinstance(request, Compound) else f"{type(request[0]).__name__}.{request[1]}"

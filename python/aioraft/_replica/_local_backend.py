@@ -1,4 +1,4 @@
-"""`LocalRoute`: how the calls of a node use its own copy."""
+"""`LocalBackend`: how the objects of a node use its own copy."""
 
 from __future__ import annotations
 
@@ -6,23 +6,22 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Literal, TypeVar, cast
 
-from .._config import Config
 from .._errors import ConfigError, ReadTimeoutError
-from .._log._route import Call, Compound, Outgoing, Route, pause_for_admission
+from .._log._backend import Outgoing
+from .._log._log import Log
 from .._runtime._pacing import Deadline
-from .._state_machine import StateMachine
-from .._wire._contents import Page
-from .._wire._moved import CopyMovedError
-from .._wire._questions import Browse, RunQuery
+from .._wire._object_questions import Browse, RunQuery
+from .._wire._pages import Page
 from .._wire._transactions import Ask, Read, Reading, entry_of
 from ..objects._classes._methods import Method
 from ..objects._classes._replicated import Replicated
 from ..objects._classes._signature import Signature
+from ..objects._log._backend import Backend, Call, Request, pause_for_admission
+from ..objects._log._object_log import ObjectLog
 from ..objects._tables._listing import Listing
-from ..objects._watching._waiting import entry_ended
 from ._builds._agreement import Agreement
-from ._checks._replay import ReplayCheck
 from ._objects import Objects
+from ._replica import Replica
 from ._serving._answers import Answers
 from ._serving._browsing import browse
 from ._serving._results import OWN
@@ -31,26 +30,26 @@ from ._views import ViewSignature
 T = TypeVar("T")
 
 
-class LocalRoute(Route):
+class LocalBackend(Backend):
     _answers: Answers
     """Set once its objects take calls."""
 
-    def __init__(self, machine: StateMachine[Any], name: str, config: Config, beside: Route | None, group: int) -> None:
-        super().__init__(name, config, beside, group)
-        self.machine = machine
-        self.replay: ReplayCheck | None = None
-        """Set if the state is checked after a restart. It must not be shown before."""
-        self.objects: dict[str, Replicated] = machine.declared if isinstance(machine, Objects) else {}
+    def __init__(self, replica: Replica, objects: Objects) -> None:
+        super().__init__(replica)
+        self._replica, self._objects = replica, objects
+        self.objects = objects.declared
+        self._lookup, self._progress = objects.lookup, objects._progress
         self._agreed: Mapping[tuple[str, str], Method] = {}
-        self._is_outdated = False
-        if isinstance(machine, Objects):
-            self._lookup = machine.lookup
 
-    @property
-    def _objects(self) -> Objects:
-        if not isinstance(self.machine, Objects):
-            raise ConfigError(f"{self.name} has no replicated objects, which transactions need: see objects=")
-        return self.machine
+    def serve(self, log: Log) -> None:
+        objects = self._objects
+        objects.log = ObjectLog.of(log)
+        if objects.open_log is not None:
+            objects.open_log = objects.log
+
+    def attach(self) -> None:
+        """Call this after `Objects.attach`."""
+        self._agreed, self._answers = self._agreement.agreed, self._objects.answers
 
     @property
     def _agreement(self) -> Agreement:
@@ -60,40 +59,35 @@ class LocalRoute(Route):
 
     # The steps of `Log.send`
 
-    def prepare(self, request: Call | Compound) -> Outgoing | None:
+    def prepare(self, request: Request) -> Outgoing | None:
         if not isinstance(request, tuple):
             verdict = self._answers.admission.check_record(request.content)
-            return entry_of(request.content), None, None if isinstance(verdict, str) else verdict, False
+            return entry_of(request.content), None, None if isinstance(verdict, str) else verdict, False, True
         target, name, args, kwargs = request
-        method, budget = self._agreed.get((target._name, name)), self.budget
+        method, budget = self._agreed.get((target._name, name)), self.route.budget
         if method is None or budget is None:
             return None
         data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
         # The usual case of `Gate.check`, inlined.
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
-            return data, method, size_bytes, False
-        return data, method, None if self.started_core().full else self._agreement.gate.admit_now(method, data), False
+            return data, method, size_bytes, False, False
+        admitted_bytes = None if self.route.started_core().full else self._agreement.gate.admit_now(method, data)
+        return data, method, admitted_bytes, False, False
 
-    async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
         method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
-        return data, method, None, False
+        return data, method, None, False, False
 
-    async def reserve(self, request: Call | Compound, data: bytes, version: Method | None, deadline: Deadline) -> int:
+    async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:
         if isinstance(request, tuple):
             return await self._agreement.gate.admit(cast(Method, version), data, deadline.seconds())
         pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
         while isinstance(verdict := self._answers.admission.check_record(request.content), str):
-            self.running_core()
+            self.route.running_core()
             pause_s = await pause_for_admission(request.what, verdict, pause_s, deadline)
         return verdict
 
     # Objects and queries
-
-    @property
-    def state_machine(self) -> StateMachine[Any]:
-        """That of the application, if it has one."""
-        machine = self.machine
-        return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
     def own(self, target: Replicated) -> Replicated:
         return self.objects[target._name]
@@ -102,8 +96,9 @@ class LocalRoute(Route):
         given, name, args, kwargs = call
         target, lookup = self.objects[given._name], self._lookup
         arguments = target._schema().queries[name].encode(args, kwargs)
-        if not stale or target._home._is_midway or (self.replay is not None and not self.replay.is_passed):
-            await self._wait_until_readable(stale, seconds)
+        replay = self._replica.replay
+        if not stale or self._progress.is_midway or (replay is not None and not replay.is_passed):
+            await self._replica.wait_until_readable(stale, seconds)
         if (signature := lookup.own_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
         result = signature.function(target, *signature.decode(arguments))
@@ -112,21 +107,21 @@ class LocalRoute(Route):
         return result if type(result) in signature.plain else signature.copy(result)
 
     def answers_at(self, index: int) -> Answers | None:
-        core, machine = self.core, self.machine
-        if core is None or core.stopped is not None or self.budget is None or not isinstance(machine, Objects):
+        core, replay = self.route.core, self._replica.replay
+        if core is None or core.stopped is not None or self.route.budget is None:
             return None
-        is_checked = self.replay is None or self.replay.is_passed
-        return machine.answers if is_checked and core.applied >= index and not machine._is_midway else None
+        is_checked = replay is None or replay.is_passed
+        return self._answers if is_checked and core.applied >= index and not self._progress.is_midway else None
 
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
         """See `Catalog.is_cut_off`."""
-        core = self.started_core()
+        core = self.route.started_core()
         try:
             async with asyncio.timeout(seconds):
                 while (signature := self._lookup.own_query(target, query)) is None:
                     self._agreement.registrar.lacking_object(target)
                     await core.wait_applied(core.applied)
-                    await entry_ended(self._objects)
+                    await self._progress.entry_ended()
         except TimeoutError as error:
             raise ReadTimeoutError(
                 f"{target._name!r} has other keys or names in this build: finish the deployment"
@@ -143,28 +138,13 @@ class LocalRoute(Route):
         return await orders.run(kind, name)
 
     async def browse(self, asked: Browse) -> Page:
-        self.running_core()
-        await self._wait_until_readable(True, None)
+        self.route.running_core()
+        await self._replica.wait_until_readable(True, None)
         lookup = self._objects.lookup
         return browse(lookup.target(asked.target), lookup.held(asked.target), asked)
 
-    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        self.running_core()
-        await self._wait_until_readable(stale, seconds)
-        return self.state_machine.query(question)
-
-    async def _wait_until_readable(self, stale: bool, seconds: float | None) -> None:
-        if not stale:
-            await self.started_core().read_barrier_in_task(seconds)
-        elif self.replay is not None:
-            await self.replay.wait()
-        if type(machine := self.machine) is Objects and machine._is_midway:
-            await entry_ended(machine)
-        if self._is_outdated:  # the wait has ended just before the copy
-            raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
-
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
-        await self._wait_until_readable(True, None)
+        await self._replica.wait_until_readable(True, None)
         await self._wait_for_state(target, query, None)
         return await self._objects.results.next(RunQuery(target._name, query, arguments, OWN), seen)
 
@@ -201,14 +181,14 @@ class LocalRoute(Route):
         deadline: Deadline,
         targets: Sequence[Replicated] = (),
     ) -> Reading:
-        core = self.started_core()
+        core = self.route.started_core()
         if index is None:
             await core.read_barrier_in_task(deadline.seconds())
-        await entry_ended(self._objects)
+        await self._progress.entry_ended()
         if core.stopped is not None:
-            self.running_core()
+            self.route.running_core()
         return self._answers.reader.read(index, reads, asks)
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
-        await self.started_core().read_barrier(deadline.seconds())
+        await self.route.started_core().read_barrier(deadline.seconds())
         return self._answers.reader.was_applied(number, after)

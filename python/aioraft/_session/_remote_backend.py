@@ -1,7 +1,7 @@
-"""`RemoteRoute`: how calls use the copy of another node, the *host*.
+"""`RemoteBackend`: how objects use the copy of another node, the *host*, through a session.
 
 A command takes one request: the host checks its arguments and version, and proposes it. If the host declines it, this
-route asks until the host admits it in some version, or says why not.
+back end asks until the host admits it in some version, or says why not.
 
 If the host runs in this process, a read sends only its barrier, and takes the answer from the host's copy directly.
 """
@@ -11,75 +11,63 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Sequence
+import typing
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from typing import Any, Final, Literal, Never
 
-from .._codec._values import encoder
-from .._config import Config
+from .._codec._hints import parameters
+from .._codec._values import decoder_of, encoder
 from .._core import Core
 from .._errors import (
     AppliedWithoutResultError,
     ApplyError,
     ConfigError,
     MemoryLimitError,
+    NodeClosedError,
     NotCommittedError,
     ProposalTooLargeError,
+    RaftError,
     RemoteError,
     UnreadableValueError,
 )
 from .._former.errors import from_node
+from .._log._backend import Outgoing
 from .._log._log import Log
 from .._log._remote_wait import RemoteWait
-from .._log._route import (
-    Answering,
-    Call,
-    Compound,
-    Outgoing,
-    Request,
-    Route,
-    before_sending,
-    pause_for_admission,
-)
+from .._log._route import before_sending
 from .._runtime._pacing import Deadline
 from .._wire._catalog import Plan
-from .._wire._contents import Page
 from .._wire._declared_errors import revive
-from .._wire._entries import APPLICATION, OBJECT
+from .._wire._entries import OBJECT
 from .._wire._headers import split_header
-from .._wire._outcomes import await_query, encode_result
-from .._wire._questions import (
+from .._wire._object_questions import (
     AdmitRecord,
     Browse,
     Convert,
     Converted,
     Exported,
     Introduce,
-    NodeQuestion,
     ObjectQuestion,
     ReadTogether,
     Wait,
     WasApplied,
+    encode_object_question,
     encode_query,
-    encode_question,
     encode_reads,
 )
-from .._wire._transactions import (
-    Ask,
-    Commit,
-    Decision,
-    Read,
-    Reading,
-    Receipt,
-    decoder_of,
-    entry_of,
-    steps_of,
-)
+from .._wire._outcomes import await_query, encode_result
+from .._wire._pages import Page
+from .._wire._transactions import Ask, Commit, Decision, Read, Reading, Receipt, entry_of, steps_of
+from ..objects._classes._hidden import hide_state
 from ..objects._classes._methods import Method
-from ..objects._classes._replicated import Replicated
+from ..objects._classes._replicated import Replicated, check_object_name, check_objects, check_target
+from ..objects._log._backend import Answering, Backend, Call, Compound, Request, pause_for_admission
+from ..objects._log._object_log import ObjectLog
+from ..objects._progress import Progress
 from ..objects._tables._listing import Listing
 from ._generations import Generations
-from ._key_lifetime import KeyLifetime
 from ._negotiation import Negotiation
+from ._session import Session, refusal_in
 
 _DECISION: Final[Any] = Decision | bool
 _RECEIPT: Final[Any] = Receipt | str
@@ -89,48 +77,117 @@ _decision_decoder: Final = functools.cache(lambda: decoder_of(_DECISION))
 _reading_decoder: Final[Callable[[], Callable[[bytes], Reading]]] = functools.cache(lambda: decoder_of(Reading))
 
 
-class RemoteRoute(Route):
-    def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
-        super().__init__(name, config, beside, group)
-        self.is_remote = True
-        self.objects: dict[str, Replicated] = {}
-        self.log_here: Log | None = None
-        """That of the node behind this client's socket, while it runs on this event loop."""
-        self._seen_here = 0
-        """The index of the last read that went straight to that node's copy."""
+class _SessionHome:
+    """The `Home` of objects whose state is on the nodes."""
+
+    is_frozen = False
+    """Always false: `hide_state` refuses every use of a field."""
+    _has_mends = True
+
+    def __init__(self, backend: RemoteBackend, session: Session) -> None:
+        self._backend, self.route = backend, session
+        self.log = ObjectLog.of(session.log)
+        self.open_log: ObjectLog | None = None
+        self.unfinished = backend.unfinished
+        self._progress = Progress()
+
+    def remote_wait(self, target: Replicated) -> RemoteWait:
+        return self._backend.wait(target)
+
+    def _draw_salt(self) -> str:
+        """No command runs here."""
+        return ""
+
+    def move_alarm(self) -> None:
+        """Do nothing: an object's `wake` runs only on nodes."""
+
+    def refusal(self, what: str) -> RaftError:
+        return NodeClosedError(f"{what}: the client of this object is not connected yet")
+
+
+class RemoteBackend(Backend):
+    def __init__(self, session: Session, objects: Mapping[str, Replicated]) -> None:
+        """Raises `ConfigError` for objects that cannot be replicated, or that belong to a node."""
+        super().__init__(session)
+        self._session, self.config = session, session.config
+        self.unfinished: set[asyncio.Task[None]] = set()
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
         self._generations = Generations(self._introduce, self._forget_methods)
         self._agreed: dict[tuple[int, str], Method] = {}
         """The commands whose newest version was admitted before, by `id(object)` and their names."""
+        self._given = frozenset(check_objects(objects))
+        self._found: dict[tuple[str, Any], Replicated] = {}
+        """The objects that `find` has made, by their names and classes."""
+        self._home_of_given, self._home_of_found = _SessionHome(self, session), _SessionHome(self, session)
+        for name, target in objects.items():
+            self._adopt(name, target, self._home_of_given)
 
-    def _use(self, core: Core) -> None:
-        self.core = core
-        self.clock = self._time = asyncio.get_running_loop().time
-        self._negotiation, self._lifetime = Negotiation(core), KeyLifetime(core, self.config.key_lifetime)
+    # The life of the session
 
-    async def ask(
-        self,
-        question: ObjectQuestion | NodeQuestion,
-        hint: Any,
-        seconds: float | None,
-        *,
-        stale: bool,
-        local: bool = False,
-    ) -> Any:
-        """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
-        core, data = self.started_core(), encode_question(question)
-        try:
-            _, answer = await (
-                core.query_local(data, stale, seconds) if local else core.query_in_task(data, OBJECT, stale, seconds)
-            )
-        except ApplyError as error:
-            raise _refusal_in(error) from None
-        return decoder_of(hint)(answer)
+    def use(self, core: Core) -> None:
+        self._time = asyncio.get_running_loop().time
+        self._negotiation = Negotiation(core)
+
+    def attach(self) -> None:
+        self._home_of_given.open_log = self._home_of_found.open_log = ObjectLog.of(self._session.log)
+
+    def serve(self, log: Log) -> None:
+        """Let the given objects call `log`. The others stay with this session: a copy would not have their types."""
+        self._home_of_given.log = self._home_of_given.open_log = ObjectLog.of(log)
+
+    # Its objects
+
+    def declares(self, name: str) -> bool:
+        return name in self._given
+
+    def find(self, kind: type[Replicated], name: str) -> Replicated:
+        """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
+        cls: Any = typing.get_origin(kind) or kind
+        first = self.objects.get(name)
+        if first is not None:
+            declared = parameters(getattr(first, "__orig_class__", None) or type(first))
+            asked = parameters(kind).items()
+            is_vague = name in self._given and all(hint is Any for _, hint in asked)
+            if (
+                cls not in type(first).__mro__
+                or kind is cls
+                or is_vague
+                or all(declared.get(it) == to for it, to in asked)
+            ):
+                return first
+        if (name, kind) not in self._found:
+            try:
+                target = kind()
+            except TypeError as error:
+                if first is not None:
+                    return first
+                raise ConfigError(
+                    f"{kind.__name__} cannot be made without arguments: make one, and connect(objects={{{name!r}: it}})"
+                ) from error
+            self._adopt(name, target, self._home_of_found)
+            self._found[name, kind] = target
+        return self._found[name, kind]
+
+    def inherit(self, former: RemoteBackend) -> None:
+        """Take over all objects of a client that has ended, or has never started."""
+        self.objects, self._given, self._found = former.objects, former._given, former._found
+        for target in (*self.objects.values(), *self._found.values()):
+            target._adopt_by(self._home_of_given, target._name)
+
+    def _adopt(self, name: str, target: Replicated, home: _SessionHome) -> None:
+        former = getattr(target, "_home", None)
+        if isinstance(former, _SessionHome) and former.route.has_ended:
+            check_object_name(name)
+        else:
+            check_target(name, target)
+            hide_state(target)
+        target._adopt_by(home, name)
+        self.objects.setdefault(name, target)
 
     # The steps of `Log.send`
 
-    def prepare(self, request: Call | Compound) -> Outgoing | None:
+    def prepare(self, request: Request) -> Outgoing | None:
         if isinstance(request, tuple):
             target, name, args, kwargs = request
             method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
@@ -139,12 +196,12 @@ class RemoteRoute(Route):
                 self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
             if self._generations.must_wait(method.target):
                 return None
-            return method.head + arguments, method, 0, True
-        return entry_of(request.content), None, 0, True
+            return method.head + arguments, method, 0, True, False
+        return entry_of(request.content), None, 0, True, True
 
-    async def negotiate(self, request: Call | Compound, declined: bytes | None, deadline: Deadline) -> Outgoing:
+    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
         if isinstance(request, Compound):
-            return await self._admit_record(request, deadline), None, 0, False
+            return await self._admit_record(request, deadline), None, 0, False, True
         arguments = None if declined is None else split_header(declined)[1]
         call = self.own(request[0]), *request[1:]
         if declined is None and self._generations.queued.is_holding:
@@ -152,9 +209,9 @@ class RemoteRoute(Route):
             arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
             await self._wait_for_introductions(signature.what, deadline)
             method, _ = self._look_up(*call[:2])  # the introduction may have changed its generation
-            return method.head + arguments, method, 0, True
+            return method.head + arguments, method, 0, True, False
         method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
-        return method.head + arguments, method, 0, False
+        return method.head + arguments, method, 0, False, False
 
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
         with before_sending(what, lambda: "no node has answered in time"):
@@ -209,7 +266,7 @@ class RemoteRoute(Route):
         await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
         question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
         with before_sending(record.what):
-            while (reason := await self.ask(question, str | None, deadline.seconds(), stale=False)) is not None:
+            while (reason := await self._ask(question, str | None, deadline.seconds(), stale=False)) is not None:
                 pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
         return question.entry
 
@@ -220,26 +277,27 @@ class RemoteRoute(Route):
             except ValueError as error:
                 message = f"{version.signature.what} returned a type that this client's class does not declare"
                 raise ApplyError(f"{message}, and was applied", result[0]) from error
-        if isinstance(request, Compound):
-            return (_decision_decoder() if isinstance(request.content, Commit) else decoder_of(_RECEIPT))(result[1])
-        return result
+        is_transaction = isinstance(request, Compound) and isinstance(request.content, Commit)
+        return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(result[1])
 
     def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
         return error.__cause__ and revive(error.__cause__, () if version is None else version.signature.raises)
 
-    async def key_lifetime(self, deadline: Deadline) -> float:
-        return await self._lifetime.seconds(deadline)
+    # Queries
 
-    # Objects and queries
+    def _ask(
+        self, question: ObjectQuestion, hint: Any, seconds: float | None, *, stale: bool
+    ) -> Coroutine[Any, Any, Any]:
+        return self._session.ask_encoded(encode_object_question(question), hint, seconds, stale=stale)
 
     def own(self, target: Replicated) -> Replicated:
-        return target if target._home.route is self else self.objects[target._name]
+        return target if target._home._backend is self else self.objects[target._name]
 
     async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
         target, name, args, kwargs = call
         signature = target._schema().queries[name]
-        core, arguments, began, left = self.started_core(), signature.encode(args, kwargs), self._time(), seconds
-        if self.log_here is not None and not stale:
+        core, arguments, began, left = self.route.started_core(), signature.encode(args, kwargs), self._time(), seconds
+        if self._session.log_here is not None and not stale:
             answers = self._answers_here(core, await core.read_barrier_in_task(seconds))
             try:
                 if answers is not None:
@@ -273,17 +331,14 @@ class RemoteRoute(Route):
 
     def _answers_here(self, core: Core, index: int) -> Answering | None:
         """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
-        log = self.log_here
-        if log is None or not core.has_local_host or (answers := log.route.answers_at(index)) is None:
+        log = self._session.log_here
+        if log is None or log.route.backend is None or not core.has_local_host:
             return None
-        self._seen_here = log.route.started_core().applied
+        here: Any = log.route.backend
+        answers: Answering | None = here.answers_at(index)
+        if answers is not None:
+            self._session.seen_here = log.route.started_core().applied
         return answers
-
-    def forget_log_here(self) -> None:
-        """The node has ended. The next one answers stale reads only once it has got as far as the direct reads here."""
-        self.log_here = None
-        if self.core is not None and self._seen_here:
-            self.core.note_seen(self._seen_here)
 
     async def run_query(
         self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
@@ -305,14 +360,11 @@ class RemoteRoute(Route):
                 return index, signature.read_answer(encoded)
 
     async def browse(self, asked: Browse) -> Page:
-        page: Page = await self.ask(asked, Any, self.config.read_timeout, stale=True)
+        page: Page = await self._ask(asked, Any, self.config.read_timeout, stale=True)
         return page
 
-    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        return await await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
-
     def wait(self, target: Replicated) -> RemoteWait:
-        return RemoteWait(self.started_core, functools.partial(self.run_query, target))
+        return RemoteWait(self.route.started_core, functools.partial(self.run_query, target))
 
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         wait = self.wait(target)
@@ -321,7 +373,7 @@ class RemoteRoute(Route):
         return wait.answer
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
-        core = self.running_core()
+        core = self.route.running_core()
         number, answer = core.wait(encoder()(Wait(kind, None, encoder()((name,)))))
         try:
             plan: Plan = decoder_of(Plan)((await await_query(answer))[1])
@@ -340,7 +392,7 @@ class RemoteRoute(Route):
     # What a `Compound` is made from
 
     def check_transactions(self) -> None:
-        self.started_core()
+        self.route.started_core()
 
     def generation(self, target: Replicated) -> int:
         return self._generations.of(target)
@@ -349,7 +401,7 @@ class RemoteRoute(Route):
         await self._generations.follow(target, sent, error, deadline)
 
     def _introduce(self, question: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
-        return self.ask(question, int, seconds, stale=True)
+        return self._ask(question, int, seconds, stale=True)
 
     def _forget_methods(self) -> None:
         self._methods.clear()
@@ -376,9 +428,9 @@ class RemoteRoute(Route):
         deadline: Deadline,
         targets: Sequence[Replicated] = (),
     ) -> Reading:
-        core, listed = self.started_core(), None if reads is None else [*reads]
-        if self.log_here is not None:
-            self.running_core()
+        core, listed = self.route.started_core(), None if reads is None else [*reads]
+        if self._session.log_here is not None:
+            self.route.running_core()
             least = await core.read_barrier_in_task(deadline.seconds()) if index is None else index
             if (answers := self._answers_here(core, least)) is not None:
                 return answers.read_together(ReadTogether(index, listed, [*asks]))
@@ -388,11 +440,11 @@ class RemoteRoute(Route):
         try:
             _, answer = await core.query_in_task(question, OBJECT, index is not None, deadline.seconds())
         except ApplyError as error:
-            raise _refusal_in(error) from None
+            raise refusal_in(error) from None
         return _reading_decoder()(answer)
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
-        verdict: bool | None = await self.ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)
+        verdict: bool | None = await self._ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)
         return verdict
 
     # For `aioraft import`
@@ -403,13 +455,7 @@ class RemoteRoute(Route):
 
     async def convert_exported(self, target: Replicated, exported: Exported) -> Converted:
         """Have the node convert values to its types."""
-        converted: Converted = await self.ask(
+        converted: Converted = await self._ask(
             Convert(target._name, exported), Converted, self.config.read_timeout, stale=True
         )
         return converted
-
-
-def _refusal_in(error: ApplyError) -> BaseException:
-    """Return what the host has raised for a question."""
-    cause = error.__cause__ or error
-    return from_node(cause) if isinstance(cause, NotCommittedError) else cause

@@ -1,0 +1,121 @@
+"""All that the binding uses of the objects, through `_upper_floor`. Its public methods for objects delegate to this."""
+
+from __future__ import annotations
+
+import asyncio
+import typing
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any
+
+from .._config import Timeout, resolve_timeout
+from .._errors import ConfigError, OutcomeUnknownError, safe_repr
+from .._log._fences import Holding
+from .._log._log import Log
+from .._replica import _objects_applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
+from .._replica._blueprint import Blueprint
+from .._replica._contents._catalog import has_rows
+from .._replica._objects import Objects
+from .._replica._snapshot_mismatch import SnapshotMismatch
+from .._session._remote_backend import RemoteBackend
+from .._state_machine import StateMachine
+from .._transactions._options import check_options
+from .._transactions._run import Keyed, new_run, transact
+from .._transactions._transaction import Transaction
+from ._classes._replicated import UNATTACHED, Replicated, check_object_name
+from ._declarations import ready_made_base
+from ._log._object_log import ObjectLog
+
+__all__ = [
+    "Blueprint",
+    "Objects",
+    "RemoteBackend",
+    "Replicated",
+    "Transaction",
+    "begin_transaction",
+    "check_group_state",
+    "drop_object",
+    "is_ready_made",
+    "objects_of_group",
+    "restore_without_objects",
+]
+
+
+# The methods of nodes, clients and groups
+
+
+def begin_transaction(
+    log: Log,
+    function: Callable[..., Awaitable[Any]],
+    args: tuple[Any, ...],
+    timeout: Timeout,
+    *,
+    key: str | None,
+    holding: Holding | None,
+    fingerprint: str | bytes | None,
+    name: str | None,
+) -> Awaitable[Any]:
+    """See `Calls.transact`. Await the result at once."""
+    check_options(function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name)
+    keyed = None if key is None else Keyed.of(key, function, name, fingerprint)
+    return transact(new_run(log, function, keyed, holding, timeout), function, args)
+
+
+async def drop_object(log: Log, name: str, timeout: Timeout) -> bool:
+    """See `Calls.drop_object`."""
+    check_object_name(name)
+    limit = asyncio.timeout(resolve_timeout(timeout, log.config.propose_timeout))
+    try:
+        async with limit:
+            return bool(await ObjectLog.of(log).on_backend(lambda backend: backend.order("drop", name)))
+    except TimeoutError as error:
+        if not limit.expired():
+            raise
+        raise OutcomeUnknownError(f"{safe_repr(name)} may or may not be dropped: repeat the call") from error
+
+
+# The state of a group
+
+
+def check_group_state(state: object) -> None:
+    """Raise `ConfigError` unless `make` has returned a new object. The caller has handled state machines."""
+    if not isinstance(state, Replicated):
+        raise ConfigError(
+            f"`make` returned {safe_repr(state)}: it must return an instance of a subclass of aioraft.Replicated or "
+            "aioraft.StateMachine"
+        )
+    if state._home is not UNATTACHED:
+        raise ConfigError(
+            f"`make` returned {safe_repr(state)}, which is in use already: it must make a new state each time"
+        )
+
+
+def objects_of_group(name: str, state: object) -> Mapping[str, Replicated]:
+    """Return the objects in a group's state, for a session. A single object gets this name."""
+    if isinstance(state, Replicated):
+        return {name: state}
+    if not isinstance(state, Objects):
+        return {}
+    for target in state.targets.values():
+        target._home = UNATTACHED  # they belong to the session instead
+    return state.targets
+
+
+def is_ready_made(make: object) -> bool:
+    """Whether this is a class whose objects run none of the application's code."""
+    cls = typing.get_origin(make) or make
+    return isinstance(cls, type) and ready_made_base(cls) is cls
+
+
+# A node that has lost its objects
+
+
+def restore_without_objects(chunks: Iterator[bytes], machine: StateMachine[Any] | None) -> None:
+    """Restore only the state machine from a snapshot of `Objects`. Raises if an object has a state."""
+    objects = Objects({}, machine)
+    objects.restore(chunks)
+    for name, target in objects.targets.items():
+        if has_rows(target) or vars(target).get("total"):
+            raise SnapshotMismatch(
+                f"the snapshot holds the object {name!r}, which this node was not given: see objects=. With "
+                "objects={}, it holds ready-made objects without using them"
+            )

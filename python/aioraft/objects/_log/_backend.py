@@ -1,0 +1,197 @@
+"""`Backend`: how objects use one route of a log. `LocalBackend` uses this node's copy, `RemoteBackend` a session.
+
+A back end encodes, checks and answers. Only the binding's `Log` sends.
+"""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import dataclasses
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast
+
+from ..._errors import ApplyError, ConfigError
+from ..._log._backend import Outgoing
+from ..._log._log import Log
+from ..._log._route import Route, not_sent_error
+from ..._runtime._pacing import Deadline
+from ..._wire._object_questions import Browse, ReadTogether
+from ..._wire._pages import Page
+from ..._wire._transactions import Ask, Commit, Guarded, Read, Reading
+
+if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
+    from .._classes._methods import Method
+    from .._classes._replicated import Replicated
+
+CHECK_AGAIN_S: Final = 0.5
+"""How often a command that waits for notes checks which members are connected."""
+
+
+_FIRST_PAUSE_S: Final = 0.005
+
+T = TypeVar("T")
+
+Call: TypeAlias = tuple["Replicated", str, tuple[Any, ...], dict[str, Any]]
+"""An object, the name of a command or query, and the arguments."""
+
+
+@dataclasses.dataclass(slots=True)
+class Compound:
+    """A transaction, or a command with a key or a fence."""
+
+    what: str
+    """Its name in errors."""
+    content: Commit | Guarded
+    methods: list[Method]
+    """That of each step."""
+
+
+Request: TypeAlias = Call | Compound
+
+
+class Answering(Protocol):
+    """What a copy does for the reads of clients."""
+
+    def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any: ...
+    def read_together(self, question: ReadTogether) -> Reading: ...
+
+
+class Backend(abc.ABC):
+    """The binding knows only the steps of `Log.send`, and the three members before them."""
+
+    def __init__(self, route: Route) -> None:
+        self.route = route
+        self.objects: dict[str, Replicated] = {}
+
+    @abc.abstractmethod
+    def serve(self, log: Log) -> None:
+        """Let the objects call `log`."""
+
+    def unfinished_calls(self) -> set[asyncio.Task[None]]:
+        return {call for target in self.objects.values() for call in target._home.unfinished}
+
+    # The steps of `Log.send`
+
+    @abc.abstractmethod
+    def prepare(self, request: Request) -> Outgoing | None:
+        """Encode a request. Return None if that needs `negotiate`."""
+
+    @abc.abstractmethod
+    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
+        """Wait until all serving members can apply a request in some version, and encode it in that."""
+
+    def subjects_of(self, request: Request) -> dict[str | None, Replicated]:
+        if isinstance(request, Compound):
+            return {method.target._name: method.target for method in request.methods}
+        return {request[0]._name: request[0]}
+
+    async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:
+        """Wait until the voters have memory for a request, and return the bytes that it counts for."""
+        return 0
+
+    def decode(self, request: Request, version: Method | None, result: Any) -> Any:
+        """Return a result with its declared type. Called for remote routes."""
+        return result
+
+    def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
+        """Return what a command has raised, with its declared class."""
+        return error.__cause__
+
+    # Objects and queries
+
+    def find(self, kind: Any, name: str) -> Replicated | None:
+        """Return the object called `name`, if there is one; `kind.on` checks its class."""
+        return self.objects.get(name)
+
+    @abc.abstractmethod
+    def own(self, target: Replicated) -> Replicated:
+        """Return the object that stands for `target`, which may be of an earlier route."""
+
+    @abc.abstractmethod
+    async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
+        """Return the result of an object's query."""
+
+    @abc.abstractmethod
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
+        """As `Results.next`."""
+
+    def declares(self, name: str) -> bool:
+        """Whether this process has made that object. A client that has only found it does not know its limits."""
+        return True
+
+    def answers_at(self, index: int) -> Answering | None:
+        """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
+        return None
+
+    def as_read(self, target: Replicated, query: str, result: T) -> T:
+        """Return a result with the types of this build, if it comes straight from this node's copy."""
+        return result
+
+    @abc.abstractmethod
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        """See `Orders.run`."""
+
+    @abc.abstractmethod
+    async def browse(self, asked: Browse) -> Page:
+        """Return rows of an object for an operator, as a stale query would."""
+
+    def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
+        """See `WatchAnnouncer.announce`. For a client, its node does that."""
+        return None
+
+    @abc.abstractmethod
+    def future(self) -> asyncio.Future[None]:
+        """Return a future for `Waiters`, which fails when the core ends."""
+
+    # What a `Compound` is made from
+
+    @abc.abstractmethod
+    def check_transactions(self) -> None:
+        """Raise unless a transaction can begin."""
+
+    @abc.abstractmethod
+    def generation(self, target: Replicated) -> int: ...
+
+    @abc.abstractmethod
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        """Raise `error`, unless a call of `target` can be repeated with the node's generation."""
+
+    @abc.abstractmethod
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        """Return the newest version of a command, if every voter is known to have it."""
+
+    @abc.abstractmethod
+    async def agree(self, call: Call, deadline: Deadline) -> Method:
+        """Return the newest version of a command that every voter knows, and that takes these arguments."""
+
+    @abc.abstractmethod
+    async def read(
+        self,
+        index: int | None,
+        reads: Collection[Read] | None,
+        asks: Sequence[Ask],
+        deadline: Deadline,
+        targets: Sequence[Replicated] = (),
+    ) -> Reading:
+        """See `Reader.read`. The first read, without an `index`, is linearizable. `targets` are those of `asks`."""
+
+    @abc.abstractmethod
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        """See `Reader.was_applied`."""
+
+
+def backend_of(route: Route) -> Backend:
+    """Raises `ConfigError` if the route has no objects."""
+    if route.backend is None:
+        raise route.no_backend_error()
+    return cast("Backend", route.backend)
+
+
+async def pause_for_admission(what: str, reason: str, last_s: float, deadline: Deadline) -> float:
+    """Wait before an entry is checked again, and return for how long. Memory becomes free without any event."""
+    seconds = min(2 * last_s, CHECK_AGAIN_S) or _FIRST_PAUSE_S
+    if (left_s := deadline.seconds()) is not None and left_s <= seconds:
+        raise not_sent_error(what, reason)
+    await asyncio.sleep(seconds)
+    return seconds

@@ -1,0 +1,70 @@
+"""`ObjectLog`: a log of the binding, as objects and transactions use it."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from ..._config import DEFAULT_TIMEOUT, Timeout, check_timeout
+from ..._log._lines import Lines
+from ..._log._log import Log
+from ..._runtime import runtime
+from ..._runtime._pacing import pause_after_failures
+from ._backend import Backend, Call, backend_of
+
+T = TypeVar("T")
+
+
+class ObjectLog:
+    """Each `Log` has one: see `of`. It outlives the back ends, which end with their routes."""
+
+    def __init__(self, log: Log) -> None:
+        self.base = log
+        """Its `send` takes a `Call` or a `Compound`."""
+        self.id, self.config = log.id, log.config
+        self.lines = Lines()
+        self.repeated_writes: set[tuple[str, str]] = set()
+        """The objects and commands of which the rerun of a transaction has warned."""
+        self.numbers = itertools.count(runtime.random.getrandbits(63))
+        """For the entries of transactions."""
+
+    @staticmethod
+    def of(log: Log) -> ObjectLog:
+        if log.upper_floor is None:
+            log.upper_floor = MovingObjectLog(log) if log.can_move else ObjectLog(log)
+        found: ObjectLog = log.upper_floor
+        return found
+
+    def current(self) -> Backend:
+        """Return the back end for a new command."""
+        route = self.base.current()
+        backend: Any = route.backend
+        return backend or backend_of(route)
+
+    def on_backend(self, action: Callable[[Backend], Awaitable[T]]) -> Awaitable[T]:
+        """Run a step of a call that has a `Deadline`. It is repeated if the node's copy moves."""
+        return self.base.on_route(lambda route: action(backend_of(route)))
+
+    async def query(self, call: Call, timeout: Timeout, stale: bool) -> Any:
+        """Queries take the route of commands, so that a stale one sees those of this process."""
+        try:
+            seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            backend: Any = self.base.route.backend
+            return await backend.query(call, stale, seconds)
+        except Exception:
+            await pause_after_failures()
+            raise
+
+
+class MovingObjectLog(ObjectLog):
+    """That of a group on a node. A query is repeated if the node's copy moves."""
+
+    def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
+        log = self.base
+
+        def ask(seconds: float | None) -> Awaitable[Any]:
+            route = log.current() if log.is_diverted else log.route
+            return backend_of(route).query(call, stale, seconds)
+
+        return log.read(ask, timeout)
