@@ -141,10 +141,10 @@ stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the R
 
 # Uses the options of `make build`, so that both share the compiled code.
 test-pythons: TEST_WHEEL = $(BIN)/maturin build --release --features echo,aioraft-io/mutants --config .ci/checked.toml --compatibility linux --out target/pythons/dist
-test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=tests/python/unit)
+test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=unit, or paths)
 	$(TEST_WHEEL)
 	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
-	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),tests/python/unit $(addprefix tests/python/cluster/test_,from_env.py propose.py sync.py threads.py))
+	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),unit $(addprefix tests/python/,binding/workers/test_from_env.py binding/proposals/test_propose.py binding/proposals/test_threads.py beside/sync/test_sync.py))
 
 # The profile dev has debug assertions and overflow checks. PROFILE=release tests the wheel of `make wheels`.
 test-windows: venv build ## Build the wheel for Windows, and test it under wine, which is installed if it is missing (ARGS=tests/windows)
@@ -212,8 +212,8 @@ sim-mutants: venv build ## Inject deliberate bugs, and show which of the simulat
 	@$(SCENARIOS) --bugs
 
 test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
-	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/processes/test_snapshot_size.py tests/python/processes/test_snapshot_transfer.py
-	AIORAFT_NIGHTLY=1 AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/processes/test_large_database.py
+	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/binding/snapshots/test_snapshot_size.py tests/python/binding/snapshots/test_snapshot_transfer.py
+	AIORAFT_NIGHTLY=1 AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/binding/state_machines/test_large_database.py
 
 test-chaos: venv build judge ## Test that `make chaos` detects violations
 	$(BIN)/python -m pytest tests/chaos
@@ -236,7 +236,7 @@ judge: $(BUILD_TOOLS)
 	@cargo build --quiet $(WORLD) --example sim
 
 exits: venv build ## Repeat the tests that interrupt a node or end its process (RUNS=200)
-	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/processes/test_node_exit.py tests/python/processes/test_core_exit.py
+	AIORAFT_EXIT_RUNS=$(or $(RUNS),200) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal --timeout 3600 -rP tests/python/binding/nodes/test_node_exit.py tests/python/binding/bridge/test_core_exit.py
 
 ##@ Measure
 

@@ -1,6 +1,6 @@
 """Runs quick tests with every Python on this machine. One wheel works for all that have a GIL.
 
-.ci/pythons.py dist tests/python/unit
+.ci/pythons.py dist unit                # passes the rest to pytest; `unit` stands for the files with that marker
 .ci/pythons.py --free-threaded          # prints the path of the free-threaded Python that has wheels, if there is one
 """
 
@@ -56,6 +56,12 @@ def find_pythons() -> Iterator[Python]:
             yield Python((int(major), int(minor), int(patch)), is_free_threaded == "1", path)
 
 
+def unit_tests() -> list[str]:
+    """Return the files that are marked `unit`. `pytest -m unit` would import the others, and some need Linux."""
+    files = sorted((ROOT / "tests/python").rglob("test_*.py"))
+    return [it.relative_to(ROOT).as_posix() for it in files if b"pytest.mark.unit" in it.read_bytes()]
+
+
 def run(python: Python, wheel: pathlib.Path, tests: list[str]) -> bool:
     """Run the tests in a virtual environment of this interpreter, which is kept for the next time."""
     folder = ROOT / "target" / "pythons" / python.name
@@ -77,6 +83,7 @@ def main() -> int:
     if sys.argv[1] == "--free-threaded":
         print(*(python.path for name, python in newest.items() if name == check_wheel.FREE_THREADED))
         return 0
+    tests = [test for it in sys.argv[2:] for test in (unit_tests() if it == "unit" else [it])]
     results = {}
     for name, python in newest.items():
         if python.is_free_threaded and name != check_wheel.FREE_THREADED:
@@ -85,7 +92,7 @@ def main() -> int:
         abi = f"cp{name.replace('.', '')}" if python.is_free_threaded else "abi3"
         wheel = check_wheel.newest_wheel(sys.argv[1], abi).resolve()
         print(f"== Python {name}: {python.path}", flush=True)
-        results[name] = "passed" if run(python, wheel, sys.argv[2:]) else "FAILED"
+        results[name] = "passed" if run(python, wheel, tests) else "FAILED"
     for name, result in results.items():
         print(f"{name:<8}{result}")
     return int(not results or "FAILED" in results.values())

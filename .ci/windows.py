@@ -18,6 +18,7 @@ from typing import Final
 
 import check_wheel
 import cross
+import pythons
 
 ROOT: Final = pathlib.Path(__file__).resolve().parents[1]
 FOLDER: Final = ROOT / "target" / "windows"
@@ -29,15 +30,22 @@ WINE_PYTHON_VERSION: Final = "3.11"
 """Later ones ask WMI for the system's name, which aborts wine 8."""
 
 SUBJECTS: Final = {
-    "cluster": "admin aiohttp clients elections from_env groups locks_lost propose snapshots sync sync_groups testing",
-    "processes": "clients_tls formats locks_next_run",
-    "simulation": "simulation_fixture",
-    "tools": "cli_backup cli_keys cli_round_trip",
+    "beside/cli": "cli_backup cli_keys cli_round_trip",
+    "beside/sync": "sync sync_groups",
+    "beside/testing": "testing simulation_fixture",
+    "beside/web": "admin aiohttp",
+    "binding/clients": "clients clients_tls",
+    "binding/coordination": "elections locks_lost locks_next_run",
+    "binding/groups": "groups",
+    "binding/proposals": "propose",
+    "binding/snapshots": "snapshots",
+    "binding/workers": "from_env",
+    "repository": "formats",
 }
 """The quick tests of each feature, by their folders."""
 TESTS: Final = (
     "tests/windows",
-    "tests/python/unit",
+    *pythons.unit_tests(),
     *(f"tests/python/{folder}/test_{name}.py" for folder, names in SUBJECTS.items() for name in names.split()),
 )
 UNNEEDED_PACKAGES: Final = ("check-jsonschema", "gunicorn", "kubernetes-validate", "uvicorn-worker", "uvloop")

@@ -86,18 +86,18 @@ jobs:
           rustup target add "$TARGET"
           rustup component add llvm-tools
           make wheels PLATFORMS="$PLATFORM" ARGS="$OPTIONS"
-      # test_core*.py need the echo driver, which no wheel has.
+      # The tests of the bridge need the echo driver, which no wheel has.
       - name: Test it with the oldest, the newest and the free-threaded Python
         if: ${{ !startsWith(matrix.platform, 'musl-') }}
         run: >-
-          python .ci/pythons.py dist tests/python/unit tests/python/cluster/test_propose.py tests/python/cluster/test_threads.py
-          --ignore-glob='*/test_core*.py'
+          python .ci/pythons.py dist unit tests/python/binding/proposals/test_propose.py tests/python/binding/proposals/test_threads.py
+          --deselect tests/python/binding/bridge
       - name: Test it on Alpine
         if: startsWith(matrix.platform, 'musl-')
         run: >-
           docker run --rm --volume "$PWD:/aioraft" --workdir /aioraft --env PIP_CONSTRAINT=/aioraft/.ci/constraints.txt
-          python:3.13-alpine python .ci/pythons.py dist tests/python/unit tests/python/cluster/test_propose.py
-          --ignore-glob='*/test_core*.py'
+          python:3.13-alpine python .ci/pythons.py dist unit tests/python/binding/proposals/test_propose.py
+          --deselect tests/python/binding/bridge
       - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
         with:
           name: dist-${{ matrix.platform }}

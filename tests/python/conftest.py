@@ -24,16 +24,17 @@ from windows_skips import skip_on_windows
 
 HERE = pathlib.Path(__file__).parent
 FOLDERS = {
-    "unit": "no cluster: objects, arguments, and the extension module over an echo instead of Raft",
-    "raw": "aioraft.raw, by the sections of the Raft paper",
-    "simulation": "clusters in virtual time: aioraft.testing.Simulation and World",
-    "cluster": "nodes in the test's own process",
+    "binding": "nodes, clients, workers, groups, state machines, locks and aioraft.raw, in a folder for each subject",
+    "objects": "ready-made objects, own classes, transactions and stored types, in a folder for each subject",
+    "beside": "the web, the plug-ins, aioraft.sync, aioraft.testing and the command aioraft, in a folder each",
     "contract": "what each call does, through every way to reach it",
-    "tools": "the command aioraft, and the benches",
+    "simulation": "the seeded scenarios: whole applications under faults, in virtual time",
     "documents": "README, docs and examples, run as they are written",
-    "processes": "nodes in processes of their own, which are killed, frozen and starved",
+    "repository": "the package as a whole, its archived formats, the benches and the scripts of .ci",
 }
-"""The subject of each folder's tests, cheapest folder first."""
+"""What each folder tests. Its name is a marker of its tests."""
+EXPENSIVE_FOLDERS = ("documents", "repository", "beside/cli", "contract")
+"""The most expensive first."""
 MARKERS = {
     "nightly": "left out unless AIORAFT_NIGHTLY=1: another case of what a cheaper test shows, or the test of a measurement",
     "slow": "left to `make test-slow`, which CI runs too: it takes seconds of CPU time, and its subject has a cheaper test",
@@ -135,15 +136,10 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    cheapest_first = list(FOLDERS)
-    costs = {}
     for item in items:
         if HERE in item.path.parents:
-            folder = item.path.relative_to(HERE).parts[0]
-            item.add_marker(folder)
-            costs[item] = cheapest_first.index(folder)
-    # Run the most expensive folders first, so that the workers have only short tests to share at the end.
-    items.sort(key=lambda item: -costs.get(item, 0))
+            item.add_marker(item.path.relative_to(HERE).parts[0])
+    items.sort(key=place_in_the_run)
     names_a_test = any("::" in argument for argument in config.args)
     if not NIGHTLY and not names_a_test:
         deselected = nightly_only_tests(items)
@@ -151,6 +147,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = [item for item in items if item not in left_out]
         config.hook.pytest_deselected(items=deselected)
     mark_slow_cases(items)
+
+
+def place_in_the_run(item: pytest.Item) -> int:
+    """Expensive tests come first, so that the workers have only short ones to share at the end."""
+    if item.get_closest_marker("processes"):
+        return -1
+    if item.get_closest_marker("unit") or item.path.parent == HERE / "binding/raw":
+        return len(EXPENSIVE_FOLDERS) + 1
+    places = (place for place, folder in enumerate(EXPENSIVE_FOLDERS) if item.path.parent == HERE / folder)
+    return next(places, len(EXPENSIVE_FOLDERS))
 
 
 def mark_slow_cases(items: list[pytest.Item]) -> None:

@@ -14,7 +14,7 @@ import random
 import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "python/raw"))
+sys.path.insert(0, str(pathlib.Path(__file__).parents[1] / "python/binding/raw"))
 
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import run_state_machine_as_test

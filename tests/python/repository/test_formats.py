@@ -28,6 +28,8 @@ from make_archive import Gift, Item
 from records import doubled, migrated, record
 from waiting import until
 
+pytestmark = pytest.mark.processes
+
 ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
 """The archives whose snapshot has no table of groups."""

@@ -13,6 +13,8 @@ import pytest
 import aioraft
 import aioraft.objects
 
+pytestmark = pytest.mark.unit
+
 PUBLIC = ["coordination", "objects", "raw", "sync"]
 
 

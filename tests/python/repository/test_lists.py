@@ -6,11 +6,15 @@ import dataclasses
 import pathlib
 import re
 
+import pytest
+
 import aioraft
 import aioraft.objects
 import aioraft.sync
 from aioraft._cli._cluster._members import NodeStatus
 from aioraft._cli._data._kinds import KINDS
+
+pytestmark = pytest.mark.unit
 
 COUNTERS = pathlib.Path(__file__).parents[3] / "src/core/port/counters.rs"
 

@@ -13,6 +13,8 @@ from aioraft._cli._data._content import records
 from aioraft._cli._files import LineError
 from aioraft._codec._json import from_json, to_json
 
+pytestmark = pytest.mark.unit
+
 LINE = {"object": "prices", "kind": "Dict", "key": "Schrauße €", "value": "a\u2028b\r\n"}
 
 

@@ -23,6 +23,8 @@ from aioraft._cli._server._settings import (
 )
 from test_cli import command
 
+pytestmark = pytest.mark.unit
+
 NODE = '[node]\nid = 1\nmembers = {1 = "127.0.0.1:7401"}\ndata_dir = "data/{id}"\n'
 
 

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from aioraft._patroni._node import Keys
 from replicas import Replicas, alone
+
+pytestmark = pytest.mark.unit
 
 TTL_S = 20.0
 

@@ -17,6 +17,8 @@ from aioraft._patroni import _node as _node
 from aioraft._patroni import _password
 from aioraft._patroni._node import Settings
 
+pytestmark = pytest.mark.unit
+
 SECTION = {"self_addr": "127.0.0.1:2222", "password": "secret"}
 
 

@@ -19,7 +19,7 @@ from aioraft.testing import Cluster
 from machines import Adder
 from waiting import until
 
-DASHBOARD = pathlib.Path(__file__).parents[3] / "examples/grafana/aioraft.json"
+DASHBOARD = pathlib.Path(__file__).parents[4] / "examples/grafana/aioraft.json"
 
 
 def scrape(registry: prometheus_client.CollectorRegistry) -> dict[tuple[str, str, str], float]:

@@ -16,7 +16,7 @@ import aioraft.sync
 from aioraft.objects import Dict, Queue, Topic
 from aioraft.testing import Cluster
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
 class OwnQueue(Queue[str]):

@@ -17,6 +17,8 @@ from aioraft._cluster import _node
 from aioraft.sync import _names as _objects
 from aioraft.sync import _wrapping
 
+pytestmark = pytest.mark.unit
+
 PAIRS: dict[type, type] = {
     aioraft.Calls: aioraft.sync.Calls,
     aioraft.Client: aioraft.sync.Client,

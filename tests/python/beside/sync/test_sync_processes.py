@@ -17,6 +17,8 @@ from aioraft.objects import Counter, List
 from aioraft.testing import TEST_CONFIG
 from processes import DEADLINE_S, reserved_addresses
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.fixture
 def node() -> Iterator[aioraft.sync.Node[Never]]:

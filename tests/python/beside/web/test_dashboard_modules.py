@@ -9,6 +9,8 @@ import pytest
 
 from processes import DEADLINE_S
 
+pytestmark = pytest.mark.unit
+
 TESTS = pathlib.Path(__file__).with_name("dashboard_modules.mjs")
 
 

@@ -10,6 +10,8 @@ import pytest
 
 from processes import DEADLINE_S, reserved_addresses
 
+pytestmark = pytest.mark.processes
+
 PROGRAM = """
 import asyncio, contextlib, signal, sys
 import aioraft, aioraft.aiohttp, aioraft.asgi

@@ -25,6 +25,8 @@ from processes import DEADLINE_S, HERE, reserved_addresses
 from waiting import until
 from web_servers import running
 
+pytestmark = pytest.mark.processes
+
 PROGRAM = HERE / "leaving_node.py"
 
 

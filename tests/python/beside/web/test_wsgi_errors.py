@@ -13,6 +13,8 @@ import aioraft
 import aioraft.flask
 from aioraft.objects import Counter
 
+pytestmark = pytest.mark.unit
+
 ERRORS = {
     503: aioraft.ReadTimeoutError("node-7"),
     504: aioraft.OutcomeUnknownError("node-7"),

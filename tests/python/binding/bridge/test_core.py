@@ -39,6 +39,8 @@ from core_help import (
 )
 from stub_core import log_over
 
+pytestmark = pytest.mark.unit
+
 
 @on_every_loop
 async def test_bytes_of_every_kind_are_copied_at_the_call() -> None:

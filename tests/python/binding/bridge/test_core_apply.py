@@ -29,6 +29,8 @@ from core_help import (
     waiting_calls,
 )
 
+pytestmark = pytest.mark.unit
+
 
 class Unprintable(Exception):
     def __repr__(self) -> str:

@@ -16,6 +16,8 @@ import aioraft
 from aioraft._core import Core
 from core_help import DEADLINE, Scripted, make_core, on_every_loop, outcome, refusal, started, waiting_calls
 
+pytestmark = pytest.mark.unit
+
 Call: TypeAlias = Callable[[], asyncio.Future[Any]]
 Interruption: TypeAlias = Callable[[Call], Coroutine[Any, Any, BaseException]]
 

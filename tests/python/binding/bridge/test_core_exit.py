@@ -15,6 +15,8 @@ from core_help import DEADLINE
 from programs import A_MOMENT_S, assert_it_ends
 from thorough import rounds
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.mark.parametrize("name", core_programs.PROGRAMS)
 def test_a_program_ends(name: str) -> None:

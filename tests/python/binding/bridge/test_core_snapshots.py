@@ -37,6 +37,8 @@ from core_help import (
 )
 from stub_core import log_over
 
+pytestmark = pytest.mark.unit
+
 MIB = 1 << 20
 VALUE = bytes(range(256)) * 40_000  # 10 MB: more than is buffered at once
 

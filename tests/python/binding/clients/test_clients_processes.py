@@ -27,7 +27,7 @@ from processes import Process, Processes, make_random, three_processes
 from thorough import rounds
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 IN_FLIGHT = 16
 

@@ -15,7 +15,7 @@ from certificates import Authority
 from processes import DEADLINE_S
 from test_tls import config, nodes
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
 async def test_a_certificate_determines_whether_a_client_may_write(tmp_path: pathlib.Path) -> None:

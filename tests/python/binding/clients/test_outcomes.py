@@ -14,6 +14,8 @@ from aioraft._wire import _outcomes
 from aioraft._wire._entries import OBJECT
 from machines import Adder
 
+pytestmark = pytest.mark.unit
+
 
 def raised(error: BaseException) -> Exception:
     with pytest.raises(Exception) as caught:

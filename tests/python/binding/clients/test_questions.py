@@ -6,6 +6,8 @@ from msgspec import msgpack
 import aioraft
 from aioraft._wire._questions import RunQuery, WasApplied, decode_object_question, encode_question
 
+pytestmark = pytest.mark.unit
+
 
 @pytest.mark.parametrize(
     ("question", "sent"),

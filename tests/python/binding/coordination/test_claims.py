@@ -27,7 +27,7 @@ from stub_core import StubCore, log_over, settle
 if TYPE_CHECKING:
     from aioraft._core import Claims as Table
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 
 TTL_S = 10.0
 

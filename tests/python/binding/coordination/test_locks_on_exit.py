@@ -23,6 +23,7 @@ from relay import Relay
 pytestmark = [
     pytest.mark.asyncio,
     pytest.mark.skipif(sys.platform != "linux", reason="only on Linux do nodes see the exit of a process"),
+    pytest.mark.processes,
 ]
 
 HOLDER = """

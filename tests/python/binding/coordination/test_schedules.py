@@ -11,6 +11,8 @@ import pytest
 import aioraft
 from aioraft.coordination._schedules import Cron, Interval
 
+pytestmark = pytest.mark.unit
+
 
 def at(text: str, tz: datetime.tzinfo = datetime.UTC) -> int:
     return round(datetime.datetime.fromisoformat(text).replace(tzinfo=tz).timestamp()) * 10**9

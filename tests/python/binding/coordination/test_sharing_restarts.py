@@ -17,6 +17,8 @@ from aioraft.testing import Cluster
 from machines import Adder
 from thorough import rounds
 
+pytestmark = pytest.mark.processes
+
 SHARDS = 1024
 
 

@@ -9,6 +9,8 @@ import pytest
 
 from aioraft._runtime._timeouts import Timeouts
 
+pytestmark = pytest.mark.unit
+
 
 def test_timeouts_that_are_cancelled_share_one_timer():
     loop = mock.Mock(time=functools.partial(next, iter(range(100))))

@@ -26,7 +26,7 @@ from disks import Disks
 from processes import DEADLINE_S, HERE, Process, make_random, reserved_addresses, three_processes
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 IN_FLIGHT = 8
 SLOW_MS = 5000

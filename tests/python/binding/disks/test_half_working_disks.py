@@ -12,7 +12,7 @@ from aioraft._cli._command import ExitStatus
 from processes import DEADLINE_S, three_processes
 from test_cli import command
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow, pytest.mark.processes]
 
 QUICK = {"election_timeout": 0.3, "heartbeat_interval": 0.05}
 

@@ -7,7 +7,7 @@ import pytest
 from aioraft._runtime import _chores
 from aioraft._runtime._chores import AT_ONCE, Chores
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 
 Begun = asyncio.Queue[tuple[object, asyncio.Future[None]]]
 

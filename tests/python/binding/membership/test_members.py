@@ -11,6 +11,8 @@ import aioraft
 from aioraft._errors import safe_repr
 from machines import Adder
 
+pytestmark = pytest.mark.unit
+
 MEMBERS = {1: "127.0.0.1:7401", 2: "127.0.0.1:7402", 3: "127.0.0.1:7403"}
 
 

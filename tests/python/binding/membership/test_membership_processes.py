@@ -20,7 +20,7 @@ from processes import (
     three_of_kind,
 )
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 IN_FLIGHT = 16
 MORE = 200

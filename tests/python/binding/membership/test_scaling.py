@@ -19,7 +19,7 @@ from aioraft.objects import Dict
 from processes import HERE, make_random, reserved_addresses
 from waiting import until
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.nightly]
+pytestmark = [pytest.mark.asyncio, pytest.mark.nightly, pytest.mark.processes]
 
 
 class Fleet:

@@ -27,7 +27,7 @@ from processes import CROWDED, DEADLINE_S, HERE, make_random, reserved_addresses
 from thorough import rounds
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 LISTENING_S = 2.5 * TEST_CONFIG.election_timeout
 """How long founders listen for a living cluster before they form one."""

@@ -18,7 +18,7 @@ from machines import Adder, Kept
 from processes import reserved_addresses
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
 class Forwarder:

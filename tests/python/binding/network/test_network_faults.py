@@ -26,7 +26,7 @@ from processes import DEADLINE_S, Process, Processes, make_random, reserved_addr
 from tunnels import Tunnel, three_behind_tunnels
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 QUICK = aioraft.Config(election_timeout=0.3, heartbeat_interval=0.03, close_timeout=1.0)
 IN_FLIGHT = 8

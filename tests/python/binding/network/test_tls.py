@@ -25,7 +25,7 @@ from machines import Adder
 from processes import DEADLINE_S, reserved_addresses
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
 def config(tls: aioraft.TLS | None) -> aioraft.Config:

@@ -12,6 +12,8 @@ import pytest
 
 from aioraft._runtime import _clock, runtime
 
+pytestmark = pytest.mark.unit
+
 SECOND = 10**9
 BOOTTIME = 7
 """Linux' CLOCK_BOOTTIME, which macOS lacks."""

@@ -13,7 +13,9 @@ import pytest
 import aioraft
 from aioraft import _errors
 
-ROOT = pathlib.Path(__file__).parents[3]
+pytestmark = pytest.mark.unit
+
+ROOT = pathlib.Path(__file__).parents[4]
 ERRORS = [
     one
     for name, one in vars(_errors).items()

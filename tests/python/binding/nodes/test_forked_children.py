@@ -19,7 +19,7 @@ from machines import Adder
 from processes import DEADLINE_S, HERE, reserved_addresses
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
 def node(address: str, folder: pathlib.Path) -> aioraft.Node[int]:

@@ -8,6 +8,8 @@ import node_programs
 from programs import A_MOMENT_S, assert_it_ends
 from thorough import rounds
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.mark.parametrize("name", node_programs.PROGRAMS)
 def test_a_program_ends(name: str) -> None:

@@ -22,7 +22,7 @@ import ending_node
 from counting_node import PADDING_BYTES
 from processes import DEADLINE_S, HERE, make_random, reserved_addresses, three_processes
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 IN_FLIGHT = 16
 PRODUCTION = {field: getattr(aioraft.Config(), field) for field in ("election_timeout", "heartbeat_interval")}

@@ -14,7 +14,7 @@ import aioraft
 from aioraft.testing import TEST_CONFIG
 from machines import Adder
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 
 
 def node(data_dir: pathlib.Path | None, **changes: Any) -> aioraft.Node[int]:

@@ -8,6 +8,8 @@ from aioraft._replica._transactions._ledger import SavedLedger
 from aioraft._replica._transactions._receipts import Receipts
 from aioraft._wire._transactions import Receipt, RequestKey, digest_key
 
+pytestmark = pytest.mark.unit
+
 MARK, OTHER = b"callbody", b"elsebody"
 
 

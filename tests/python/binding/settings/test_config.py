@@ -12,6 +12,8 @@ import aioraft
 from aioraft._errors import safe_repr
 from documents import blocks
 
+pytestmark = pytest.mark.unit
+
 SECONDS = ["election_timeout", "heartbeat_interval", "close_timeout", "handshake_timeout"]
 SECONDS += ["absence_timeout", "key_lifetime", "propose_timeout", "read_timeout", "membership_timeout"]
 OPTIONAL = ["snapshot_entries", "snapshot_bytes", "max_state_bytes"]

@@ -9,6 +9,8 @@ from aioraft._cluster._settings import parse_environment
 from aioraft._cluster._workers._directory import prepare_directory
 from aioraft._cluster._workers._environment import read_environment
 
+pytestmark = pytest.mark.unit
+
 
 @pytest.mark.parametrize("token", ["${TOKEN}", '"${TOKEN:-}"', "$TOKEN", "$(cat token)"])
 def test_a_token_that_was_not_substituted_draws_a_warning(token):

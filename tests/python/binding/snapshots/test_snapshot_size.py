@@ -18,6 +18,8 @@ from aioraft._core import Core
 from core_help import DEADLINE, Scripted, started, wait_without_threads
 from stalls import forget_peak, longest_stall_s, longest_wait_s, resident_bytes
 
+pytestmark = pytest.mark.processes
+
 MIB = 1 << 20
 STATE_BYTES = int(os.environ.get("AIORAFT_STATE_MIB", "128")) * MIB
 CHUNK_BYTES = 256 * 1024

@@ -14,6 +14,8 @@ from large_node import CHUNK_BYTES, STATE_BYTES
 from processes import HERE, Process, Processes, make_random, three_of_kind
 from waiting import until
 
+pytestmark = pytest.mark.processes
+
 MIB = 1 << 20
 STALL_MAX_S = 0.010
 GROWTH_MAX_BYTES = 64 * MIB

@@ -24,7 +24,7 @@ from snapshot_node import CAPTURING, RESTORED, RESTORING, WRITING
 from tunnels import three_behind_tunnels
 from waiting import until
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 IN_FLIGHT = 8
 OFTEN = {"snapshot_entries": 300, "snapshot_trail": 50}

@@ -17,7 +17,7 @@ from banks import EDITS, FORMER, HARMLESS, POISON
 from processes import DEADLINE_S, HERE, Process, Processes, three_of_kind
 from test_cli import command
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 BEFORE = [10, 10]
 """The totals of the object and of the group after the deposits, of which the former build has refused three."""

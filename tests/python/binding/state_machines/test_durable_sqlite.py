@@ -21,8 +21,10 @@ from durable_sqlite import Accounts
 from processes import DEADLINE_S, FAULT, HERE, make_random, reserved_addresses
 from thorough import rounds
 
+pytestmark = pytest.mark.processes
+
 PROGRAM = HERE / "durable_node.py"
-EXAMPLE = pathlib.Path(__file__).parents[3] / "examples" / "durable_sqlite.py"
+EXAMPLE = pathlib.Path(__file__).parents[4] / "examples" / "durable_sqlite.py"
 ROUNDS = int(os.environ.get("AIORAFT_KILL_ROUNDS") or rounds(3, nightly=10))
 
 

@@ -15,6 +15,8 @@ from processes import reserved_addresses
 from sqlite_node import MEMORY_BYTES, Running, running
 from waiting import until
 
+pytestmark = pytest.mark.processes
+
 MIB = int(os.environ.get("AIORAFT_DATABASE_MIB", "48"))
 LOG_BYTES = (MIB << 20) // 12  # the default, for 3 GiB
 

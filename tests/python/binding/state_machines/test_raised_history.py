@@ -1,9 +1,12 @@
 """Rule E16, without a cluster: the histories of two nodes through any restarts, and the verdict about them."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from aioraft._replica._checks._raised import History, Verdict, judge
+
+pytestmark = pytest.mark.unit
 
 
 def history(raised, since=0):

@@ -14,6 +14,8 @@ from aioraft._state_machine import claim, has_batch, has_snapshot, read_durable_
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder
 
+pytestmark = pytest.mark.unit
+
 
 class Slotted(aioraft.StateMachine[None]):
     __slots__ = ("items",)

@@ -10,7 +10,7 @@ import pytest
 
 from processes import DEADLINE_S, reserved_addresses
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork")
+pytestmark = [pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork"), pytest.mark.processes]
 
 HEAD = """
 import ctypes, os, signal, socket, sys, threading, time

@@ -14,6 +14,8 @@ import roaming_worker
 from certificates import Authority
 from processes import DEADLINE_S, reserved_addresses
 
+pytestmark = pytest.mark.processes
+
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGSTOP")
 @pytest.mark.asyncio

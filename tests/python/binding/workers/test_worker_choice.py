@@ -8,6 +8,8 @@ import pytest
 from aioraft._cluster._workers._choice import Card, chosen
 from aioraft._runtime._code_digest import digest_of
 
+pytestmark = pytest.mark.unit
+
 OLD, NEW, SCRIPT = {"code": {"a": "old"}}, {"code": {"a": "new"}}, {"serves": False}
 
 

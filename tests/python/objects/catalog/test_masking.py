@@ -11,6 +11,8 @@ from aioraft._codec._masking import Mask
 from aioraft._codec._shapes import shape_of
 from aioraft._codec._values import builtin, writer
 
+pytestmark = pytest.mark.unit
+
 TEXT, DATA = SecretStr("hunter2"), SecretBytes(b"hunter2")
 Login = create_model("Login", name=(str, "ann"), password=(SecretStr, TEXT), key=(SecretBytes | None, DATA))
 Plain = create_model("Plain", name=(str, "ann"), password=(str, "hunter2"), former=(str, "hunter2"))

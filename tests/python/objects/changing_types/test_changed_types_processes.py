@@ -16,7 +16,7 @@ import pytest_asyncio
 
 from processes import DEADLINE_S, HERE, reserved_addresses
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
 class Nodes:

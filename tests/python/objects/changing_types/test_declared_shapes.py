@@ -19,6 +19,8 @@ from aioraft._codec._values import decoder, writer
 from records import added, migrated, record, removed, renamed
 from test_lineage import Builds
 
+pytestmark = pytest.mark.unit
+
 
 class Mended(Builds):
     def __init__(self, *hints):

@@ -14,6 +14,8 @@ from aioraft._replica._transactions._receipts import Receipts
 from aioraft._wire._transactions import Receipt, RequestKey
 from records import BOLT, Item, doubled, migrated, record, renamed
 
+pytestmark = pytest.mark.unit
+
 T = TypeVar("T")
 Doubled = migrated(record(name=str, amount=int), doubled)
 Renamed = renamed(record(name=str, n=(int, 0)), count="n")

@@ -19,6 +19,8 @@ from aioraft._codec._values import argument_writer, decoder
 from records import BOLT, Item, doubled, migrated, record, renamed
 from test_objects_changed_types import COMPATIBLE, CONVERSIONS, INCOMPATIBLE, Start, Stop
 
+pytestmark = pytest.mark.unit
+
 
 class Builds:
     """Each type is the parent of the next."""

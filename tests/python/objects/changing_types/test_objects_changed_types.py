@@ -21,6 +21,8 @@ from aioraft.objects import Dict, Map, Objects, ObjectsMismatch, Queue, Set, Tab
 from records import BOLT, Item, doubled, migrated, record
 from replicas import snapshot
 
+pytestmark = pytest.mark.unit
+
 
 class Stored:
     """What a node has written: its log, and the state after it."""

@@ -15,6 +15,8 @@ from aioraft.objects import Dict, Objects, ObjectsMismatch
 from records import Item, doubled, migrated, record
 from replicas import snapshot
 
+pytestmark = pytest.mark.unit
+
 
 def side_by_side(*hints, first_is_former=False):
     """Return a replica for each type. Their builds were deployed in this order, on nodes 1, 2 and so on."""

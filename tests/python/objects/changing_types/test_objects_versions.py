@@ -16,6 +16,8 @@ from aioraft.testing import TEST_CONFIG, Cluster
 from machines import Kept
 from replicas import Replicas, alone, snapshot
 
+pytestmark = pytest.mark.unit
+
 
 class Old(aioraft.Replicated):
     total: int = 0

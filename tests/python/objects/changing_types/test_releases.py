@@ -12,6 +12,8 @@ import aioraft
 from edits import Account, Release
 from processes import DEADLINE_S, HERE, reserved_addresses
 
+pytestmark = pytest.mark.processes
+
 EDITS = ("add", "rename", "remove", "object")
 
 

@@ -11,6 +11,8 @@ from records import BOLT, Item, doubled, migrated, record, removed, renamed
 from test_declared_shapes import converted
 from test_lineage import Builds
 
+pytestmark = pytest.mark.unit
+
 Address, Short = record("Address", city=str, phone=(str, "none")), record("Address", city=str)
 Other, HOME = record("Other", n=int), Address("x", "123")
 

@@ -20,6 +20,8 @@ from aioraft.objects._classes import _replicated as _schema
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
 
+pytestmark = pytest.mark.unit
+
 T = TypeVar("T")
 
 

@@ -19,6 +19,8 @@ from aioraft._core import Rows
 from aioraft.objects import Table
 from thorough import rounds
 
+pytestmark = pytest.mark.unit
+
 KEYS = st.integers(0, 9)
 STEPS = st.lists(
     st.one_of(

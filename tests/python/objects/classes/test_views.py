@@ -8,6 +8,8 @@ from aioraft.objects import Dict, Queue
 from aioraft.objects._classes._signature import Signature
 from aioraft.objects._declarations import declaration_of
 
+pytestmark = pytest.mark.unit
+
 OF_THE_REPLICA = {"check", "decode", "function", "plain", "reply", "surplus", "write"}
 
 

@@ -16,6 +16,8 @@ from aioraft.objects import Dict, List, Objects, Queue, Table
 from heap import kept_bytes
 from replicas import Replicas, alone, snapshot
 
+pytestmark = pytest.mark.unit
+
 
 def lines_of(work: Callable[[], object]) -> int:
     count, former = 0, sys.gettrace()

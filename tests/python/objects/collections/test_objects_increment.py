@@ -9,6 +9,8 @@ import pytest
 from aioraft.objects import Dict
 from replicas import alone
 
+pytestmark = pytest.mark.unit
+
 increment, put = Dict[Any].increment.encode, Dict[Any].put.encode
 
 

@@ -24,6 +24,8 @@ from replicas import Replicas, alone, snapshot
 from stub_core import settle
 from waiting import until
 
+pytestmark = pytest.mark.unit
+
 SOON_S = 0.05
 LONG_S = 60.0
 

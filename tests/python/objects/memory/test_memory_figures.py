@@ -23,6 +23,8 @@ from aioraft.objects import Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.objects._classes._growth import SMALL_BYTES, growth_of
 from heap import kept_bytes
 
+pytestmark = pytest.mark.unit
+
 MIB = 1 << 20
 MACHINE_BYTES = 1 << 34
 

@@ -20,6 +20,8 @@ from aioraft._cli._server._settings import example
 from aioraft.objects import Dict
 from served import Served, serving
 
+pytestmark = pytest.mark.processes
+
 if sys.platform != "linux":
     pytest.skip("only Linux enforces these limits", allow_module_level=True)
 

@@ -23,6 +23,8 @@ from aioraft._codec._values import decoder, encoder, form, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
 from replicas import alone
 
+pytestmark = pytest.mark.unit
+
 T = TypeVar("T")
 
 

@@ -21,6 +21,8 @@ from aioraft._codec._values import checked_decoder, writer
 from aioraft.objects import Dict
 from replicas import alone
 
+pytestmark = pytest.mark.unit
+
 Kind = enum.StrEnum("Kind", "MAIL REPORT")
 Right = enum.Flag("Right", "READ WRITE")
 TIMES = ["2027-01-01T00:30:00+09:00", "1960-06-01T12:00:00.5-03:30", "2027-01-01T00:00Z", "2027-01-01T00:00"]

@@ -23,6 +23,8 @@ from aioraft.objects._classes._methods import Methods
 from aioraft.objects._classes._stored_types import types_of
 from replicas import alone, snapshot
 
+pytestmark = pytest.mark.unit
+
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
 needs_validation_by_name = pytest.mark.skipif(
     tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11),
