@@ -20,7 +20,7 @@ import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
 
 import aioraft
-from aioraft._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay
 from aioraft.objects import Dict
 from child import Child, Usage
 from contenders import reserved_addresses

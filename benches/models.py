@@ -13,7 +13,7 @@ from typing import Literal
 
 import pydantic
 
-from aioraft._codec._values import argument_writer, decoder, writer
+from aioraft._binding._codec._values import argument_writer, decoder, writer
 from orders import order
 from report import PAGE, publish, table
 

@@ -24,7 +24,7 @@ from typing import Any
 from unittest import mock
 
 import aioraft
-from aioraft._runtime import runtime
+from aioraft._binding._runtime import runtime
 from aioraft.testing import Process, World
 from bench_calls import make_calls, new_objects
 from load import MANY, Call, repeat

@@ -40,8 +40,8 @@ name is used. `_public` has all public names.
 import sys as _sys
 
 from . import _core as _core  # raises ImportError if it is missing or does not support this Python
-from ._former.modules import MovedModules as _MovedModules
 from ._importing import lazy_exports as _lazy_exports
+from ._moved_modules import MovedModules as _MovedModules
 
 __version__ = "0.1.0"
 

@@ -1,14 +1,13 @@
 """All public names of `aioraft`. `aioraft.__getattr__` loads this module when the first of them is used."""
 
-from ._cluster._calls import Calls
-from ._cluster._changes import AddLearner, Change, Demote, MembershipChange, Promote, Remove, UpdateMember
-from ._cluster._client import Client, connect
-from ._cluster._groups import ClientGroups, Group, Groups
-from ._cluster._node import Node
-from ._cluster._workers import Worker
-from ._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Duration, Timeout
-from ._core import Entry
-from ._errors import (
+from ._binding._cluster._calls import Calls
+from ._binding._cluster._changes import AddLearner, Change, Demote, MembershipChange, Promote, Remove, UpdateMember
+from ._binding._cluster._client import Client, connect
+from ._binding._cluster._groups import ClientGroups, Group, Groups
+from ._binding._cluster._node import Node
+from ._binding._cluster._workers import Worker
+from ._binding._config import DEFAULT_TIMEOUT, TLS, Config, DefaultTimeout, Duration, Timeout
+from ._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,
     Compacted,
@@ -44,17 +43,13 @@ from ._errors import (
     UsageWarning,
     WrongLoopError,
 )
-from ._field_docs import explain_fields
-from ._log._commits import Commits
-from ._log._fences import Holding
-from ._log._leadership import Leadership, LeadershipChanges, Leading, Term
-from ._state_machine import SnapshotData, StateMachine
-from ._transactions._handlers import transactional
-from ._transactions._transaction import Transaction
-from ._transactions._using import using
-from ._wire._entries import Data
-from ._wire._members import MemberInfo
-from ._wire._metrics import (
+from ._binding._log._commits import Commits
+from ._binding._log._fences import Holding
+from ._binding._log._leadership import Leadership, LeadershipChanges, Leading, Term
+from ._binding._state_machine import SnapshotData, StateMachine
+from ._binding._wire._entries import Data
+from ._binding._wire._members import MemberInfo
+from ._binding._wire._metrics import (
     ClientMetrics,
     GroupMetrics,
     Histogram,
@@ -69,7 +64,7 @@ from ._wire._metrics import (
     TaskMetrics,
     TransactionMetrics,
 )
-from ._wire._status import (
+from ._binding._wire._status import (
     GroupCounts,
     GroupHealth,
     GroupInfo,
@@ -81,8 +76,13 @@ from ._wire._status import (
     Role,
     Status,
 )
+from ._core import Entry
+from ._field_docs import explain_fields
 from .coordination import Shard
 from .objects import Replicated, added, command, deterministic, migration, query, removed, rename, retire_migrations
+from .objects._transactions._handlers import transactional
+from .objects._transactions._transaction import Transaction
+from .objects._transactions._using import using
 
 __all__ = [
     "DEFAULT_TIMEOUT",

@@ -31,12 +31,13 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable
 from typing import Any, Final, Literal, TypeVar, cast, overload
 
-from ._cluster._calls import Calls
-from ._cluster._node import Node
-from ._config import Duration, as_seconds, warn_if_milliseconds
-from ._errors import RaftError, safe_repr
-from ._runtime._reaching import SyncCalls, on_loop_of, unwrapped
-from ._system import signals
+from ._binding._cluster._calls import Calls
+from ._binding._cluster._node import Node
+from ._binding._config import Duration, as_seconds, warn_if_milliseconds
+from ._binding._errors import RaftError, safe_repr
+from ._binding._runtime._reaching import SyncCalls, on_loop_of, unwrapped
+from ._binding._system import signals
+from ._binding._wire._status import Status
 from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Request
 from ._web._origins import member_urls
@@ -44,7 +45,6 @@ from ._web._recorder import Recorder
 from ._web._refusals import RETRY_AFTER_S, refusal_for
 from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, running
 from ._web._tasks import Task, check_tasks, running_tasks
-from ._wire._status import Status
 
 try:
     from aiohttp import (

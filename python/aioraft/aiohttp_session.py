@@ -19,11 +19,11 @@ from typing import Any, Final
 from aiohttp import web
 from aiohttp_session import AbstractStorage, Session
 
-from ._config import Duration, as_seconds
-from ._errors import AppliedWithoutResultError, ApplyError, describe_type
-from ._runtime import runtime
-from ._runtime._inside import outside_of_transactions
+from ._binding._config import Duration, as_seconds
+from ._binding._errors import AppliedWithoutResultError, ApplyError, describe_type
+from ._binding._runtime import runtime
 from .objects import Dict
+from .objects._log._inside import outside_of_transactions
 
 __all__ = ["Storage"]
 

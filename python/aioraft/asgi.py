@@ -20,9 +20,9 @@ import weakref
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator, MutableMapping
 from typing import Any, Final, Literal, TypeAlias, TypeVar, cast
 
-from ._cluster._calls import Calls
-from ._config import Duration, as_seconds, warn_if_milliseconds
-from ._runtime._reaching import SyncCalls, post_to
+from ._binding._cluster._calls import Calls
+from ._binding._config import Duration, as_seconds, warn_if_milliseconds
+from ._binding._runtime._reaching import SyncCalls, post_to
 from ._web._admin import Admin
 from ._web._dashboard_port import DashboardPort
 from ._web._messages import SLOW_READER_S, Answer, Request

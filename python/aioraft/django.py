@@ -6,7 +6,7 @@ import importlib
 from collections.abc import Callable
 from typing import Any
 
-from ._errors import RaftError
+from ._binding._errors import RaftError
 from ._web._refusals import refusal_for
 
 __all__ = ["answer_errors"]

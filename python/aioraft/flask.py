@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ._errors import RaftError
+from ._binding._errors import RaftError
 from ._web._refusals import refusal_for
 
 if TYPE_CHECKING:

@@ -27,14 +27,14 @@ from limits import storage as blocking
 from limits.aio import storage as awaited
 
 from . import sync
-from ._cluster._calls import Calls
-from ._cluster._workers._keeper import may_run_node_here
-from ._config import DEFAULT_TIMEOUT, Timeout, check_timeout
-from ._errors import ConfigError, RaftError, ReentrantCallError
-from ._runtime._inside import outside_of_transactions
-from ._runtime._reaching import on_loop_of, unwrapped
-from ._transactions._transaction import Transaction
+from ._binding._cluster._calls import Calls
+from ._binding._cluster._workers._keeper import may_run_node_here
+from ._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
+from ._binding._errors import ConfigError, RaftError, ReentrantCallError
+from ._binding._runtime._reaching import on_loop_of, unwrapped
 from .objects import Dict
+from .objects._log._inside import outside_of_transactions
+from .objects._transactions._transaction import Transaction
 
 __all__ = ["AsyncStorage", "Storage"]
 

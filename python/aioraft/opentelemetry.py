@@ -14,8 +14,8 @@ import functools
 from collections.abc import Callable, Generator
 from typing import Any, Final
 
-from ._errors import RaftError
-from ._runtime._tracing import Delivery, Scope, Tracer, tracing
+from ._binding._errors import RaftError
+from ._binding._runtime._tracing import Delivery, Scope, Tracer, tracing
 from .objects import Message
 
 try:

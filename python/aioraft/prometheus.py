@@ -15,15 +15,15 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
-from ._cluster._calls import Calls
-from ._cluster._client import Client
-from ._cluster._node import Node
-from ._cluster._series import SERIES, samples_of
-from ._cluster._workers import Worker
-from ._errors import RaftError
-from ._runtime._reaching import SyncCalls, unwrapped
-from ._wire._metrics import Histogram, Metrics
-from ._wire._status import GroupHealth, MemoryStatus, Status, impairments_of
+from ._binding._cluster._calls import Calls
+from ._binding._cluster._client import Client
+from ._binding._cluster._node import Node
+from ._binding._cluster._workers import Worker
+from ._binding._errors import RaftError
+from ._binding._runtime._reaching import SyncCalls, unwrapped
+from ._binding._wire._metrics import Histogram, Metrics
+from ._binding._wire._status import GroupHealth, MemoryStatus, Status, impairments_of
+from ._prometheus_series import SERIES, samples_of
 
 try:
     from prometheus_client.metrics_core import (

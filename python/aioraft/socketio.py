@@ -26,10 +26,10 @@ from typing import TYPE_CHECKING, Any, Final
 from socketio.async_pubsub_manager import AsyncPubSubManager
 from socketio.pubsub_manager import PubSubManager
 
-from ._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
-from ._runtime._inside import outside_of_transactions
-from ._runtime._reaching import SyncObject
-from ._usage import warn_of_usage
+from ._binding._errors import AppliedWithoutResultError, MissedMessagesError, NodeClosedError, RaftError
+from ._binding._runtime._reaching import SyncObject
+from ._binding._usage import warn_of_usage
+from .objects._log._inside import outside_of_transactions
 
 if TYPE_CHECKING:
     from . import objects, sync

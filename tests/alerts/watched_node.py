@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 import prometheus_client
 
 import aioraft
-from aioraft._memory import _system
-from aioraft._replica._checks import _comparison
+from aioraft._binding._memory import _system
+from aioraft._binding._replica._checks import _comparison
 from aioraft.objects import Queue
 from aioraft.prometheus import RaftCollector
 

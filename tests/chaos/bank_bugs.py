@@ -9,11 +9,11 @@ import os
 from typing import Any
 from unittest import mock
 
-from aioraft._log import _log
-from aioraft._replica._transactions._ledger import Ledger
-from aioraft._transactions._attempt import Attempt
-from aioraft._wire._transactions import KEY, PREFIX, RANGE, Commit
+from aioraft._binding._log import _log
+from aioraft.objects._replica._transactions._ledger import Ledger
 from aioraft.objects._tables._history import History
+from aioraft.objects._transactions._attempt import Attempt
+from aioraft.objects._wire._transactions import KEY, PREFIX, RANGE, Commit
 
 VARIABLE = "CHAOS_BREAKS"
 """Names the bug. A node needs it before it replays its log."""

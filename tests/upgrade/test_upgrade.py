@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core
-from aioraft._cluster._notice import Notice
+from aioraft._binding._cluster._notice import Notice
 from aioraft.objects import Dict, Queue
 from processes import DEADLINE_S, reserved_addresses
 from releases import FORMER, FORMER_FORMAT, THIS, beside_format_2, environment_of

@@ -14,7 +14,7 @@ import sys
 import pytest
 
 import aioraft
-from aioraft._cluster._workers._socket import socket_path
+from aioraft._binding._cluster._workers._socket import socket_path
 from aioraft.objects import Counter, Dict
 from certificates import Authority
 from consoles import console, fetch, wait_until

@@ -27,7 +27,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 import aioraft
-from aioraft._system import signals
+from aioraft._binding._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._index import MODULES, TASKS, commands

@@ -24,7 +24,7 @@ from collections.abc import AsyncGenerator, Generator, Iterator
 from typing import Any, NoReturn, TypeAlias, TypedDict, cast
 
 import aioraft
-from aioraft._system import signals
+from aioraft._binding._system import signals
 
 from ._command import CommandError, ExitStatus, Subcommand
 from ._output import columns, plural, sections, write_result

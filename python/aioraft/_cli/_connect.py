@@ -9,9 +9,9 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from aioraft import _core
-from aioraft._config import TLS, check_cluster
-from aioraft._errors import ConfigError
-from aioraft._wire._admin import AdminError
+from aioraft._binding._config import TLS, check_cluster
+from aioraft._binding._errors import ConfigError
+from aioraft._binding._wire._admin import AdminError
 
 from ._command import CommandError, ExitStatus
 from ._parser import Parser, check_argument, node_address, seconds

@@ -7,8 +7,8 @@ import glob
 import os
 from collections.abc import Iterable, Iterator
 
-from aioraft._cluster._notice import DEFAULT_DIR, LOCK_FILE, Notice
-from aioraft._cluster._settings import node_variable, unquote
+from aioraft._binding._cluster._notice import DEFAULT_DIR, LOCK_FILE, Notice
+from aioraft._binding._cluster._settings import node_variable, unquote
 
 
 def nearby_node() -> Notice | None:

@@ -9,8 +9,8 @@ import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
-from aioraft._config import check_id, is_utf8, parse_address
-from aioraft._errors import ConfigError, contains_pem, safe_repr
+from aioraft._binding._config import check_id, is_utf8, parse_address
+from aioraft._binding._errors import ConfigError, contains_pem, safe_repr
 
 from ._output import printable
 

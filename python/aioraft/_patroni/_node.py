@@ -25,8 +25,8 @@ from typing import IO, Any, Final, NamedTuple, Never, Self
 
 import aioraft
 
-from .._config import TLS, is_loopback, parse_address
-from .._errors import ConfigError
+from .._binding._config import TLS, is_loopback, parse_address
+from .._binding._errors import ConfigError
 from ..objects import Dict, Table, command
 
 _log = logging.getLogger("aioraft.patroni")

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from .._errors import ConfigError
+from .._binding._errors import ConfigError
 
 _SALT: Final = b"aioraft patroni"
 _MEMORY_FOLDER: Final = "/dev/shm"  # noqa: S108 - for a file without a name

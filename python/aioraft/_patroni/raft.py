@@ -47,9 +47,9 @@ from patroni.dcs import (
 from patroni.exceptions import DCSError, PatroniFatalException
 
 from .. import sync
-from .._config import Config
-from .._errors import ConfigError, RaftError
-from .._runtime import runtime
+from .._binding._config import Config
+from .._binding._errors import ConfigError, RaftError
+from .._binding._runtime import runtime
 from ..objects import Update
 from ._node import CLUSTER, OBJECT, Key, Keys, NodeSupervisor, Settings
 

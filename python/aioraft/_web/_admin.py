@@ -13,17 +13,11 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final
 
-from .._cluster._calls import Calls
-from .._cluster._workers import Worker
-from .._errors import (
-    ConfigError,
-    NodeClosedError,
-    Outcome,
-    RaftError,
-    safe_repr,
-)
-from .._runtime._other_loops import on_loop
-from .._runtime._reaching import SyncCalls, post_to, unwrapped
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._workers import Worker
+from .._binding._errors import ConfigError, NodeClosedError, Outcome, RaftError, safe_repr
+from .._binding._runtime._other_loops import on_loop
+from .._binding._runtime._reaching import SyncCalls, post_to, unwrapped
 from ._commands import COMMANDS, answer_command, check_token, has_token
 from ._contents import answer_objects
 from ._dashboard_port import DashboardPort

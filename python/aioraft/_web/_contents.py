@@ -6,14 +6,14 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from .._cluster._calls import Calls
-from .._cluster._node import Node
-from .._config import is_utf8
-from .._errors import ConfigError, safe_repr
-from .._wire._contents import ListedObject, ListedTimer
-from .._wire._object_questions import Browse
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._node import Node
+from .._binding._config import is_utf8
+from .._binding._errors import ConfigError, safe_repr
+from .._binding._wire._contents import ListedObject, ListedTimer
 from ..objects._log._backend import backend_of
 from ..objects._queues._queue import Queue
+from ..objects._wire._questions import Browse
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 
 _SHOWN_MAX: Final = 100

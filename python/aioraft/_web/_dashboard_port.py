@@ -19,14 +19,14 @@ import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, Final
 
-from .._cluster._calls import Calls
-from .._cluster._notice import FOLDER
-from .._cluster._workers import Worker
-from .._cluster._workers._held_file import try_lock
-from .._config import is_whole
-from .._errors import ConfigError, safe_repr
-from .._runtime import runtime
-from .._runtime._reaching import SyncCalls, unwrapped
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._notice import FOLDER
+from .._binding._cluster._workers import Worker
+from .._binding._cluster._workers._held_file import try_lock
+from .._binding._config import is_whole
+from .._binding._errors import ConfigError, safe_repr
+from .._binding._runtime import runtime
+from .._binding._runtime._reaching import SyncCalls, unwrapped
 from ._http import answer_connection
 from ._messages import Answer, Request
 

@@ -9,13 +9,10 @@ import types
 from collections.abc import Mapping
 from typing import Any, Final, cast
 
-from .._cluster._calls import Calls
-from .._cluster._node import Node
-from .._errors import (
-    ConfigError,
-    RaftError,
-)
-from .._wire._status import GroupOrder
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._node import Node
+from .._binding._errors import ConfigError, RaftError
+from .._binding._wire._status import GroupOrder
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 from ._report import all_holders, holder_as_dict
 

@@ -13,10 +13,8 @@ import re
 import urllib.parse
 from typing import Any, Final
 
-from .._cluster._calls import Calls
-from .._errors import (
-    RaftError,
-)
+from .._binding._cluster._calls import Calls
+from .._binding._errors import RaftError
 
 _ORIGIN: Final = re.compile(r"https?://[a-z0-9._-]+(:\d+)?|https?://\[[0-9a-f:.]+\](:\d+)?")
 _IPV6: Final = re.compile(r"^\[(.*)\]")

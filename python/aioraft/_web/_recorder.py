@@ -15,13 +15,11 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final
 
-from .._cluster._calls import Calls
-from .._errors import (
-    RaftError,
-)
-from .._log._leadership import Leadership, LeadershipChanges
-from .._runtime._reaching import SyncCalls, post_to, unwrapped
-from .._wire._metrics import Histogram, Metrics
+from .._binding._cluster._calls import Calls
+from .._binding._errors import RaftError
+from .._binding._log._leadership import Leadership, LeadershipChanges
+from .._binding._runtime._reaching import SyncCalls, post_to, unwrapped
+from .._binding._wire._metrics import Histogram, Metrics
 from ._report import lock_holders, report
 
 _INTERVAL_S: Final = 1.0

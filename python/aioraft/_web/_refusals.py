@@ -10,7 +10,7 @@ import dataclasses
 import logging
 from typing import Final, cast
 
-from .._errors import (
+from .._binding._errors import (
     AppliedWithoutResultError,
     Compacted,
     FatalError,

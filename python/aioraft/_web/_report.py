@@ -7,16 +7,13 @@ import dataclasses
 from typing import Any, Final
 
 from .. import __version__
-from .._cluster._calls import Calls
-from .._cluster._groups._arrival import CopiesMissingError
-from .._cluster._node import Node
-from .._cluster._workers._roaming import AwayError
-from .._errors import (
-    RaftError,
-    ReadTimeoutError,
-)
-from .._log._claims import LockHolder, holder_from_core
-from .._wire._status import Status, describe_disconnected_peers, impairments_of, why_no_leader
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._groups._arrival import CopiesMissingError
+from .._binding._cluster._node import Node
+from .._binding._cluster._workers._roaming import AwayError
+from .._binding._errors import RaftError, ReadTimeoutError
+from .._binding._log._claims import LockHolder, holder_from_core
+from .._binding._wire._status import Status, describe_disconnected_peers, impairments_of, why_no_leader
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
 # when it has to say why the node is not ready.

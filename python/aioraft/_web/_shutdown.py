@@ -18,12 +18,12 @@ from collections.abc import AsyncGenerator, Callable
 from types import FrameType
 from typing import Any, Final
 
-from .._cluster._calls import Calls
-from .._cluster._node import Node
-from .._config import Duration, as_seconds
-from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
-from .._runtime._reaching import SyncCalls, on_loop_of, post_to, unwrapped
-from .._system import signals
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._node import Node
+from .._binding._config import Duration, as_seconds
+from .._binding._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
+from .._binding._runtime._reaching import SyncCalls, on_loop_of, post_to, unwrapped
+from .._binding._system import signals
 from ._recorder import Recorder
 
 SIGNALS: Final = signals.STOPPING

@@ -9,12 +9,12 @@ import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from typing import Any, Final, TypeAlias, cast
 
-from .._background._supervisor import takes_arguments
-from .._cluster._calls import Calls
-from .._errors import ConfigError, describe_type
-from .._runtime import runtime
-from .._runtime._process import call_on_thread
-from .._runtime._reaching import SyncCalls, unwrapped
+from .._binding._background._supervisor import takes_arguments
+from .._binding._cluster._calls import Calls
+from .._binding._errors import ConfigError, describe_type
+from .._binding._runtime import runtime
+from .._binding._runtime._process import call_on_thread
+from .._binding._runtime._reaching import SyncCalls, unwrapped
 
 Task: TypeAlias = Callable[[], object]
 """Returns an awaitable. Beside a node of `aioraft.sync`, it may block instead."""

@@ -6,7 +6,7 @@ import ipaddress
 import re
 from typing import Final
 
-from .._config import is_loopback
+from .._binding._config import is_loopback
 from ._messages import Request
 
 _PROXY_HEADERS: Final = ("forwarded", "x-forwarded-", "x-real-ip", "via")

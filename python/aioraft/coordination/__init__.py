@@ -8,12 +8,12 @@ timers, and `_drop_in` the plug-in classes. All are built on `Log.claim`. So are
 kept, and `_holder` holds a lock for another event loop.
 """
 
-from .._log._claims import LockHolder
-from ._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask
-from ._lock import Election, Grant, Leader, LeaderChanges, Lock
-from ._presence import Attendance, Presence, PresenceChanges, Present
-from ._shards import Owner, Shard
-from ._timer import Missed, Tick, Timer
+from .._binding._coordination._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask
+from .._binding._coordination._lock import Election, Grant, Leader, LeaderChanges, Lock
+from .._binding._coordination._presence import Attendance, Presence, PresenceChanges, Present
+from .._binding._coordination._shards import Owner, Shard
+from .._binding._coordination._timer import Missed, Tick, Timer
+from .._binding._log._claims import LockHolder
 
 __all__ = [
     "Attendance",

@@ -19,10 +19,10 @@ docs/guide/data.md has the guarantees, and docs/guide/deploying.md the rules of 
 import importlib as _importlib
 import typing as _typing
 
-from .._codec._determinism import deterministic
-from .._codec._migrations import added, migration, removed, rename, retire_migrations
 from ._classes._commands import Command, Query, QueryCall, command, query
 from ._classes._replicated import Local, Replicated
+from ._codec._determinism import deterministic
+from ._codec._migrations import added, migration, removed, rename, retire_migrations
 from ._collections._deadlines import Deadlines
 from ._collections._dict import Dict
 from ._collections._ready_made import Counter, List, Map, Set
@@ -37,8 +37,8 @@ from ._watching._query_watch import wait_until, watch_query
 from ._watching._waiting import Update, Waiters, Watch
 
 if _typing.TYPE_CHECKING:
-    from .._replica._dispatcher import ObjectsMismatch
-    from .._replica._objects import Objects
+    from ._replica._dispatcher import ObjectsMismatch
+    from ._replica._objects import Objects
 else:
 
     def __getattr__(name: str) -> object:
@@ -46,7 +46,7 @@ else:
         if name not in ("Objects", "ObjectsMismatch"):
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         _importlib.import_module("aioraft.objects._for_binding")
-        return getattr(_importlib.import_module("aioraft._replica._objects"), name)
+        return getattr(_importlib.import_module("aioraft.objects._replica._objects"), name)
 
 
 __all__ = [

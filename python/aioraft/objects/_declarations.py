@@ -7,21 +7,21 @@ import hashlib
 from collections.abc import Callable
 from typing import Any, Final
 
-from .._codec._descent import describe, fingerprint, shape_in
-from .._codec._hints import fill_in, parameters
-from .._codec._keys import builtin_hint, is_holdable
-from .._codec._shapes import Shape, shape_of
-from .._codec._stored_shapes import dump, load
-from .._codec._values import builtin, encoder, raw
-from .._wire._catalog import STAMP_MIN, Declaration
+from .._binding._codec._hints import fill_in, parameters
+from .._binding._codec._shapes import Shape, shape_of
+from .._binding._codec._values import builtin, encoder, raw
 from ._classes._replicated import Replicated, Schema, members_of, schema_of
 from ._classes._stored_types import types_of
+from ._codec._descent import describe, fingerprint, shape_in
+from ._codec._keys import builtin_hint, is_holdable
+from ._codec._stored_shapes import dump, load
 from ._collections._collection import Collection
 from ._collections._dict import Dict
 from ._collections._ready_made import Counter, List, Map, Set
 from ._collections._value_signature import K, V
 from ._queues._queue import Queue
 from ._topics._topic import Topic
+from ._wire._catalog import STAMP_MIN, Declaration
 
 _CLASSES: Final[dict[str, Any]] = {it.__name__: it for it in (Counter, Dict, List, Map, Queue, Set, Topic)}
 

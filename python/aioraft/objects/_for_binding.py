@@ -7,23 +7,23 @@ import typing
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any
 
-from .._config import Timeout, resolve_timeout
-from .._errors import ConfigError, OutcomeUnknownError, safe_repr
-from .._log._fences import Holding
-from .._log._log import Log
-from .._replica import _objects_applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
-from .._replica._blueprint import Blueprint
-from .._replica._contents._catalog import has_rows
-from .._replica._objects import Objects
-from .._replica._snapshot_mismatch import SnapshotMismatch
-from .._session._remote_backend import RemoteBackend
-from .._state_machine import StateMachine
-from .._transactions._options import check_options
-from .._transactions._run import Keyed, new_run, transact
-from .._transactions._transaction import Transaction
+from .._binding._config import Timeout, resolve_timeout
+from .._binding._errors import ConfigError, OutcomeUnknownError, safe_repr
+from .._binding._log._fences import Holding
+from .._binding._log._log import Log
+from .._binding._state_machine import StateMachine
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
 from ._declarations import ready_made_base
 from ._log._object_log import ObjectLog
+from ._replica import _applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
+from ._replica._blueprint import Blueprint
+from ._replica._contents._catalog import has_rows
+from ._replica._objects import Objects
+from ._replica._snapshot_mismatch import SnapshotMismatch
+from ._session._remote_backend import RemoteBackend
+from ._transactions._options import check_options
+from ._transactions._run import Keyed, new_run, transact
+from ._transactions._transaction import Transaction
 
 __all__ = [
     "Blueprint",

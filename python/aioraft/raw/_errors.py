@@ -20,7 +20,7 @@ RawError
 
 from __future__ import annotations
 
-from .._errors import RaftError
+from .._binding._errors import RaftError
 from .._importing import publish_errors
 
 __all__ = [

@@ -10,12 +10,12 @@ import weakref
 from collections.abc import Callable
 from typing import Final
 
-from .._cluster._stop_log import LastFailure
-from .._cluster._workers import Worker
+from .._binding._cluster._stop_log import LastFailure
+from .._binding._cluster._workers import Worker
+from .._binding._errors import FatalError, NodeClosedError, RaftError
+from .._binding._runtime import runtime
+from .._binding._system.serving import LOOKS_S
 from .._core import recorded
-from .._errors import FatalError, NodeClosedError, RaftError
-from .._runtime import runtime
-from .._system.serving import LOOKS_S
 
 _DELAY_S: Final = 1.0
 """Time for a forked worker to change its user."""

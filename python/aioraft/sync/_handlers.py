@@ -11,15 +11,15 @@ import threading
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final, TypeAlias, TypeVar, TypeVarTuple
 
-from .._background._databases import clean_up
-from .._background._supervisor import Handler, HandlerError, refuse_unrun, warn_if_sigterm_kills
+from .._binding._background._databases import clean_up
+from .._binding._background._supervisor import Handler, HandlerError, refuse_unrun, warn_if_sigterm_kills
+from .._binding._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
+from .._binding._runtime._pacing import acted_for
+from .._binding._runtime._tracing import tracing
+from .._binding._system.signals import block_sigterm
 from .._core import is_sigterm_deferred
-from .._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
-from .._runtime._pacing import acted_for
-from .._runtime._tracing import tracing
-from .._system.signals import block_sigterm
-from .._transactions._handlers import begin_for_job, finish_in
 from ..objects._queues._running_job import HELD_JOB, HeldJob, held_job
+from ..objects._transactions._handlers import begin_for_job, finish_in
 from ._transaction import Transaction, transact
 from ._wrapping import Proxy, Runner
 

@@ -18,28 +18,29 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from .. import objects
-from .._cluster import _calls, _client, _groups, _node, _workers
-from .._cluster._calls import ProposeOptions
-from .._cluster._changes import ChangesMembers
-from .._cluster._node import _ById, _ByName, _JoinSettings
-from .._cluster._start import founder_count
-from .._codec._hints import fill_in
-from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout
+from .._binding._cluster import _calls, _client, _groups, _node, _workers
+from .._binding._cluster._calls import ProposeOptions
+from .._binding._cluster._changes import ChangesMembers
+from .._binding._cluster._node import _ById, _ByName, _JoinSettings
+from .._binding._cluster._start import founder_count
+from .._binding._codec._hints import fill_in
+from .._binding._config import DEFAULT_TIMEOUT, Config, Duration, Timeout
+from .._binding._coordination import _lock, _presence, _timer
+from .._binding._errors import ConfigError, NodeClosedError, RaftError, safe_repr
+from .._binding._log import _commits, _leadership
+from .._binding._log._claims import DEFAULT_TTL, Claim
+from .._binding._log._fences import Holding
+from .._binding._runtime._reaching import SyncObject
+from .._binding._state_machine import StateMachine
+from .._binding._wire._entries import Data
 from .._core import Entry
-from .._errors import ConfigError, NodeClosedError, RaftError, safe_repr
-from .._log import _commits, _leadership
-from .._log._claims import DEFAULT_TTL, Claim
-from .._log._fences import Holding
-from .._runtime._reaching import SyncObject
-from .._state_machine import StateMachine
-from .._transactions._options import check_options
-from .._transactions._run import Keyed, new_run
-from .._wire._entries import Data
-from ..coordination import Grant, Shard, _lock, _presence, _timer
+from ..coordination import Grant, Shard
 from ..objects._classes._blocking import Blocking
 from ..objects._classes._options import Reads
 from ..objects._classes._replicated import Replicated, find_on, is_declared, members_of
 from ..objects._tables._scan import Scan
+from ..objects._transactions._options import check_options
+from ..objects._transactions._run import Keyed, new_run
 from ._background_start import explain_first_timeout, start_soon
 from ._handlers import run_loop
 from ._process import process_state
@@ -529,7 +530,7 @@ class Worker(Client):
 
 
 class _ReplicaCalls(Calls[R]):
-    """As `aioraft._cluster._calls.ReplicaCalls`."""
+    """As `aioraft._binding._cluster._calls.ReplicaCalls`."""
 
     snapshot = blocking(_Node.snapshot)
     transfer_leader = blocking(_Node.transfer_leader)

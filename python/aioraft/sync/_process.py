@@ -9,9 +9,9 @@ import threading
 from collections.abc import Callable
 from typing import Final, Generic, Protocol, TypeVar
 
+from .._binding._errors import ConfigError
+from .._binding._runtime._process import close_inherited_files, runtime
 from .._core import notice_fork
-from .._errors import ConfigError
-from .._runtime._process import close_inherited_files, runtime
 
 T = TypeVar("T")
 

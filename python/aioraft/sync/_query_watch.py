@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, ParamSpec, TypeVar, overload
 
 from .. import objects
-from .._config import Duration
+from .._binding._config import Duration
 from ..objects._classes._blocking import BlockingQueryCall
 from ..objects._watching._query_watch import split_query
 from ._wrapping import WAIT_S, Proxy, Steps

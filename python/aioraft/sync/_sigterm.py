@@ -7,9 +7,9 @@ import os
 import sys
 from typing import Final
 
+from .._binding._log._claims import is_work_past_its_lease
+from .._binding._runtime import runtime
 from .._core import defer_sigterm, end_by_sigterm
-from .._log._claims import is_work_past_its_lease
-from .._runtime import runtime
 from ._process import close_all_soon, process_state
 
 _CLOSE_S: Final = 30

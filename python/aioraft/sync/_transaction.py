@@ -7,14 +7,14 @@ import inspect
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, ParamSpec, TypeVar, cast
 
-from .._errors import ConfigError, RaftError, describe_type
-from .._runtime._tracing import tracing
-from .._transactions import _transaction
-from .._transactions._attempt import Conflict
-from .._transactions._run import Run
-from .._transactions._transaction import split_command
+from .._binding._errors import ConfigError, RaftError, describe_type
+from .._binding._runtime._tracing import tracing
 from ..objects._classes._blocking import BlockingCommandCall
 from ..objects._tables._scan import Scan
+from ..objects._transactions import _transaction
+from ..objects._transactions._attempt import Conflict
+from ..objects._transactions._run import Run
+from ..objects._transactions._transaction import split_command
 from ._wrapping import Proxy, Runner
 
 P = ParamSpec("P")

@@ -28,17 +28,17 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Gene
 from queue import Empty, SimpleQueue
 from typing import Any, ClassVar, Concatenate, Final, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, cast
 
+from .._binding._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
+from .._binding._log._log import Log
+from .._binding._runtime import runtime
+from .._binding._runtime._other_loops import post_soon
+from .._binding._runtime._pacing import act_for, ignore_failure
+from .._binding._runtime._tracing import tracing
+from .._binding._usage import WAITING_THREAD
 from .._core import CallQueue
-from .._errors import NodeClosedError, ProposalTimeoutError, RaftError, ReentrantCallError
-from .._log._log import Log
-from .._runtime import runtime
-from .._runtime._inside import DIRECT_CALLS
-from .._runtime._other_loops import post_soon
-from .._runtime._pacing import act_for, ignore_failure
-from .._runtime._tracing import tracing
-from .._usage import WAITING_THREAD
 from ..coordination import Grant
 from ..objects._classes._appearance import as_plain_method
+from ..objects._log._inside import DIRECT_CALLS
 from ..objects._tables._scan import Scan
 from ._process import (
     KeyedCache,

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable
 from types import BuiltinFunctionType
 from typing import Any, Final, Protocol, cast
 
-from .._runtime._frozen import unfrozen
+from .._binding._runtime._frozen import unfrozen
 from ._builtins import redirected, with_attributes
 
 TICK_NS: Final = 1_000_003

@@ -14,15 +14,15 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
-from .._cluster._client import Client
-from .._cluster._groups import Groups
-from .._cluster._node import Node
-from .._config import Config, Duration, as_seconds
+from .._binding._cluster._client import Client
+from .._binding._cluster._groups import Groups
+from .._binding._cluster._node import Node
+from .._binding._config import Config, Duration, as_seconds
+from .._binding._coordination._shards import names_of, parse_shard
+from .._binding._errors import FatalError, LockLostError, NodeClosedError, RaftError
+from .._binding._state_machine import StateMachine
 from .._core import Faults
-from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
-from .._state_machine import StateMachine
 from ..coordination import Present
-from ..coordination._shards import names_of, parse_shard
 from ._states import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
 

@@ -7,13 +7,13 @@ import contextlib
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from .._background._loops import Loops
-from .._background._skipped_time import followers
-from .._errors import RaftError
-from .._log._fences import LogId
-from .._runtime import runtime
-from .._runtime._other_loops import on_loop
-from ..coordination._timer import Timer
+from .._binding._background._loops import Loops
+from .._binding._background._skipped_time import followers
+from .._binding._coordination._timer import Timer
+from .._binding._errors import RaftError
+from .._binding._log._fences import LogId
+from .._binding._runtime import runtime
+from .._binding._runtime._other_loops import on_loop
 from ..objects._queues._consumer import Consumer
 
 POLL_S: Final = 0.001

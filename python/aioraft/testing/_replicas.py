@@ -10,14 +10,14 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
+from .._binding._replica._applier import begin_test_checks
+from .._binding._replica._snapshots import _as_bytes, _as_iterator
+from .._binding._state_machine import StateMachine, has_batch, has_snapshot
+from .._binding._wire._entries import APPLICATION, OBJECT, TIME
 from .._core import Entry
-from .._replica._applier import begin_test_checks
-from .._replica._lost_changes import LostChange
-from .._replica._objects import Objects
-from .._replica._snapshots import _as_bytes, _as_iterator
-from .._state_machine import StateMachine, has_batch, has_snapshot
-from .._wire._entries import APPLICATION, OBJECT, TIME
-from .._wire._headers import ObjectCommand, split_header
+from ..objects._replica._lost_changes import LostChange
+from ..objects._replica._objects import Objects
+from ..objects._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
 from ._sets import reorder_sets
 from ._texts import format_difference, format_result

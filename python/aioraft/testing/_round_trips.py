@@ -6,10 +6,10 @@ import random
 from collections.abc import Callable
 from typing import Any, Final, cast
 
+from .._binding._replica._checks._snapshot_check import lost_state_text, state_digest_of
+from .._binding._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
 from .._core import Entry
-from .._replica._checks._snapshot_check import lost_state_text, state_digest_of
-from .._replica._objects import Objects
-from .._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
+from ..objects._replica._objects import Objects
 from ._replicas import BYTES_TYPES, LIKELY_CAUSES, Disagreement, Record, chunks_of, compare_outcome, snapshot_bytes
 from ._texts import format_difference, format_result
 

@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
-from .._config import Duration, as_seconds
+from .._binding._config import Duration, as_seconds
+from .._binding._errors import RaftError, safe_repr
+from .._binding._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
 from .._core import Entry, World
-from .._errors import RaftError, safe_repr
 from .._importing import publish_errors
-from .._replica._objects import Objects
-from .._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
+from ..objects._replica._objects import Objects
 from ._clocks import Clock, Clocks
 from ._replicas import AgreementChecker, Disagreement, Record, SimulatedReplica, as_command
 from ._round_trips import check_snapshots

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TypeAlias, TypeVar
 
-from .._replica._blueprint import Blueprint
-from .._replica._objects import Objects
-from .._state_machine import StateMachine, check_factory, claim
+from .._binding._state_machine import StateMachine, check_factory, claim
 from ..objects._classes._replicated import Replicated
+from ..objects._replica._blueprint import Blueprint
+from ..objects._replica._objects import Objects
 
 R = TypeVar("R")
 

@@ -2,7 +2,7 @@
 
 The leader of each log proposes one entry that moves replicated time and renews the claims and sessions of the live
 processes. No clock of the machine changes, so deadlines of calls and Raft's timeouts are not affected. `cron` follows
-the wall clock, and adds the skipped time to it (`aioraft._background._skipped_time`). The dates of keys are
+the wall clock, and adds the skipped time to it (`aioraft._binding._background._skipped_time`). The dates of keys are
 brought forward instead, so that one which the test computes afterwards still lies ahead.
 """
 
@@ -16,18 +16,18 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from .. import _core
-from .._background._loops import Loops
-from .._background._skipped_time import calendars
-from .._cluster._calls import Calls
-from .._cluster._node import Node
-from .._config import Duration, as_seconds
-from .._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
-from .._log._claims import check_seconds
-from .._replica._objects import Objects
-from .._replica._replica import Replica
-from .._runtime import runtime
-from .._runtime._other_loops import on_loop
-from .._runtime._reaching import unwrapped
+from .._binding._background._loops import Loops
+from .._binding._background._skipped_time import calendars
+from .._binding._cluster._calls import Calls
+from .._binding._cluster._node import Node
+from .._binding._config import Duration, as_seconds
+from .._binding._errors import ConfigError, NotCommittedError, ReentrantCallError, describe_type
+from .._binding._log._claims import check_seconds
+from .._binding._replica._replica import Replica
+from .._binding._runtime import runtime
+from .._binding._runtime._other_loops import on_loop
+from .._binding._runtime._reaching import unwrapped
+from ..objects._replica._objects import Objects
 from ._followers import POLL_S, Followers
 
 if TYPE_CHECKING:

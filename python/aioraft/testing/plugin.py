@@ -42,9 +42,9 @@ from weakref import WeakKeyDictionary
 import pytest
 
 if TYPE_CHECKING:
-    from .._config import Config
+    from .._binding._config import Config
+    from .._binding._state_machine import StateMachine
     from .._core import Entry
-    from .._state_machine import StateMachine
     from ._cluster import Cluster
     from ._simulation import ClusterLog, Command, Simulation, SimulationError
     from ._states import GivenGroups, GivenObjects

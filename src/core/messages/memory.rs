@@ -1,4 +1,4 @@
-//! What a node reports about its memory. Its application measures it (`python/aioraft/_memory`).
+//! What a node reports about its memory. Its application measures it (`python/aioraft/_binding/_memory`).
 
 use prost::Message;
 

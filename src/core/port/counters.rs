@@ -2,7 +2,7 @@
 //!
 //! From there it reaches the engine's and the node's status, the answer to operators and clients, and Python's dicts.
 //! To add one, add its row, give it its value where the compiler asks, and name it in the typed results `Status`
-//! (`python/aioraft/_wire/_status.py`) and `NodeStatus` (`python/aioraft/_cli/_cluster/_members.py`).
+//! (`python/aioraft/_binding/_wire/_status.py`) and `NodeStatus` (`python/aioraft/_cli/_cluster/_members.py`).
 
 /// Passes `input` and the counters to the macro `then`. Each counter has its tag in
 /// [`messages::admin::Status`](crate::messages::admin::Status), which no other field there may have or have had.

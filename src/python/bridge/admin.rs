@@ -35,7 +35,7 @@ use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
 use crate::transport::tls::TlsFiles;
 
-import_exception!(aioraft._wire._admin, AdminError);
+import_exception!(aioraft._binding._wire._admin, AdminError);
 
 /// A client, as `AdminClient.clients` returns it.
 type ClientRow = (NodeId, u64, Option<(String, u64, u64)>);
@@ -54,7 +54,7 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// this.
 ///
 /// Its methods but `join` release the GIL and block for little more than `timeout` seconds. They raise
-/// `aioraft._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
+/// `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
 /// completes a request that it has begun. May be used from any thread.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct AdminClient {

@@ -19,7 +19,7 @@ use crate::storage::snapshot::SnapshotForm;
 /// forked at that moment, the lock would stay locked in the child for ever.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 
-/// A snapshot that the application is writing. Private: see `aioraft._replica._snapshots`.
+/// A snapshot that the application is writing. Private: see `aioraft._binding._replica._snapshots`.
 ///
 /// May be used from any thread of its process. If the snapshot has failed or the node has ended, writes are ignored. If
 /// this is dropped before `finish`, the snapshot fails.

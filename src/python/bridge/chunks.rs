@@ -21,7 +21,7 @@ pub struct Restoring {
     /// The peer that has sent it, or 0.
     pub source: u64,
     chunks: Option<Py<Chunks>>,
-    /// The result of `aioraft._replica._snapshots.restore`, between two steps.
+    /// The result of `aioraft._binding._replica._snapshots.restore`, between two steps.
     steps: Option<Py<PyIterator>>,
 }
 
@@ -31,7 +31,7 @@ impl Restoring {
         Self { file, source, chunks: None, steps: None }
     }
 
-    /// Returns whether this was the last step. `snapshots` is `aioraft._replica._snapshots`.
+    /// Returns whether this was the last step. `snapshots` is `aioraft._binding._replica._snapshots`.
     pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, machine: &Py<PyAny>) -> PyResult<bool> {
         let py = snapshots.py();
         let mut steps = match self.steps.take() {
@@ -53,7 +53,7 @@ impl Restoring {
 }
 
 /// An iterator over the chunks of a snapshot. It reads each chunk from the file when it is needed. Private: see
-/// `aioraft._replica._snapshots`.
+/// `aioraft._binding._replica._snapshots`.
 #[pyclass(frozen, module = "aioraft._core")]
 pub struct Chunks(Mutex<ReadState>);
 

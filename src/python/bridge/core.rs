@@ -66,7 +66,7 @@ use crate::port::{
 /// With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
 /// node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
 /// name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
-/// calls the methods of `state_machine.replay`, an `aioraft._replica._checks._replay.ReplayCheck`.
+/// calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
 /// `bookmarks` says that the state machine has `make_durable`.
 #[pyclass(frozen, weakref, module = "aioraft._core")]
 pub struct Core {
@@ -195,7 +195,7 @@ impl Core {
     /// another one when that fails. The future of `start` resolves when the cluster has opened the client's session.
     ///
     /// The nodes apply the client's commands. `state_machine.apply` only decodes their results: the `data` of each
-    /// entry is a result that `aioraft._wire._outcomes` has encoded. The session expires, and releases its locks, when the
+    /// entry is a result that `aioraft._binding._wire._outcomes` has encoded. The session expires, and releases its locks, when the
     /// cluster has received nothing from the client for `session_ttl` seconds.
     ///
     /// With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
@@ -309,7 +309,7 @@ impl Core {
     /// Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
     /// `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
     /// `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
-    /// the same `key`, which `aioraft._wire._entries` encodes, only the first is applied; the others fail with
+    /// the same `key`, which `aioraft._binding._wire._entries` encodes, only the first is applied; the others fail with
     /// `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
     /// command's entry, the future fails with `LockLostError`.
     #[pyo3(signature = (

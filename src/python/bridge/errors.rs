@@ -1,6 +1,6 @@
 //! The Python exception for each failure of a call.
 
-#![allow(missing_docs)] // import_exception! takes no docs: see python/aioraft/_errors.py
+#![allow(missing_docs)] // import_exception! takes no docs: see python/aioraft/_binding/_errors.py
 
 use pyo3::exceptions::{PyKeyboardInterrupt, PySystemExit};
 use pyo3::import_exception;
@@ -10,32 +10,32 @@ use super::state::PendingOutcome;
 use crate::engine::LOCK_LOST_REASON;
 use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
-import_exception!(aioraft._wire._moved, CopyMovedError);
-import_exception!(aioraft._wire._outcomes, DeclinedError);
-import_exception!(aioraft._errors, RaftError);
-import_exception!(aioraft._errors, BuildRefusal);
-import_exception!(aioraft._errors, ConfigError);
-import_exception!(aioraft._errors, FatalError);
-import_exception!(aioraft._errors, NodeClosedError);
-import_exception!(aioraft._errors, NotCommittedError);
-import_exception!(aioraft._errors, ProposalTimeoutError);
-import_exception!(aioraft._errors, ProposalTooLargeError);
-import_exception!(aioraft._errors, OutcomeUnknownError);
-import_exception!(aioraft._errors, AppliedWithoutResultError);
-import_exception!(aioraft._errors, ApplyError);
-import_exception!(aioraft._errors, ReadTimeoutError);
-import_exception!(aioraft._errors, SnapshotError);
-import_exception!(aioraft._errors, SnapshotTimeoutError);
-import_exception!(aioraft._errors, TransferError);
-import_exception!(aioraft._errors, TransferTimeoutError);
-import_exception!(aioraft._errors, MembershipError);
-import_exception!(aioraft._errors, MembershipTimeoutError);
-import_exception!(aioraft._errors, RemovedError);
-import_exception!(aioraft._errors, SupersededError);
-import_exception!(aioraft._errors, LockLostError);
-import_exception!(aioraft._errors, Compacted);
-import_exception!(aioraft._errors, ReentrantCallError);
-import_exception!(aioraft._errors, WrongLoopError);
+import_exception!(aioraft._binding._wire._moved, CopyMovedError);
+import_exception!(aioraft._binding._wire._outcomes, DeclinedError);
+import_exception!(aioraft._binding._errors, RaftError);
+import_exception!(aioraft._binding._errors, BuildRefusal);
+import_exception!(aioraft._binding._errors, ConfigError);
+import_exception!(aioraft._binding._errors, FatalError);
+import_exception!(aioraft._binding._errors, NodeClosedError);
+import_exception!(aioraft._binding._errors, NotCommittedError);
+import_exception!(aioraft._binding._errors, ProposalTimeoutError);
+import_exception!(aioraft._binding._errors, ProposalTooLargeError);
+import_exception!(aioraft._binding._errors, OutcomeUnknownError);
+import_exception!(aioraft._binding._errors, AppliedWithoutResultError);
+import_exception!(aioraft._binding._errors, ApplyError);
+import_exception!(aioraft._binding._errors, ReadTimeoutError);
+import_exception!(aioraft._binding._errors, SnapshotError);
+import_exception!(aioraft._binding._errors, SnapshotTimeoutError);
+import_exception!(aioraft._binding._errors, TransferError);
+import_exception!(aioraft._binding._errors, TransferTimeoutError);
+import_exception!(aioraft._binding._errors, MembershipError);
+import_exception!(aioraft._binding._errors, MembershipTimeoutError);
+import_exception!(aioraft._binding._errors, RemovedError);
+import_exception!(aioraft._binding._errors, SupersededError);
+import_exception!(aioraft._binding._errors, LockLostError);
+import_exception!(aioraft._binding._errors, Compacted);
+import_exception!(aioraft._binding._errors, ReentrantCallError);
+import_exception!(aioraft._binding._errors, WrongLoopError);
 
 /// The exception of a proposal that ended with `failure`.
 pub fn of_proposal(failure: Failure) -> PyErr {

@@ -168,7 +168,7 @@ impl Core {
             Some(group) => format!("this node's copy of {group}"),
             None => self.name(),
         };
-        // `aioraft._cluster._stop_log` knows the record by this text.
+        // `aioraft._binding._cluster._stop_log` knows the record by this text.
         let arguments = ("%s has stopped: %s", subject, message);
         let cause = cause.filter(|cause| !errors::refuses_build(py, cause));
         self.logs.loggers.error(py, "node", arguments, ("node", self.identity.node_id), cause);

@@ -60,9 +60,9 @@ pub struct Machine {
     fast_path: Option<FastPath>,
     /// Whether one call applies several entries.
     pub is_batch: bool,
-    // `aioraft._replica._snapshots`
+    // `aioraft._binding._replica._snapshots`
     snapshots: Py<PyModule>,
-    // `aioraft._wire._outcomes`
+    // `aioraft._binding._wire._outcomes`
     outcomes: Py<PyModule>,
     // `collections.abc.Coroutine`
     coroutine: Py<PyAny>,
@@ -102,8 +102,8 @@ impl Machine {
         let batch_method = if takes_steps { APPLY_STEP } else { "apply_batch" };
         let apply_method = object.getattr(if is_batch { batch_method } else { "apply" })?.unbind();
         let coroutine = object.py().import("collections.abc")?.getattr("Coroutine")?.unbind();
-        let snapshots = object.py().import("aioraft._replica._snapshots")?.unbind();
-        let outcomes = object.py().import("aioraft._wire._outcomes")?.unbind();
+        let snapshots = object.py().import("aioraft._binding._replica._snapshots")?.unbind();
+        let outcomes = object.py().import("aioraft._binding._wire._outcomes")?.unbind();
         let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
         let fast_path = apply.map(|apply| FastPath { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
         Ok(Self {
@@ -125,7 +125,7 @@ impl Machine {
         match outcome.as_ref().map(|value| self.encode_directly(value)) {
             Ok(Ok(encoded)) if encoded.len() <= ANSWER_BYTES_MAX => return Ok(encoded),
             Ok(Err(error)) if !error.is_instance_of::<PyException>(py) => return Err(error),
-            // In all other cases use `aioraft._wire._outcomes` below, which turns a failure into an error for the client.
+            // In all other cases use `aioraft._binding._wire._outcomes` below, which turns a failure into an error for the client.
             _ => {}
         }
         let (method, value) = match outcome {

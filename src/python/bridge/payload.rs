@@ -22,7 +22,7 @@ pub fn parse_kind(number: u8) -> PyResult<CommandKind> {
 pub enum Prefix<'a> {
     /// Only the command's kind.
     Kind(CommandKind),
-    /// An idempotency key, as `aioraft._wire._entries` encodes it.
+    /// An idempotency key, as `aioraft._binding._wire._entries` encodes it.
     Key(&'a [u8; KEY_LEN]),
 }
 

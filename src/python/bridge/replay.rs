@@ -1,5 +1,5 @@
-//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._replica._checks._replay` has the digests, and
-//! decides when they are stored. Also passes the events of a run to `aioraft._replica._checks._raised`, which remembers
+//! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._binding._replica._checks._replay` has the digests, and
+//! decides when they are stored. Also passes the events of a run to `aioraft._binding._replica._checks._raised`, which remembers
 //! where `apply` has raised.
 
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ const DIGESTED_BYTES_MAX: usize = 64;
 /// Of a longer container, only the length counts.
 const DIGESTED_ITEMS_MAX: usize = 8;
 
-/// The part of a `Core` that serves its `aioraft._replica._checks._replay.ReplayCheck`. Only the event loop's thread uses it.
+/// The part of a `Core` that serves its `aioraft._binding._replica._checks._replay.ReplayCheck`. Only the event loop's thread uses it.
 #[derive(Default)]
 pub struct Replay {
     /// The `ReplayCheck`; `None` if the application has none.

@@ -18,7 +18,7 @@ class AdminClient:
     this.
 
     Its methods but `join` release the GIL and block for little more than `timeout` seconds. They raise
-    `aioraft._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
+    `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
     completes a request that it has begun. May be used from any thread.
     """
     def __new__(cls, /, address: "str", *, cluster: "str", tls: Any | None = None) -> AdminClient: ...
@@ -141,7 +141,7 @@ class CallQueue:
 @final
 class Capture:
     """
-    A snapshot that the application is writing. Private: see `aioraft._replica._snapshots`.
+    A snapshot that the application is writing. Private: see `aioraft._binding._replica._snapshots`.
 
     May be used from any thread of its process. If the snapshot has failed or the node has ended, writes are ignored. If
     this is dropped before `finish`, the snapshot fails.
@@ -192,7 +192,7 @@ class Capture:
 class Chunks:
     """
     An iterator over the chunks of a snapshot. It reads each chunk from the file when it is needed. Private: see
-    `aioraft._replica._snapshots`.
+    `aioraft._binding._replica._snapshots`.
     """
     def __iter__(self, /) -> Chunks:
         """
@@ -325,7 +325,7 @@ class Core:
     With `objects` the state machine also gets the entries of replicated objects (`Entry.kind`). With `snapshots` the
     node takes snapshots of the state machine. `durable_applied` is the result of the state machine's method with that
     name, and `durable` says that it has that method. With `checks_replays` the node takes snapshots when it closes, and
-    calls the methods of `state_machine.replay`, an `aioraft._replica._checks._replay.ReplayCheck`.
+    calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
     `bookmarks` says that the state machine has `make_durable`.
     """
     def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False) -> Core: ...
@@ -388,7 +388,7 @@ class Core:
         another one when that fails. The future of `start` resolves when the cluster has opened the client's session.
 
         The nodes apply the client's commands. `state_machine.apply` only decodes their results: the `data` of each
-        entry is a result that `aioraft._wire._outcomes` has encoded. The session expires, and releases its locks, when the
+        entry is a result that `aioraft._binding._wire._outcomes` has encoded. The session expires, and releases its locks, when the
         cluster has received nothing from the client for `session_ttl` seconds.
 
         With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
@@ -489,7 +489,7 @@ class Core:
         Raises TypeError if `data` is not bytes, and `ProposalTooLargeError`. The future fails with
         `ProposalTimeoutError` or `NotCommittedError` (not committed), `OutcomeUnknownError` (it may be applied),
         `ApplyError` or `AppliedWithoutResultError` (it is applied). `kind` becomes `Entry.kind`. Of all commands with
-        the same `key`, which `aioraft._wire._entries` encodes, only the first is applied; the others fail with
+        the same `key`, which `aioraft._binding._wire._entries` encodes, only the first is applied; the others fail with
         `AppliedWithoutResultError`. `fence` has the owner, the number and the token of a claim: unless that holds at the
         command's entry, the future fails with `LockLostError`.
         """

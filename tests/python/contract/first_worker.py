@@ -6,7 +6,7 @@ import socket
 import sys
 
 import aioraft
-from aioraft._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay
 from declared import Till, make_objects
 
 

@@ -32,8 +32,8 @@ def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() ->
         "aioraft",
         "aioraft._core",
         "aioraft._core._raw",
-        "aioraft._former",
-        "aioraft._former.modules",
+        "aioraft._binding._former",
+        "aioraft._moved_modules",
         "aioraft._importing",
         "atexit",
         "types",
@@ -43,7 +43,7 @@ def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() ->
 def test_pytest_loads_no_node_where_no_test_uses_one() -> None:
     found = loaded_by("import aioraft.testing.plugin", after="import pytest")
     assert not [name for name in found if not name.startswith("aioraft")]
-    assert "aioraft._cluster._node" not in found
+    assert "aioraft._binding._cluster._node" not in found
 
 
 @pytest.mark.parametrize("command", ["status", "inspect"])
@@ -52,12 +52,17 @@ def test_a_command_for_operators_loads_neither_a_node_nor_asyncio(command: str) 
     run = f"from aioraft import _cli; _cli.main(['{command}'])"
     found = loaded_by(f"import contextlib\nwith contextlib.suppress(SystemExit): {run}")
     assert {"aioraft._cli", "argparse"} <= set(found)
-    assert not {"asyncio", "aioraft._public", "aioraft._cluster._node", "aioraft._cluster._client"} & set(found)
+    assert not {
+        "asyncio",
+        "aioraft._public",
+        "aioraft._binding._cluster._node",
+        "aioraft._binding._cluster._client",
+    } & set(found)
 
 
 def test_a_node_loads_no_third_party_package() -> None:
     found = loaded_by("import aioraft; aioraft.Node")
-    assert {"aioraft._cluster._node", "asyncio"} <= set(found)
+    assert {"aioraft._binding._cluster._node", "asyncio"} <= set(found)
     assert not {"aiohttp", "argparse", "cronsim", "msgspec", "prometheus_client", "pytest", "rich"} & set(found)
 
 

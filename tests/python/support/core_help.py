@@ -17,8 +17,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any
 
 import aioraft
+from aioraft._binding._state_machine import has_snapshot, read_durable_applied
 from aioraft._core import Core
-from aioraft._state_machine import has_snapshot, read_durable_applied
 
 DEADLINE = 60.0
 """The limit for any wait in a test, in seconds. Even on a busy machine, only a hang takes this long."""

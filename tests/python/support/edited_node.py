@@ -14,7 +14,7 @@ from typing import Any
 
 import aioraft
 import banks
-from aioraft._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay
 from banks import POISON, Ledger, bank_class, checks_are_stored
 
 SETTINGS = json.loads(sys.argv[1])

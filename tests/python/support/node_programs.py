@@ -18,8 +18,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, TypeAlias
 
 import aioraft
+from aioraft._binding._wire._admin import AdminError
 from aioraft._core import AdminClient
-from aioraft._wire._admin import AdminError
 from core_help import DEADLINE, outcome, refusal
 from machines import Adder
 from programs import Programs, kept, run, say_done

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, cast
 
 import aioraft
-from aioraft._wire._entries import OBJECT, TIME
+from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft.objects import Objects, Replicated
 
 

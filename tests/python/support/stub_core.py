@@ -9,8 +9,8 @@ import asyncio
 from typing import TYPE_CHECKING, Any, cast
 
 import aioraft
-from aioraft._log._log import Log
-from aioraft._replica._replica import Replica
+from aioraft._binding._log._log import Log
+from aioraft._binding._replica._replica import Replica
 from machines import Adder
 
 if TYPE_CHECKING:

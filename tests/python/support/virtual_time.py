@@ -6,7 +6,7 @@ import itertools
 import socket
 import time
 
-from aioraft._runtime import runtime
+from aioraft._binding._runtime import runtime
 from aioraft.testing._world._borders import Listening, on_this_thread, simulated
 from aioraft.testing._world._machines import Site
 from aioraft.testing._world._scheduler import Scheduler

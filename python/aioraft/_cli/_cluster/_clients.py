@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypedDict
 
 from aioraft import _core
-from aioraft._log._claims import holder_from_core
-from aioraft._wire._admin import AdminError
+from aioraft._binding._log._claims import holder_from_core
+from aioraft._binding._wire._admin import AdminError
 
 from .._command import ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster

@@ -7,8 +7,8 @@ import dataclasses
 from collections.abc import Callable, Iterator, Sequence
 
 from aioraft import _core
-from aioraft._errors import format_bytes
-from aioraft._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
+from aioraft._binding._errors import format_bytes
+from aioraft._binding._wire._status import ORDERS, GroupInfo, GroupRow, group_info_from_core
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_group

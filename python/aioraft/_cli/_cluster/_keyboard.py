@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Generator
 
-from aioraft._system import signals
+from aioraft._binding._system import signals
 
 
 @contextlib.contextmanager

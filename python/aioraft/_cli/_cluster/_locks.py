@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import TypeAlias, cast
 
 from aioraft import _core
-from aioraft._log._claims import LockHolder, holder_from_core
-from aioraft._wire._admin import AdminError
+from aioraft._binding._log._claims import LockHolder, holder_from_core
+from aioraft._binding._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from aioraft import _core
-from aioraft._wire._admin import AdminError
+from aioraft._binding._wire._admin import AdminError
 
 from .._connect import admin_client_factory
 from ._members import Members

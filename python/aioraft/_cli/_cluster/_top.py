@@ -11,8 +11,8 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final, Literal, TypeAlias
 
+from aioraft._binding._wire._admin import AdminError
 from aioraft._core import AdminClient
-from aioraft._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus, Subcommand, require_modules
 from .._connect import add_node_arguments, admin_client_factory

@@ -8,9 +8,9 @@ import sys
 from collections.abc import Iterator
 from typing import Final, TypeAlias
 
-from aioraft._cluster._client import Client
-from aioraft._errors import ConfigError, RaftError
-from aioraft._wire._outcomes import NO_OBJECTS
+from aioraft._binding._cluster._client import Client
+from aioraft._binding._errors import ConfigError, RaftError
+from aioraft._binding._wire._outcomes import NO_OBJECTS
 from aioraft.objects._log._backend import backend_of
 
 from .._client import add_client_arguments, call_log, client_config, connect_client, exit_status_of, open_log

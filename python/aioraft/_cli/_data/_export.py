@@ -9,15 +9,15 @@ from collections.abc import Iterator
 from typing import Any
 
 from aioraft import _core, objects
-from aioraft._codec._json import to_json
-from aioraft._codec._values import builtin, decoder
-from aioraft._errors import RaftError
-from aioraft._former.notes import lists_class
-from aioraft._former.snapshots import read_chunks, todays_head
-from aioraft._replica._snapshots import OBJECTS_MAGIC
-from aioraft._wire._catalog import GENERATION
+from aioraft._binding._codec._values import builtin, decoder
+from aioraft._binding._errors import RaftError
+from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Replicated
 from aioraft.objects._classes._methods import Methods
+from aioraft.objects._codec._json import to_json
+from aioraft.objects._former.notes import lists_class
+from aioraft.objects._former.snapshots import read_chunks, todays_head
+from aioraft.objects._wire._catalog import GENERATION
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster

@@ -8,10 +8,10 @@ from collections.abc import Iterable
 from types import GenericAlias
 from typing import Any
 
-from aioraft._codec._lineage import Tag, split
-from aioraft._codec._stored_shapes import dump, load
-from aioraft._codec._values import builtin, decoder_of, encoder, raw
-from aioraft._replica._contents._held import Held
+from aioraft._binding._codec._values import builtin, decoder_of, encoder, raw
+from aioraft.objects._codec._lineage import Tag, split
+from aioraft.objects._codec._stored_shapes import dump, load
+from aioraft.objects._replica._contents._held import Held
 
 from ._content import Record
 

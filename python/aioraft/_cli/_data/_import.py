@@ -17,14 +17,14 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from typing import Any, Final, cast
 
-from aioraft._cluster._client import Client, connect
-from aioraft._cluster._groups import ClientGroups, Group
-from aioraft._cluster._groups._group import STATE
-from aioraft._codec._json import from_json, to_hashable
-from aioraft._codec._values import encoder
-from aioraft._config import is_whole
-from aioraft._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
+from aioraft._binding._cluster._client import Client, connect
+from aioraft._binding._cluster._groups import ClientGroups, Group
+from aioraft._binding._cluster._groups._group import STATE
+from aioraft._binding._codec._values import encoder
+from aioraft._binding._config import is_whole
+from aioraft._binding._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 from aioraft.objects import Objects
+from aioraft.objects._codec._json import from_json, to_hashable
 from aioraft.objects._declarations import held_class
 
 from .._client import client_addresses, client_config, exit_status_of, has_group

@@ -7,11 +7,11 @@ import json
 from collections.abc import Sequence
 from typing import Any, cast
 
-from aioraft._codec._stored_shapes import dump, load
-from aioraft._codec._values import builtin, encoder
-from aioraft._errors import ConfigError
-from aioraft._wire._object_questions import Exported
+from aioraft._binding._codec._values import builtin, encoder
+from aioraft._binding._errors import ConfigError
 from aioraft.objects._classes._stored_types import stored_types
+from aioraft.objects._codec._stored_shapes import dump, load
+from aioraft.objects._wire._questions import Exported
 
 from .._files import LineError
 from ._content import Record

@@ -11,11 +11,11 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from aioraft._cluster._calls import Calls
-from aioraft._cluster._groups._group import STATE
-from aioraft._codec._json import from_json, to_json
-from aioraft._errors import ApplyError
+from aioraft._binding._cluster._calls import Calls
+from aioraft._binding._cluster._groups._group import STATE
+from aioraft._binding._errors import ApplyError
 from aioraft.objects import Dict, Update
+from aioraft.objects._codec._json import from_json, to_json
 
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand

@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 from aioraft import objects
-from aioraft._config import is_whole
+from aioraft._binding._config import is_whole
 from aioraft.objects import Replicated
 from aioraft.objects._queues._state import JobRecord
 from aioraft.objects._topics._messages import check_context, check_subject

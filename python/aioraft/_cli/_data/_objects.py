@@ -8,9 +8,16 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TypedDict, TypeVar
 
-from aioraft._errors import RaftError, format_bytes
-from aioraft._wire._contents import Contents, ListedBuild, ListedMember, ListedObject, ListedTimer, WaitingCommand
-from aioraft._wire._questions import ListContents
+from aioraft._binding._errors import RaftError, format_bytes
+from aioraft._binding._wire._contents import (
+    Contents,
+    ListedBuild,
+    ListedMember,
+    ListedObject,
+    ListedTimer,
+    WaitingCommand,
+)
+from aioraft._binding._wire._questions import ListContents
 
 from .._client import add_client_arguments, client_config, connect_client, exit_status_of
 from .._command import CommandError, ExitStatus, Subcommand

@@ -7,12 +7,12 @@ import json
 import shlex
 from typing import Any
 
-from aioraft._cluster._calls import Calls
-from aioraft._errors import format_bytes
-from aioraft._wire._object_questions import Browse
-from aioraft._wire._pages import FAILED, Page, Row
+from aioraft._binding._cluster._calls import Calls
+from aioraft._binding._errors import format_bytes
 from aioraft.objects import Objects, Queue
 from aioraft.objects._log._backend import backend_of
+from aioraft.objects._wire._pages import FAILED, Page, Row
+from aioraft.objects._wire._questions import Browse
 
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand

@@ -15,7 +15,7 @@ from collections.abc import Generator
 from typing import Final, TypedDict, cast
 
 from aioraft import _core
-from aioraft._errors import ConfigError, RaftError, format_bytes
+from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster

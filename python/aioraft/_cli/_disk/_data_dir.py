@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import Final, Literal, TypedDict, cast
 
 from aioraft import _core
-from aioraft._errors import RaftError, format_bytes
+from aioraft._binding._errors import RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument

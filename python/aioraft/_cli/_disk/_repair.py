@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple, TypedDict
 
 from aioraft import _core
-from aioraft._errors import RaftError
+from aioraft._binding._errors import RaftError
 
 from .._cluster._members import fetch_members, resolve_member_ids
 from .._command import CommandError, ExitStatus, Subcommand

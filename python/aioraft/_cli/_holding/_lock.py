@@ -7,10 +7,10 @@ import asyncio
 import functools
 import sys
 
-from aioraft._config import Config
-from aioraft._errors import LockLostError, LockTimeoutError, RaftError
-from aioraft._log._claims import DEFAULT_TTL, check_name, check_note, check_ttl, default_note
-from aioraft.coordination._lock import Lock
+from aioraft._binding._config import Config
+from aioraft._binding._coordination._lock import Lock
+from aioraft._binding._errors import LockLostError, LockTimeoutError, RaftError
+from aioraft._binding._log._claims import DEFAULT_TTL, check_name, check_note, check_ttl, default_note
 
 from .._client import client_addresses, connect_client, open_log
 from .._command import CommandError, ExitStatus, Subcommand

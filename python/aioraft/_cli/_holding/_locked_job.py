@@ -12,14 +12,14 @@ import time
 from collections.abc import Generator, Mapping
 from typing import Final
 
-from aioraft._system import signals
+from aioraft._binding._system import signals
 
 from .._output import report_not_run
 
 _POLL_S: Final = 0.02
 
 if sys.platform == "win32":
-    from aioraft._system.windows import CREATE_SUSPENDED, Job
+    from aioraft._binding._system.windows import CREATE_SUSPENDED, Job
 
     @contextlib.contextmanager
     def forward_signals(child: LockedCommand) -> Generator[asyncio.Future[int]]:

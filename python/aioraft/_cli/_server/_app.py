@@ -11,7 +11,7 @@ from aiohttp.typedefs import Handler
 
 import aioraft
 import aioraft.aiohttp
-from aioraft._config import is_loopback
+from aioraft._binding._config import is_loopback
 from aioraft._web._commands import has_token
 from aioraft.objects import Dict, Replicated
 

@@ -8,10 +8,10 @@ import sys
 from collections.abc import Container
 
 import aioraft
-from aioraft._cluster._workers._environment import CONNECT, own_variables
-from aioraft._cluster._workers._socket import NOWHERE
-from aioraft._replica._blueprint import Blueprint
+from aioraft._binding._cluster._workers._environment import CONNECT, own_variables
+from aioraft._binding._cluster._workers._socket import NOWHERE
 from aioraft.objects import Replicated
+from aioraft.objects._replica._blueprint import Blueprint
 
 from .._command import CommandError, ExitStatus
 

@@ -17,9 +17,9 @@ from typing import Any, Never
 from aiohttp import web
 
 import aioraft
-from aioraft._cluster._settings import LONG_NAMES
-from aioraft._cluster._start import bind
-from aioraft._system import signals
+from aioraft._binding._cluster._settings import LONG_NAMES
+from aioraft._binding._cluster._start import bind
+from aioraft._binding._system import signals
 from aioraft.aiohttp import hand_over
 
 from .._command import CommandError, ExitStatus

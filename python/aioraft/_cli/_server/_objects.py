@@ -10,12 +10,12 @@ from typing import Any, Final, cast
 import msgspec
 from aiohttp import web
 
-from aioraft._codec._json import to_json
-from aioraft._codec._values import plain_types
+from aioraft._binding._codec._values import plain_types
+from aioraft._binding._memory import check_spare
 from aioraft._core import weigh_json
-from aioraft._memory import check_spare
 from aioraft.objects import Dict, Replicated
 from aioraft.objects._classes._signature import Signature
+from aioraft.objects._codec._json import to_json
 
 from .._data._kinds import make_served
 from ._long_json import encode_in_pieces, json_in_pieces

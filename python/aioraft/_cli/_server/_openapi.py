@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 import msgspec
 
 import aioraft
-from aioraft._codec._values import plain_types
+from aioraft._binding._codec._values import plain_types
 from aioraft.objects import Replicated
 from aioraft.objects._classes._signature import Signature
 

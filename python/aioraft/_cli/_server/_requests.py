@@ -8,7 +8,7 @@ from typing import Final
 
 from aiohttp import web
 
-from aioraft._memory import check_spare
+from aioraft._binding._memory import check_spare
 
 from ._openapi import INT_MAX, INT_MIN
 

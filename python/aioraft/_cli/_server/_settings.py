@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal, cast
 
 import aioraft
-from aioraft._cluster._settings import (
+from aioraft._binding._cluster._settings import (
     ALL_SECTIONS,
     LONG_NAMES,
     SECTIONS,
@@ -22,8 +22,8 @@ from aioraft._cluster._settings import (
     node_arguments,
     parse_environment,
 )
-from aioraft._config import is_loopback, parse_address
-from aioraft._errors import safe_repr
+from aioraft._binding._config import is_loopback, parse_address
+from aioraft._binding._errors import safe_repr
 
 from .._data._kinds import KINDS
 

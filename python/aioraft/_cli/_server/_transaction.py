@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 import aioraft
-from aioraft._memory import UNCHECKED_BYTES, check_read
+from aioraft._binding._memory import UNCHECKED_BYTES, check_read
 from aioraft.objects import Replicated
 
 from ._long_json import encoded_json_in_pieces

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..._codec._hints import signature_of
-from ..._config import DEFAULT_TIMEOUT
+from ..._binding._codec._hints import signature_of
+from ..._binding._config import DEFAULT_TIMEOUT
 
 _option: Final = functools.partial(inspect.Parameter, kind=inspect.Parameter.KEYWORD_ONLY)
 

@@ -12,9 +12,9 @@ from typing import (
     overload,
 )
 
-from ..._config import Timeout
-from ..._errors import ConfigError
-from ..._log._fences import Holding
+from ..._binding._config import Timeout
+from ..._binding._errors import ConfigError
+from ..._binding._log._fences import Holding
 from ._appearance import as_plain_method
 
 P = ParamSpec("P")

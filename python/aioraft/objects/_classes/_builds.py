@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from ..._codec._losses import Loss, losses
-from ..._codec._values import builtin
-from ..._errors import name_nodes
-from ..._wire._catalog import STAMP_MIN, split_version
+from ..._binding._codec._values import builtin
+from ..._binding._errors import name_nodes
+from .._codec._losses import Loss, losses
+from .._wire._catalog import STAMP_MIN, split_version
 from ._methods import Method
 from ._stored_types import Described, generation_of, stored_types, types_of, upgrade_of
 

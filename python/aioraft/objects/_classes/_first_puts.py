@@ -8,11 +8,11 @@ import typing
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeAlias, TypeVar
 
-from ..._codec._hints import fill_in, hints_of, parameters, style_of
-from ..._codec._round_trip import CONTAINERS, Change, change_of
-from ..._codec._shapes import shape_of
-from ..._codec._validation import roles_of
-from ..._usage import warn_of_usage
+from ..._binding._codec._hints import fill_in, hints_of, parameters, style_of
+from ..._binding._codec._shapes import shape_of
+from ..._binding._codec._validation import roles_of
+from ..._binding._usage import warn_of_usage
+from .._codec._round_trip import CONTAINERS, Change, change_of
 from ._signature import Signature
 
 _Check: TypeAlias = Callable[[Any], None]

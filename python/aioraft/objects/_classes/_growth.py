@@ -7,9 +7,9 @@ import inspect
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from ..._codec._weights import Surplus, no_surplus, surplus_of
+from ..._binding._memory import ROW_BYTES, Need, check_spare
 from ..._core import weigh_msgpack
-from ..._memory import ROW_BYTES, Need, check_spare
+from .._codec._weights import Surplus, no_surplus, surplus_of
 from .._tables._table import Table
 
 F = TypeVar("F", bound=Callable[..., object])

@@ -6,10 +6,9 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from ..._codec._results import is_stamped
-from ..._codec._values import decoder_of
-from ..._config import Timeout, resolve_timeout
-from ..._errors import (
+from ..._binding._codec._values import decoder_of
+from ..._binding._config import Timeout, resolve_timeout
+from ..._binding._errors import (
     AppliedWithoutResultError,
     ApplyError,
     ConfigError,
@@ -19,16 +18,17 @@ from ..._errors import (
     RaftError,
     ReadTimeoutError,
 )
-from ..._log._fences import Holding, claim_of
-from ..._log._route import not_sent_error
-from ..._runtime._pacing import Deadline, paced_call, pause_after_failures
-from ..._wire._catalog import STAMP_MIN
-from ..._wire._declared_errors import revive
-from ..._wire._object_questions import OTHER_GENERATION
-from ..._wire._outcomes import error_of
-from ..._wire._transactions import AS_PARCEL, RECEIPTS, RESULT_BYTES_MAX, Ask, Guarded, Receipt, RequestKey, digest_key
+from ..._binding._log._fences import Holding, claim_of
+from ..._binding._log._route import not_sent_error
+from ..._binding._runtime._pacing import Deadline, paced_call, pause_after_failures
+from ..._binding._wire._declared_errors import revive
+from ..._binding._wire._outcomes import error_of
+from .._codec._results import is_stamped
 from .._log._backend import Call, Compound
 from .._log._object_log import ObjectLog
+from .._wire._catalog import STAMP_MIN
+from .._wire._questions import OTHER_GENERATION
+from .._wire._transactions import AS_PARCEL, RECEIPTS, RESULT_BYTES_MAX, Ask, Guarded, Receipt, RequestKey, digest_key
 from ._signature import Signature
 
 

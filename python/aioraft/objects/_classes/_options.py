@@ -10,8 +10,8 @@ import inspect
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypedDict, TypeVar, cast, overload
 
-from ..._config import Duration, Timeout
-from ..._log._fences import Holding
+from ..._binding._config import Duration, Timeout
+from ..._binding._log._fences import Holding
 from . import _commands
 from ._blocking import Blocking, BlockingCommandCall, BlockingQueryCall
 from ._commands import Command, CommandCall, Query, QueryCall

@@ -9,12 +9,11 @@ import types
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from ..._codec._hints import fill_in, hints_of, signature_of
-from ..._codec._offsets import ZONED
-from ..._codec._results import Stamped, is_stamped, result_decoder, stamped_shape
-from ..._codec._shapes import shape_of
-from ..._codec._validation import roles_of
-from ..._codec._values import (
+from ..._binding._codec._hints import fill_in, hints_of, signature_of
+from ..._binding._codec._offsets import ZONED
+from ..._binding._codec._shapes import shape_of
+from ..._binding._codec._validation import roles_of
+from ..._binding._codec._values import (
     ARGUMENT_LEVELS_MAX,
     argument_writer,
     check_encodable,
@@ -26,13 +25,14 @@ from ..._codec._values import (
     raw,
     writer,
 )
-from ..._codec._weights import Surplus, surplus_of
-from ..._config import as_seconds
+from ..._binding._config import as_seconds
+from ..._binding._errors import ConfigError, MemoryLimitError, describe_type
+from ..._binding._memory import check_read
+from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
-from ..._errors import ConfigError, MemoryLimitError, describe_type
-from ..._memory import check_read
-from ..._wire._expiry import ttl_on_wire
-from ..._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
+from .._codec._results import Stamped, is_stamped, result_decoder, stamped_shape
+from .._codec._weights import Surplus, surplus_of
+from .._wire._expiry import ttl_on_wire
 from ._growth import SMALL_BYTES, check_decodable
 
 

@@ -8,16 +8,16 @@ import functools
 from collections.abc import Iterable
 from typing import Any, TypeAlias, cast
 
-from ..._codec._conversion import Conversion, first_version_of, migrate, newer_version_message
-from ..._codec._determinism import vouched_in
-from ..._codec._losses import losses
-from ..._codec._migrations import TypeChanged, migrations_of
-from ..._codec._shapes import Shape, shape_of
-from ..._codec._stored_fields import Showing
-from ..._codec._stored_shapes import dump, load
-from ..._codec._traits import add_traits, reused_keys, traits_in
-from ..._codec._values import builtin, decoder, encoder
-from ..._former.classes import infer_arguments, todays_types
+from ..._binding._codec._shapes import Shape, shape_of
+from ..._binding._codec._values import builtin, decoder, encoder
+from .._codec._conversion import Conversion, first_version_of, migrate, newer_version_message
+from .._codec._determinism import vouched_in
+from .._codec._losses import losses
+from .._codec._migrations import TypeChanged, migrations_of
+from .._codec._stored_fields import Showing
+from .._codec._stored_shapes import dump, load
+from .._codec._traits import add_traits, reused_keys, traits_in
+from .._former.classes import infer_arguments, todays_types
 from .._tables._originals import drops_fields
 from ._replicated import Schema
 

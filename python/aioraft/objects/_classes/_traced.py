@@ -6,12 +6,12 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from ..._config import Timeout
-from ..._errors import ConfigError
-from ..._runtime._tracing import trace_context, tracing
-from ..._wire._catalog import STAMP_MIN
+from ..._binding._config import Timeout
+from ..._binding._errors import ConfigError
+from ..._binding._runtime._tracing import trace_context, tracing
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
+from .._wire._catalog import STAMP_MIN
 from ._guarded import Guards
 
 

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from ..._codec._shapes import Shape
-from ..._errors import ConfigError, UnreadableValueError
+from ..._binding._codec._shapes import Shape
+from ..._binding._errors import ConfigError, UnreadableValueError
 from .._classes._signature import Caller, Exactly, Steps
 from .._tables._encoded import TOKEN
 from ._value_signature import ValueSignature

@@ -6,17 +6,17 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, Final, Generic
 
-from ..._codec._validation import looks_up
-from ..._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
-from ..._runtime._pacing import Deadline
-from ..._wire._catalog import STAMP_MIN, UNCHECKED
-from ..._wire._object_questions import OTHER_GENERATION
+from ..._binding._codec._validation import looks_up
+from ..._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, OutcomeUnknownError
+from ..._binding._runtime._pacing import Deadline
 from .._classes._growth import grows
 from .._classes._options import command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._tables._encoded import token_of, value_in, with_value
 from .._tables._table import Table
+from .._wire._catalog import STAMP_MIN, UNCHECKED
+from .._wire._questions import OTHER_GENERATION
 from ._value_signature import V, ValueSignature
 
 _STEP_ROWS: Final = 100

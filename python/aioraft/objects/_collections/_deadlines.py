@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
 
-from ..._config import Duration, as_seconds
+from ..._binding._config import Duration, as_seconds
 from .._classes._replicated import Replicated
 from .._tables._table import Table
 

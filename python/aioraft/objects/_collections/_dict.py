@@ -7,21 +7,21 @@ import math
 from collections.abc import AsyncIterator, Generator, Iterator
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpack
 
-from ..._codec._validation import looks_up
-from ..._config import Duration
-from ..._errors import ConfigError, safe_repr
-from ..._former.classes import first_had
-from ..._runtime import runtime
-from ..._wire._catalog import NEEDS_CATALOG, NO_LIMITS, Limits
-from ..._wire._expiry import Date, ttl_from_wire
-from ..._wire._levels import since_level
+from ..._binding._codec._validation import looks_up
+from ..._binding._config import Duration
+from ..._binding._errors import ConfigError, safe_repr
+from ..._binding._runtime import runtime
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local
+from .._former.classes import first_had
 from .._tables._listing import Selection
 from .._tables._scan import PAGE_ROWS, Scan, page_of
 from .._tables._table import Table
 from .._watching._waiting import DELETED, Changes, Cursor, Update, Watch
+from .._wire._catalog import NEEDS_CATALOG, NO_LIMITS, Limits
+from .._wire._expiry import Date, ttl_from_wire
+from .._wire._levels import since_level
 from ._caller_steps import compares, computes, removes
 from ._collection import Collection
 from ._deadlines import Deadlines

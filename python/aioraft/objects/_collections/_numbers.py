@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from ..._codec._values import encoder, plain_types
+from ..._binding._codec._values import encoder, plain_types
 
 
 class Numbers:

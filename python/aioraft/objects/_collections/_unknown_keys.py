@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from ..._codec._hints import fill_in, hints_of
-from ..._codec._lineage import split
-from ..._codec._translation import Misfit
-from ..._codec._values import builtin, decoder, encoder
-from ..._errors import Outcome, UnreadableValueError
+from ..._binding._codec._hints import fill_in, hints_of
+from ..._binding._codec._values import builtin, decoder, encoder
+from ..._binding._errors import Outcome, UnreadableValueError
 from .._classes._signature import Signature
+from .._codec._lineage import split
+from .._codec._translation import Misfit
 from .._tables._encoded import unreadable_error
 
 

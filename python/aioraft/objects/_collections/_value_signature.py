@@ -11,21 +11,21 @@ import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from ..._codec._hints import fill_in, hints_of, msgspec
-from ..._codec._keys import has_members
-from ..._codec._lineage import is_tagged, split, unpack_lineage
-from ..._codec._lowering import as_key
-from ..._codec._mirrors import mirrored_check
-from ..._codec._shapes import shape_of
-from ..._codec._translation import WHOLE, Misfit
-from ..._codec._validation import Role, roles_of
-from ..._codec._values import PLAIN, argument_writer, builtin, decoder, decoder_of, encoder, raw
-from ..._errors import Outcome, UnreadableValueError
-from ..._former.classes import with_short_calls
-from ..._state_machine import check_raises
-from ..._wire._outcomes import ENVELOPE, Envelope
+from ..._binding._codec._hints import fill_in, hints_of, msgspec
+from ..._binding._codec._lowering import as_key
+from ..._binding._codec._mirrors import mirrored_check
+from ..._binding._codec._shapes import shape_of
+from ..._binding._codec._validation import Role, roles_of
+from ..._binding._codec._values import PLAIN, argument_writer, builtin, decoder, decoder_of, encoder, raw
+from ..._binding._errors import Outcome, UnreadableValueError
+from ..._binding._state_machine import check_raises
+from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._growth import check_decodable
 from .._classes._signature import Signature
+from .._codec._keys import has_members
+from .._codec._lineage import is_tagged, split, unpack_lineage
+from .._codec._translation import WHOLE, Misfit
+from .._former.classes import with_short_calls
 from .._tables._encoded import unreadable_error
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys

@@ -11,14 +11,14 @@ import dataclasses
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast
 
-from ..._errors import ApplyError, ConfigError
-from ..._log._backend import Outgoing
-from ..._log._log import Log
-from ..._log._route import Route, not_sent_error
-from ..._runtime._pacing import Deadline
-from ..._wire._object_questions import Browse, ReadTogether
-from ..._wire._pages import Page
-from ..._wire._transactions import Ask, Commit, Guarded, Read, Reading
+from ..._binding._errors import ApplyError, ConfigError
+from ..._binding._log._backend import Outgoing
+from ..._binding._log._log import Log
+from ..._binding._log._route import Route, not_sent_error
+from ..._binding._runtime._pacing import Deadline
+from .._wire._pages import Page
+from .._wire._questions import Browse, ReadTogether
+from .._wire._transactions import Ask, Commit, Guarded, Read, Reading
 
 if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
     from .._classes._methods import Method

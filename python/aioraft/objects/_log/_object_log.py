@@ -6,12 +6,12 @@ import itertools
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from ..._config import DEFAULT_TIMEOUT, Timeout, check_timeout
-from ..._log._lines import Lines
-from ..._log._log import Log
-from ..._runtime import runtime
-from ..._runtime._pacing import pause_after_failures
+from ..._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
+from ..._binding._log._log import Log
+from ..._binding._runtime import runtime
+from ..._binding._runtime._pacing import pause_after_failures
 from ._backend import Backend, Call, backend_of
+from ._lines import Lines
 
 T = TypeVar("T")
 

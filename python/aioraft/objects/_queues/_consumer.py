@@ -9,14 +9,14 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from ..._background._loops import LoopTask, is_passing, retry_delay_s
-from ..._background._skipped_time import followers
-from ..._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
-from ..._config import Duration
-from ..._errors import ConfigError, RaftError, safe_repr
-from ..._log._claims import check_seconds
-from ..._runtime import runtime
-from ..._runtime._tracing import Delivery, tracing
+from ..._binding._background._loops import LoopTask, is_passing, retry_delay_s
+from ..._binding._background._skipped_time import followers
+from ..._binding._background._supervisor import Handler, HandlerCall, HandlerError, warn_if_sigterm_kills
+from ..._binding._config import Duration
+from ..._binding._errors import ConfigError, RaftError, safe_repr
+from ..._binding._log._claims import check_seconds
+from ..._binding._runtime import runtime
+from ..._binding._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
 from ._calls import QueueCalls
 from ._intake import Intake

@@ -10,11 +10,11 @@ import contextlib
 import logging
 from typing import Final, cast
 
-from ..._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
-from ..._runtime import runtime
-from ..._wire._catalog import STAMP_MIN
+from ..._binding._errors import AppliedWithoutResultError, ConfigError, UnreadableValueError
+from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._watching._waiting import Limit
+from .._wire._catalog import STAMP_MIN
 from ._calls import QueueCalls
 from ._jobs import Job
 from ._running_job import Finishing, HeldJob, log_of

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, TypeAlias
 
-from ..._codec._results import result_decoder
-from ..._errors import ConfigError, JobError, ReadTimeoutError, safe_repr
-from ..._wire._transactions import RESULT_BYTES_MAX
+from ..._binding._errors import ConfigError, JobError, ReadTimeoutError, safe_repr
 from .._classes._commands import QueryCall
+from .._codec._results import result_decoder
 from .._watching._query_watch import wait_until
 from .._watching._waiting import Limit
+from .._wire._transactions import RESULT_BYTES_MAX
 from ._jobs import JobStatus
 
 _Ending: TypeAlias = tuple[JobStatus | None, bytes | None] | None

@@ -7,25 +7,25 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from typing import Any, ClassVar, Final, TypeVar, Unpack, cast, overload
 
-from ..._codec._lineage import NIL
-from ..._codec._results import STAMP_BYTES, bare, parcel_of
-from ..._config import DEFAULT_TIMEOUT, Duration, Timeout, as_seconds, check_timeout
+from ..._binding._config import DEFAULT_TIMEOUT, Duration, Timeout, as_seconds, check_timeout
+from ..._binding._errors import RaftError, ReadTimeoutError, UnreadableValueError
+from ..._binding._memory import ROW_BYTES
+from ..._binding._runtime import runtime
+from ..._binding._runtime._pacing import Deadline
+from ..._binding._runtime._tracing import trace_context
+from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
-from ..._errors import RaftError, ReadTimeoutError, UnreadableValueError
-from ..._memory import ROW_BYTES
-from ..._runtime import runtime
-from ..._runtime._inside import DIRECT_CALLS
-from ..._runtime._pacing import Deadline
-from ..._runtime._tracing import trace_context
-from ..._wire._levels import MENDS_LEVEL, mended, since_level
-from ..._wire._status import NO_LEADER
 from .._classes._growth import decoded_bytes, grows, handles
 from .._classes._options import Reads, Seconds, Writes, command, query
+from .._codec._lineage import NIL
+from .._codec._results import STAMP_BYTES, bare, parcel_of
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
+from .._log._inside import DIRECT_CALLS
 from .._tables._listing import Selection
 from .._watching._waiting import Limit, current, wait_at
+from .._wire._levels import MENDS_LEVEL, mended, since_level
 from ._calls import Leased
 from ._consumer import Consumer
 from ._job_results import wait_for_result

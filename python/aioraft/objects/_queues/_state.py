@@ -21,14 +21,14 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal, NamedTuple
 
+from ..._binding._runtime import runtime
+from ..._binding._wire._entries import epoch_of
 from ..._core import ReadyItems
-from ..._former.queue_errors import QUEUE_FULL
-from ..._runtime import runtime
-from ..._wire._entries import epoch_of
 from .._classes._replicated import Local
 from .._collections._collection import Collection
 from .._collections._deadlines import Deadlines
 from .._collections._value_signature import V
+from .._former.queue_errors import QUEUE_FULL
 from .._tables._table import Table
 from ._jobs import Job, JobState, JobStatus, Terms
 from ._turns import Turns

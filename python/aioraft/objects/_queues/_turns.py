@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from ..._runtime import runtime
+from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._watching._waiting import Waiters
 

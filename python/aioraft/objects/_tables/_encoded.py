@@ -6,11 +6,11 @@ import functools
 from collections.abc import Callable
 from typing import Any, Final
 
-from ..._codec._lineage import NIL, Lineage, is_tagged, prefix_of, split
-from ..._codec._translation import Misfit, NeedsReader
-from ..._codec._values import builtin, decoder, encoder, raw, trusting_writer
-from ..._errors import UnknownFieldError, UnreadableValueError, safe_repr
-from ..._wire._outcomes import digest_of
+from ..._binding._codec._values import builtin, decoder, encoder, raw, trusting_writer
+from ..._binding._errors import UnknownFieldError, UnreadableValueError, safe_repr
+from ..._binding._wire._outcomes import digest_of
+from .._codec._lineage import NIL, Lineage, is_tagged, prefix_of, split
+from .._codec._translation import Misfit, NeedsReader
 
 TOKEN: Final = b"\xdc\x00\x01"
 """Begins a *token*, which stands for exactly one stored value. No value begins so: msgspec writes a shorter header."""

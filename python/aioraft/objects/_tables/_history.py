@@ -7,7 +7,7 @@ from itertools import chain, takewhile
 from typing import Any, Final
 
 from ..._core import Entry
-from ..._wire._transactions import KEY_CHARS_MAX
+from .._wire._transactions import KEY_CHARS_MAX
 
 # Verdicts depend on these numbers, so all replicas and all later releases must use the same.
 _KEYS_MAX: Final = 1 << 15

@@ -8,11 +8,11 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final, Self, TypeAlias, TypeVar, cast
 
-from ..._codec._values import decoder_of, encoder
+from ..._binding._codec._values import decoder_of, encoder
+from ..._binding._errors import UnreadableValueError
+from ..._binding._memory import UNCHECKED_BYTES, check_read
+from ..._binding._wire._outcomes import ANSWER_BYTES_MAX, ENVELOPE, Envelope, too_long_error
 from ..._core import LongAnswer
-from ..._errors import UnreadableValueError
-from ..._memory import UNCHECKED_BYTES, check_read
-from ..._wire._outcomes import ANSWER_BYTES_MAX, ENVELOPE, Envelope, too_long_error
 from ._table import Table
 
 T = TypeVar("T")

@@ -12,13 +12,13 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
-from ..._codec._descent import describe, describe_stored, fingerprint, mended, shape_in
-from ..._codec._lineage import Link, lineage_of, prefix_of, split
-from ..._codec._pairing import is_map
-from ..._codec._shapes import Shape
-from ..._codec._translation import Misfit
-from ..._codec._values import encoder
+from ..._binding._codec._shapes import Shape
+from ..._binding._codec._values import encoder
 from ..._core import Rows
+from .._codec._descent import describe, describe_stored, fingerprint, mended, shape_in
+from .._codec._lineage import Link, lineage_of, prefix_of, split
+from .._codec._pairing import is_map
+from .._codec._translation import Misfit
 
 
 @functools.lru_cache(1024)

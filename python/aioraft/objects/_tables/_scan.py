@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final, TypeVar
 
-from ..._errors import UnreadableValueError
+from ..._binding._errors import UnreadableValueError
 from ._table import Table
 
 T = TypeVar("T")

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable, Iterator, MutableMapping
 from itertools import islice
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
-from ..._codec._derived import Deriver, deriver_of
-from ..._codec._offsets import in_utc, row_number
-from ..._codec._shapes import shape_of
-from ..._codec._values import decoder, has_floats, writer
+from ..._binding._codec._offsets import in_utc, row_number
+from ..._binding._codec._shapes import shape_of
+from ..._binding._codec._values import decoder, has_floats, writer
+from ..._binding._errors import ConfigError
 from ..._core import RowParts, Rows
-from ..._errors import ConfigError
-from ..._former.digests import UtcDigest, UtcListDigest
+from .._codec._derived import Deriver, deriver_of
+from .._former.digests import UtcDigest, UtcListDigest
 from ._encoded import EncodedValues, value_in
 from ._originals import Originals
 

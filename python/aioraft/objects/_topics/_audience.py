@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from ..._runtime import runtime
+from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._watching._prefixes import Prefixes
 from .._watching._waiting import Waiters

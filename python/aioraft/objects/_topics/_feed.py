@@ -12,11 +12,11 @@ import copy
 from collections.abc import Awaitable, Callable
 from typing import Final, Generic, cast
 
-from ..._codec._values import decoder_of
-from ..._errors import MissedMessagesError, RaftError, UnreadableValueError
-from ..._log._log import Log
-from ..._log._starts import Start
-from ..._runtime import runtime
+from ..._binding._codec._values import decoder_of
+from ..._binding._errors import MissedMessagesError, RaftError, UnreadableValueError
+from ..._binding._log._log import Log
+from ..._binding._log._starts import Start
+from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._collections._value_signature import V
 from .._log._backend import Call

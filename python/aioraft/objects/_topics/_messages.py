@@ -12,8 +12,8 @@ import re
 import zlib
 from typing import Final, Generic, NamedTuple, TypeAlias
 
+from ..._binding._errors import ConfigError, safe_repr
 from ..._core import Entry
-from ..._errors import ConfigError, safe_repr
 from .._collections._value_signature import V
 
 END: Final = "\0"

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import AsyncIterator
 from typing import Self
 
-from ..._errors import NodeClosedError, ReentrantCallError, UnreadableValueError
+from ..._binding._errors import NodeClosedError, ReentrantCallError, UnreadableValueError
 from .._classes._replicated import Replicated
 from .._collections._value_signature import V
 from ._feed import Feed, Inbox

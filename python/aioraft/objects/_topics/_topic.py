@@ -8,22 +8,22 @@ from collections.abc import Awaitable, Sequence
 from itertools import islice
 from typing import Any, ClassVar, Final, Unpack, cast
 
-from ..._codec._lineage import NIL
-from ..._codec._values import encoder
-from ..._config import Duration, as_seconds
+from ..._binding._codec._values import encoder
+from ..._binding._config import Duration, as_seconds
+from ..._binding._errors import ConfigError, RaftError, safe_repr
+from ..._binding._runtime._tracing import trace_context
 from ..._core import drop_from_subjects
-from ..._errors import ConfigError, RaftError, safe_repr
-from ..._runtime._tracing import trace_context
-from ..._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
-from ..._wire._levels import since_level
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local, Unattached
+from .._codec._lineage import NIL
 from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
 from .._tables._scan import PAGE_ROWS, first_page
 from .._tables._table import Table
 from .._watching._waiting import wait_at
+from .._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
+from .._wire._levels import since_level
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, SALT, Heads, Page, check_context, check_position, check_subject, position_after

@@ -17,12 +17,12 @@ from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
+from ..._binding._errors import NodeClosedError, UnreadableValueError
+from ..._binding._runtime._pacing import paced_call
+from ..._binding._wire._entries import epoch_of
 from ..._core import Core
-from ..._errors import NodeClosedError, UnreadableValueError
-from ..._log._remote_wait import RemoteWait
-from ..._runtime._pacing import paced_call
-from ..._wire._entries import epoch_of
 from .._classes._replicated import Replicated
+from .._log._remote_wait import RemoteWait
 from .._tables._scan import first_page, page_of
 from .._tables._table import Table
 from ._prefixes import Prefixes

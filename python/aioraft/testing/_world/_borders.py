@@ -23,12 +23,12 @@ from types import BuiltinFunctionType
 from typing import Any, Final
 from unittest import mock
 
-from ..._cluster._node import Node
-from ..._cluster._settings import VARIABLE_PREFIX
-from ..._cluster._workers._environment import CONNECT
-from ..._errors import ConfigError
-from ..._runtime import runtime
-from ..._system import files
+from ..._binding._cluster._node import Node
+from ..._binding._cluster._settings import VARIABLE_PREFIX
+from ..._binding._cluster._workers._environment import CONNECT
+from ..._binding._errors import ConfigError
+from ..._binding._runtime import runtime
+from ..._binding._system import files
 from ..._web._recorder import Recorder
 from .._builtins import redirected
 from .._clocks import Clocks

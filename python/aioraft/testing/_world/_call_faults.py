@@ -14,8 +14,8 @@ import weakref
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NamedTuple, TypeVar
 
-from ..._errors import OutcomeUnknownError
-from ..._log._claims import Claim
+from ..._binding._errors import OutcomeUnknownError
+from ..._binding._log._claims import Claim
 from ...objects._queues._running_job import HELD_JOB, HeldJob
 from ._machines import Machine, Process
 from ._places import Place, describe_place

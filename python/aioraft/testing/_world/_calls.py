@@ -14,13 +14,13 @@ from collections.abc import Awaitable, Callable, Generator
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
-from ..._background._supervisor import HandlerCall
-from ..._config import Timeout, resolve_timeout
-from ..._errors import OutcomeUnknownError
-from ..._log._claims import Claim
-from ..._log._log import Log
-from ..._log._route import Plain
-from ..._wire._entries import Data
+from ..._binding._background._supervisor import HandlerCall
+from ..._binding._config import Timeout, resolve_timeout
+from ..._binding._errors import OutcomeUnknownError
+from ..._binding._log._claims import Claim
+from ..._binding._log._log import Log
+from ..._binding._log._route import Plain
+from ..._binding._wire._entries import Data
 from ...objects._log._backend import Call, Compound, Request
 from ...objects._log._object_log import MovingObjectLog, ObjectLog
 from ...objects._queues._consumer import Consumer

@@ -15,7 +15,7 @@ import sys
 from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import Any, Final, NoReturn, Protocol, cast
 
-from ..._errors import RaftError, UsageWarning
+from ..._binding._errors import RaftError, UsageWarning
 
 NEVER: Final = 1 << 62
 THREAD_MAX_S: Final = 0.005

@@ -7,11 +7,11 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ..._replica._checks._comparison import Digests
-from ..._replica._compared_machine import digests_of
-from ..._replica._objects import Objects
-from ..._replica._replica import Replica
+from ..._binding._replica._checks._comparison import Digests
+from ..._binding._replica._compared_machine import digests_of
+from ..._binding._replica._replica import Replica
 from ...objects._queues._state import QueueState
+from ...objects._replica._objects import Objects
 from ._machines import Machine, Process, Site
 
 LIMIT_S: Final = 120.0

@@ -7,8 +7,8 @@ import inspect
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeAlias
 
-from ..._cluster._node import Node
-from ..._errors import ConfigError, NodeClosedError, WrongLoopError
+from ..._binding._cluster._node import Node
+from ..._binding._errors import ConfigError, NodeClosedError, WrongLoopError
 from ._machines import Machine
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S, ViolationError, waiting_place

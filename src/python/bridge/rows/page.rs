@@ -10,7 +10,7 @@ use super::packed::Packed;
 pub const PAGE_ROWS_MAX: usize = 128;
 
 /// Longer keys and values stay outside, where indexes and snapshots share them. `ROW_BYTES` in
-/// `python/aioraft/_memory/_budget.py` depends on these numbers.
+/// `python/aioraft/_binding/_memory/_budget.py` depends on these numbers.
 const KEY_BYTES_MAX: usize = 48;
 const VALUE_BYTES_MAX: usize = 104;
 

@@ -12,9 +12,9 @@ import pytest
 
 import aioraft
 from aioraft import _cli, _core
+from aioraft._binding._wire._admin import AdminError
+from aioraft._binding._wire._status import GroupInfo, GroupRow
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._wire._admin import AdminError
-from aioraft._wire._status import GroupInfo, GroupRow
 from aioraft.testing.plugin import RaftCluster
 from beside import for_ever
 from leaders import STEADY

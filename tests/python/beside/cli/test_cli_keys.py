@@ -14,10 +14,10 @@ import pytest
 
 import aioraft
 from aioraft import _cli, _core
+from aioraft._binding._wire._admin import AdminError
 from aioraft._cli._cluster._clients import ListedClient
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data._keys import _update_as_json, _update_as_lines
-from aioraft._wire._admin import AdminError
 from aioraft.objects import Dict, Objects, Update
 from aioraft.testing.plugin import RaftCluster
 from test_cli_nodes import CLUSTER, followers

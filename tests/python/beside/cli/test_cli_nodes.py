@@ -20,10 +20,10 @@ import pytest
 
 import aioraft
 from aioraft import _cli, _core
+from aioraft._binding._wire._admin import AdminError
 from aioraft._cli import _output
 from aioraft._cli._cluster._members import Members, StatusAnswer
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._wire._admin import AdminError
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster
 from leaders import STEADY

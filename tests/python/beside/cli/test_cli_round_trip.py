@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 import make_archive
+from aioraft._binding._codec._values import decoder, encoder
+from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft._cli._command import ExitStatus as Status
 from aioraft._cli._data._export import _BackupObjects
-from aioraft._codec._values import decoder, encoder
-from aioraft._replica._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
 from replicas import alone, snapshot

@@ -11,7 +11,7 @@ import pytest
 
 from aioraft._cli._data._content import records
 from aioraft._cli._files import LineError
-from aioraft._codec._json import from_json, to_json
+from aioraft.objects._codec._json import from_json, to_json
 
 pytestmark = pytest.mark.unit
 

@@ -13,7 +13,7 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft import coordination, objects
-from aioraft._cluster import _node
+from aioraft._binding._cluster import _node
 from aioraft.sync import _names as _objects
 from aioraft.sync import _wrapping
 

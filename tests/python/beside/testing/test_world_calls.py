@@ -11,7 +11,7 @@ import time
 import pytest
 
 import aioraft
-from aioraft._log._log import Log
+from aioraft._binding._log._log import Log
 from aioraft.objects import Counter, Dict, List, Queue, current_job
 from aioraft.testing import SimulationError, World
 

@@ -110,7 +110,7 @@ def service(tmp_path, monkeypatch):
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     with monkeypatch.context() as patch:  # its objects must not join the nodes of later tests
-        patch.setitem(vars(aioraft._runtime.runtime), "program", object)
+        patch.setitem(vars(aioraft._binding._runtime.runtime), "program", object)
         module = importlib.import_module("service")
     yield module
     for name in "service", "booking", "store":

@@ -21,8 +21,8 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._binding._wire._status import from_core
 from aioraft._core import Core
-from aioraft._wire._status import from_core
 from core_help import (
     DEADLINE,
     LOOPS,

@@ -21,8 +21,8 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._binding._log._commits import Commits
 from aioraft._core import Core
-from aioraft._log._commits import Commits
 from core_help import (
     DEADLINE,
     LOOPS,

@@ -1,4 +1,4 @@
-"""aioraft._log._claims: how long a node treats its claims as held, with a fake clock and a fake core.
+"""aioraft._binding._log._claims: how long a node treats its claims as held, with a fake clock and a fake core.
 
 A claim is a lock that a node holds or waits for. Tests rule L1 of docs/internals.md.
 """
@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 import aioraft
-from aioraft._log import _claims
-from aioraft._log._claims import Claim, Claims
-from aioraft._runtime import runtime
-from aioraft.coordination._schedules import Interval
-from aioraft.coordination._timer import Timer
+from aioraft._binding._coordination._schedules import Interval
+from aioraft._binding._coordination._timer import Timer
+from aioraft._binding._log import _claims
+from aioraft._binding._log._claims import Claim, Claims
+from aioraft._binding._runtime import runtime
 from stub_core import StubCore, log_over, settle
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft.coordination import Election, Leader, LeaderElection, LeadershipChecker, _drop_in
+from aioraft._binding._coordination import _drop_in
+from aioraft.coordination import Election, Leader, LeaderElection, LeadershipChecker
 from aioraft.testing.plugin import RaftCluster
 from beside import Place, beside, for_ever
 from core_help import DEADLINE, outcome

@@ -16,7 +16,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft._background import _supervisor
+from aioraft._binding._background import _supervisor
 from aioraft.objects import Counter, Queue
 from aioraft.testing import TEST_CONFIG, Cluster
 from processes import DEADLINE_S
@@ -40,7 +40,7 @@ both_ways = pytest.mark.parametrize("is_sync", [False, True], ids=["asyncio", "s
 def short_pauses(monkeypatch):
     for name in ("_GRACE_S", "_CLEAN_GRACE_S", "_REPEAT_S"):
         monkeypatch.setattr(_supervisor, name, 0.02)
-    for module in ("_background._loops", "coordination._shards"):
+    for module in ("_binding._background._loops", "_binding._coordination._shards"):
         monkeypatch.setattr(f"aioraft.{module}.retry_delay_s", lambda _: 0.01)
 
 

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable
 import pytest
 
 import aioraft
-from aioraft._runtime import runtime
+from aioraft._binding._runtime import runtime
 from aioraft.coordination import DistributedLock
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster

@@ -1,4 +1,4 @@
-"""aioraft.coordination._timer: when ticks are due."""
+"""aioraft._binding._coordination._timer: when ticks are due."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import zoneinfo
 import pytest
 
 import aioraft
-from aioraft.coordination._schedules import Cron, Interval
+from aioraft._binding._coordination._schedules import Cron, Interval
 
 pytestmark = pytest.mark.unit
 

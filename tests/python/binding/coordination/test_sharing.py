@@ -11,7 +11,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft.coordination._shards import _shard_of
+from aioraft._binding._coordination._shards import _shard_of
 from aioraft.testing import Cluster
 from machines import Adder
 from processes import DEADLINE_S

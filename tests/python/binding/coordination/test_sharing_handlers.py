@@ -11,9 +11,9 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._background._loops import LoopTask
-from aioraft._background._supervisor import Handler
-from aioraft.coordination._shards import Share
+from aioraft._binding._background._loops import LoopTask
+from aioraft._binding._background._supervisor import Handler
+from aioraft._binding._coordination._shards import Share
 from aioraft.testing import Cluster
 from beside import beside
 from machines import Adder

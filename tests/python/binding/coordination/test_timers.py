@@ -14,9 +14,10 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._log._claims import Claims
-from aioraft.coordination import Missed, Tick, _last_ticks, _timer
-from aioraft.coordination._schedules import Interval
+from aioraft._binding._coordination import _last_ticks, _timer
+from aioraft._binding._coordination._schedules import Interval
+from aioraft._binding._log._claims import Claims
+from aioraft.coordination import Missed, Tick
 from aioraft.testing.plugin import RaftCluster
 from beside import beside, for_ever
 from core_help import DEADLINE, outcome

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from aioraft._runtime import _chores
-from aioraft._runtime._chores import AT_ONCE, Chores
+from aioraft._binding._runtime import _chores
+from aioraft._binding._runtime._chores import AT_ONCE, Chores
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.unit]
 

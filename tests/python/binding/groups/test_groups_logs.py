@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay
 from aioraft.testing.plugin import RaftCluster
 from machines import Adder
 from waiting import until

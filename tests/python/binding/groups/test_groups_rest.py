@@ -7,7 +7,7 @@ import pathlib
 
 import pytest
 
-from aioraft._replica._checks import _comparison
+from aioraft._binding._replica._checks import _comparison
 from aioraft.testing.plugin import RaftCluster
 from leaders import STEADY
 from machines import Adder, Kept

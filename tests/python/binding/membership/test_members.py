@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._errors import safe_repr
+from aioraft._binding._errors import safe_repr
 from machines import Adder
 
 pytestmark = pytest.mark.unit

@@ -19,8 +19,8 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._binding._wire._status import Status
 from aioraft._core import AdminClient, recorded
-from aioraft._wire._status import Status
 from aioraft.testing import TEST_CONFIG
 from machines import Adder
 from processes import CROWDED, DEADLINE_S, HERE, make_random, reserved_addresses
@@ -389,7 +389,7 @@ async def test_the_seeds_are_of_another_cluster(
 async def test_a_node_that_cannot_join_logs_which_seeds_it_waits_for(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("aioraft._cluster._start._WARN_EVERY", 0.2)
+    monkeypatch.setattr("aioraft._binding._cluster._start._WARN_EVERY", 0.2)
     async with clusters(tmp_path, addresses) as cluster:
         starting = asyncio.create_task(cluster.node(3).start())
         await until(lambda: "'app-3' has not joined cluster 'default' yet, still asking: " in caplog.text, "it is said")

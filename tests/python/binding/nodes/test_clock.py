@@ -1,4 +1,4 @@
-"""aioraft._runtime._clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
+"""aioraft._binding._runtime._clock: the clock for leases is not slewed, and includes the time that the machine sleeps.
 
 Tests rule L1 of docs/internals.md.
 """
@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from aioraft._runtime import _clock, runtime
+from aioraft._binding._runtime import _clock, runtime
 
 pytestmark = pytest.mark.unit
 

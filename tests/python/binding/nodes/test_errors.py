@@ -1,4 +1,4 @@
-"""aioraft._errors: the hierarchy matches the module's diagram, and each error states the proposal's outcome."""
+"""aioraft._binding._errors: the hierarchy matches the module's diagram, and each error states the proposal's outcome."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import re
 import pytest
 
 import aioraft
-from aioraft import _errors
+from aioraft._binding import _errors
 
 pytestmark = pytest.mark.unit
 

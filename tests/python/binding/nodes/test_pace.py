@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 import pytest
 
 import aioraft
-from aioraft._log._commits import Commits
+from aioraft._binding._log._commits import Commits
 from aioraft.coordination import DistributedLock, Election
 from aioraft.objects import Counter, Queue
 from aioraft.testing.plugin import RaftCluster

@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 import aioraft
-from aioraft._session._session import Session
+from aioraft._binding._session._session import Session
 from aioraft.objects import Dict, Objects
 from aioraft.testing import TEST_CONFIG
 from aioraft.testing.plugin import RaftCluster

@@ -7,7 +7,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft._log import _commits
+from aioraft._binding._log import _commits
 from aioraft.objects import Counter, Topic
 from aioraft.objects._topics import _feed
 from aioraft.testing import Cluster, World

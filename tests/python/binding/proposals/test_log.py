@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._wire._moved import CopyMovedError
-from aioraft._wire._outcomes import DeclinedError
+from aioraft._binding._wire._moved import CopyMovedError
+from aioraft._binding._wire._outcomes import DeclinedError
 from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
 from machines import Kept

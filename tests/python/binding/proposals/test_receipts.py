@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from aioraft._replica._transactions._ledger import SavedLedger
-from aioraft._replica._transactions._receipts import Receipts
-from aioraft._wire._transactions import Receipt, RequestKey, digest_key
+from aioraft.objects._replica._transactions._ledger import SavedLedger
+from aioraft.objects._replica._transactions._receipts import Receipts
+from aioraft.objects._wire._transactions import Receipt, RequestKey, digest_key
 
 pytestmark = pytest.mark.unit
 

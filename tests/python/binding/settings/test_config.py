@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._errors import safe_repr
+from aioraft._binding._errors import safe_repr
 from documents import blocks
 
 pytestmark = pytest.mark.unit

@@ -12,10 +12,10 @@ import pytest
 
 import aioraft
 from aioraft import _cli
-from aioraft._replica._checks import _comparison as _copies
-from aioraft._replica._checks._doubt import Doubt
+from aioraft._binding._replica._checks import _comparison as _copies
+from aioraft._binding._replica._checks._doubt import Doubt
+from aioraft._binding._wire._status import describe_doubt
 from aioraft._web._report import report
-from aioraft._wire._status import describe_doubt
 from aioraft.objects import Counter, Dict, Objects, Queue, Set, Table
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder, Kept

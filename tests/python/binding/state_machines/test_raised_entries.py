@@ -6,7 +6,7 @@ import logging
 import pytest
 
 import aioraft
-from aioraft._replica._checks import _comparison
+from aioraft._binding._replica._checks import _comparison
 from aioraft.objects import Counter, Objects
 from aioraft.testing import Cluster
 from machines import Kept

@@ -13,7 +13,7 @@ import pytest
 
 import aioraft
 from aioraft import _core
-from aioraft._replica._checks import _replay
+from aioraft._binding._replica._checks import _replay
 from aioraft.testing import Cluster
 from banks import FORMER, POISON, Ledger, bank_class, checks_are_stored
 from machines import Adder, Kept

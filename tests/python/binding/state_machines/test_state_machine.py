@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._state_machine import claim, has_batch, has_snapshot, read_durable_applied
+from aioraft._binding._state_machine import claim, has_batch, has_snapshot, read_durable_applied
 from aioraft.testing import Cluster
 from machines import Adder, BatchAdder
 

@@ -10,10 +10,10 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._cluster._notice import Notice
-from aioraft._cluster._workers import _admission
-from aioraft._cluster._workers._admission import Admission
-from aioraft._runtime import runtime
+from aioraft._binding._cluster._notice import Notice
+from aioraft._binding._cluster._workers import _admission
+from aioraft._binding._cluster._workers._admission import Admission
+from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
 from processes import DEADLINE_S, reserved_addresses
 from waiting import until
@@ -72,7 +72,7 @@ def load_for_ever(monkeypatch):
 
     def begin():
         monkeypatch.setattr(aioraft.Node, "start", lambda _: asyncio.Event().wait())
-        monkeypatch.setattr("aioraft._cluster._workers._worker._START_S", 0.1)
+        monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 0.1)
 
     return begin
 

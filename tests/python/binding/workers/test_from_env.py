@@ -18,7 +18,7 @@ import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
 import aioraft.sync
-from aioraft._cluster._workers import _socket
+from aioraft._binding._cluster._workers import _socket
 from aioraft.objects import Counter, Dict, Queue
 from machines import Kept
 from processes import reserved_addresses

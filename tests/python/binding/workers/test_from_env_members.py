@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 import aioraft
-from aioraft._cluster._workers import _worker
+from aioraft._binding._cluster._workers import _worker
 from aioraft.testing import TEST_CONFIG, World
 from machines import Kept
 from processes import reserved_addresses

@@ -15,10 +15,10 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
+from aioraft._binding._cluster._workers import _keeper, _worker
+from aioraft._binding._runtime import runtime
+from aioraft._binding._wire._questions import Operate
 from aioraft._cli import main
-from aioraft._cluster._workers import _keeper, _worker
-from aioraft._runtime import runtime
-from aioraft._wire._questions import Operate
 from aioraft.objects import Counter, Dict, Topic
 from machines import Kept
 from processes import DEADLINE_S, reserved_addresses
@@ -31,7 +31,9 @@ from_env = aioraft.Node.from_env
 def _in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(_worker, "_START_S", DEADLINE_S)  # a start returns only when it is connected
-    monkeypatch.setattr("aioraft._system.serving.listens", lambda: False)  # no socket of pytest's moves the node
+    monkeypatch.setattr(
+        "aioraft._binding._system.serving.listens", lambda: False
+    )  # no socket of pytest's moves the node
 
 
 class Tally(aioraft.Replicated):
@@ -205,7 +207,7 @@ async def test_root_only_connects_to_the_node_of_another_user(monkeypatch):
 
 MEMBER = """
 import os, signal, socket, sys, aioraft.sync
-from aioraft._runtime import runtime
+from aioraft._binding._runtime import runtime
 node = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir="data")
 node.ready(timeout=None)
 assert not runtime.serves()

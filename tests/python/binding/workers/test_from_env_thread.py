@@ -16,8 +16,8 @@ from aiohttp import test_utils
 import aioraft
 import aioraft.aiohttp
 import aioraft.sync
-from aioraft._cluster._workers import _bell, _keeper, _worker
-from aioraft._system import serving
+from aioraft._binding._cluster._workers import _bell, _keeper, _worker
+from aioraft._binding._system import serving
 from aioraft.objects import Counter, Dict
 from certificates import Authority
 from machines import Kept

@@ -14,8 +14,8 @@ pytestmark = [pytest.mark.skipif(sys.platform == "win32", reason="needs signals 
 
 HEAD = """
 import ctypes, os, signal, socket, sys, threading, time
-import aioraft._system.serving
-aioraft._system.serving.LOOKS_S = (0.05, 0.1)
+import aioraft._binding._system.serving
+aioraft._binding._system.serving.LOOKS_S = (0.05, 0.1)
 import aioraft.sync
 from aioraft.objects import Counter
 
@@ -53,7 +53,7 @@ def has_closed():
 def importing(settings):
     return f"""
 aioraft.sync._background_start._DELAY_S = 0
-aioraft._cluster._workers._worker._START_S = 0.1
+aioraft._binding._cluster._workers._worker._START_S = 0.1
 node = aioraft.sync.Node.from_env(data_dir="data", config=aioraft.Config(close_timeout=0.1), {settings})
 wait_for_background_start()
 """
@@ -211,8 +211,8 @@ asyncio.run(main())
 def test_sockets_are_inspected_only_after_the_start():
     program = """
 looks = []
-aioraft._system.serving.listens = lambda: bool(looks.append(1))
-aioraft._cluster._workers._keeper._REVIEW_S = 0
+aioraft._binding._system.serving.listens = lambda: bool(looks.append(1))
+aioraft._binding._cluster._workers._keeper._REVIEW_S = 0
 with aioraft.sync.Node.from_env():
     while len(looks) < 2:
         time.sleep(0.01)

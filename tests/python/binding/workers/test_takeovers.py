@@ -8,8 +8,8 @@ import shutil
 import pytest
 
 import aioraft
-from aioraft._cluster._workers import _session_marks
-from aioraft._cluster._workers._declaration import Build
+from aioraft._binding._cluster._workers import _session_marks
+from aioraft._binding._cluster._workers._declaration import Build
 from aioraft.objects import Counter
 from aioraft.testing import World
 from machines import Kept

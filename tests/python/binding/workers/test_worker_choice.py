@@ -5,8 +5,8 @@ import types
 
 import pytest
 
-from aioraft._cluster._workers._choice import Card, chosen
-from aioraft._runtime._code_digest import digest_of
+from aioraft._binding._cluster._workers._choice import Card, chosen
+from aioraft._binding._runtime._code_digest import digest_of
 
 pytestmark = pytest.mark.unit
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 import aioraft
-from aioraft._replica._serving._answers import Answers
 from aioraft.objects import Dict
+from aioraft.objects._replica._serving._answers import Answers
 from aioraft.testing import World
 
 

@@ -10,8 +10,8 @@ import pathlib
 import pytest
 
 import aioraft
-from aioraft._replica._serving._admission import Admission
 from aioraft.objects import Counter, Objects, Set
+from aioraft.objects._replica._serving._admission import Admission
 from aioraft.testing import Cluster
 from processes import DEADLINE_S
 from relay import Relay

@@ -127,7 +127,9 @@ async def test_an_older_node_gets_one_admission_query_per_command(
     def refuse_like_an_older_release(*_: object) -> bool:
         raise aioraft.ConfigError("the client asks for something that a newer aioraft has written")
 
-    monkeypatch.setattr("aioraft._replica._serving._admission.Admission.admits_all", refuse_like_an_older_release)
+    monkeypatch.setattr(
+        "aioraft.objects._replica._serving._admission.Admission.admits_all", refuse_like_an_older_release
+    )
     async with connect(cluster) as client:
         hits = Counter.on(client, "hits")
         assert sorted(await asyncio.gather(hits.add(), hits.add())) == [1, 2]

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import aioraft
+from aioraft._binding._wire._status import why_no_leader
 from aioraft._web._report import why_not_ready
-from aioraft._wire._status import why_no_leader
 from aioraft.objects import Counter, Dict, Local, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation
 from core_help import DEADLINE

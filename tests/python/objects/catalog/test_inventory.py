@@ -7,12 +7,12 @@ import pytest
 from pydantic import SecretStr, create_model
 
 import aioraft
-from aioraft._cluster import _inventory
-from aioraft._cluster._series import samples_of
-from aioraft._wire._object_questions import Browse
-from aioraft.coordination._last_ticks import keep_ns, last_and_next
-from aioraft.coordination._schedules import Interval
+from aioraft._binding._cluster import _inventory
+from aioraft._binding._coordination._last_ticks import keep_ns, last_and_next
+from aioraft._binding._coordination._schedules import Interval
+from aioraft._prometheus_series import samples_of
 from aioraft.objects import Counter, Dict, List, Map, Queue, Set, Table, Topic
+from aioraft.objects._wire._questions import Browse
 from aioraft.testing import Cluster
 from deployments import Deployment
 from processes import DEADLINE_S

@@ -6,10 +6,10 @@ import msgspec
 import pytest
 from pydantic import SecretBytes, SecretStr, create_model
 
-from aioraft._codec._descent import describe, shape_in
-from aioraft._codec._masking import Mask
-from aioraft._codec._shapes import shape_of
-from aioraft._codec._values import builtin, writer
+from aioraft._binding._codec._shapes import shape_of
+from aioraft._binding._codec._values import builtin, writer
+from aioraft.objects._codec._descent import describe, shape_in
+from aioraft.objects._codec._masking import Mask
 
 pytestmark = pytest.mark.unit
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._codec._values import decoder, encoder
+from aioraft._binding._codec._values import decoder, encoder
 from aioraft.objects import Dict, Objects
 from aioraft.testing import Cluster
 from records import Item, OwnDict, record

@@ -8,10 +8,10 @@ import pytest
 
 import aioraft
 from aioraft import FatalError, UnknownFieldError
-from aioraft._codec._values import encoder
-from aioraft._wire._catalog import MEND_TYPES, Mend
-from aioraft._wire._entries import OBJECT
+from aioraft._binding._codec._values import encoder
+from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict
+from aioraft.objects._wire._catalog import MEND_TYPES, Mend
 from deployments import Deployment
 from records import OwnDict, added, migrated, record, removed, renamed
 from services import played

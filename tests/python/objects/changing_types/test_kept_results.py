@@ -7,11 +7,11 @@ from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 import pydantic
 import pytest
 
-from aioraft._codec._results import STAMP_BYTES, bare, parcel_of, result_decoder, stamped, stamped_shape
-from aioraft._codec._values import encoder
-from aioraft._replica._transactions._ledger import SavedLedger
-from aioraft._replica._transactions._receipts import Receipts
-from aioraft._wire._transactions import Receipt, RequestKey
+from aioraft._binding._codec._values import encoder
+from aioraft.objects._codec._results import STAMP_BYTES, bare, parcel_of, result_decoder, stamped, stamped_shape
+from aioraft.objects._replica._transactions._ledger import SavedLedger
+from aioraft.objects._replica._transactions._receipts import Receipts
+from aioraft.objects._wire._transactions import Receipt, RequestKey
 from records import BOLT, Item, doubled, migrated, record, renamed
 
 pytestmark = pytest.mark.unit

@@ -14,9 +14,9 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._codec._values import decoder, encoder
-from aioraft._replica._snapshots import OBJECTS_MAGIC
-from aioraft._wire._entries import OBJECT, TIME
+from aioraft._binding._codec._values import decoder, encoder
+from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
+from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Map, Objects, ObjectsMismatch, Queue, Set, Table
 from records import BOLT, Item, doubled, migrated, record
 from replicas import snapshot

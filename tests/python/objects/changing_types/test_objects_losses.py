@@ -9,8 +9,8 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._codec._values import decoder, encoder
-from aioraft._wire._entries import OBJECT, TIME
+from aioraft._binding._codec._values import decoder, encoder
+from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Objects, ObjectsMismatch
 from records import Item, doubled, migrated, record
 from replicas import snapshot

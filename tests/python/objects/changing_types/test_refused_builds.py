@@ -9,8 +9,8 @@ import weakref
 import pytest
 
 import aioraft
-from aioraft._cluster import _stop_log
-from aioraft._wire._entries import OBJECT
+from aioraft._binding._cluster import _stop_log
+from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict, ObjectsMismatch
 from aioraft.sync import _background_start
 from machines import Adder, Kept

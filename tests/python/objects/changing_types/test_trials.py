@@ -7,10 +7,10 @@ from typing import Literal
 import pytest
 
 import aioraft
-from aioraft._codec import _keys
-from aioraft._replica._contents import _trials
-from aioraft._runtime._chores import Chores
+from aioraft._binding._runtime._chores import Chores
 from aioraft.objects import Dict, Queue, Set
+from aioraft.objects._codec import _keys
+from aioraft.objects._replica._contents import _trials
 from records import Item, migrated, record
 from services import played
 

@@ -8,8 +8,8 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft._replica._blueprint import Blueprint
 from aioraft.objects import Counter, Dict
+from aioraft.objects._replica._blueprint import Blueprint
 
 
 class Oven(aioraft.Replicated):

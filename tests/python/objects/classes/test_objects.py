@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._wire._entries import OBJECT
+from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Counter, Dict, Objects, Table
 from aioraft.testing import TEST_CONFIG, Cluster
 from core_help import DEADLINE

@@ -13,10 +13,10 @@ import msgspec
 import pytest
 
 import aioraft
-from aioraft._wire._entries import OBJECT, TIME
-from aioraft._wire._headers import command_header
+from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft.objects import Dict, Local, Objects, ObjectsMismatch, Table
 from aioraft.objects._classes import _replicated as _schema
+from aioraft.objects._wire._headers import command_header
 from machines import Adder, Kept
 from replicas import Replicas, alone, snapshot
 

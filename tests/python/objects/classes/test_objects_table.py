@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from aioraft._codec._values import encoder
+from aioraft._binding._codec._values import encoder
 from aioraft._core import Rows
 from aioraft.objects import Table
 from thorough import rounds

@@ -2,11 +2,11 @@
 
 import pytest
 
-from aioraft._replica._contents._held import Held, link_of
-from aioraft._replica._views import View
 from aioraft.objects import Dict, Queue
 from aioraft.objects._classes._signature import Signature
 from aioraft.objects._declarations import declaration_of
+from aioraft.objects._replica._contents._held import Held, link_of
+from aioraft.objects._replica._views import View
 
 pytestmark = pytest.mark.unit
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 import aioraft
-from aioraft._replica._builds._known_commands import KnownCommands
 from aioraft.objects import List, Local
+from aioraft.objects._replica._builds._known_commands import KnownCommands
 from aioraft.testing import World
 from unmended import hold_back_mends
 

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from aioraft._replica import _staged_snapshot
 from aioraft.objects import Dict, List, Objects, Queue, Table
+from aioraft.objects._replica import _staged_snapshot
 from heap import kept_bytes
 from replicas import Replicas, alone, snapshot
 

@@ -9,9 +9,9 @@ import math
 import pytest
 
 import aioraft
-from aioraft._replica._upkeep import Upkeep
-from aioraft._runtime import runtime
+from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict, Objects, Queue
+from aioraft.objects._replica._upkeep import Upkeep
 from aioraft.testing import TEST_CONFIG, Cluster
 from deployments import Deployment
 from records import OwnDict
@@ -167,7 +167,8 @@ async def test_e11_a_narrower_limit_that_a_rollback_overtakes_drops_nothing(tmp_
         with monkeypatch.context() as patch:
             late = asyncio.Queue()
             patch.setattr(
-                "aioraft._replica._builds._registrar.Registrar._propose", lambda _, *entry: late.put_nowait(entry)
+                "aioraft.objects._replica._builds._registrar.Registrar._propose",
+                lambda _, *entry: late.put_nowait(entry),
             )
             await cluster.deploy(1, it=cache(maxsize=1))
             entry = await late.get()

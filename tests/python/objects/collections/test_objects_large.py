@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import aioraft
-from aioraft._replica import _staged_snapshot
-from aioraft._replica._checks._replay import ReplayCheck
+from aioraft._binding._replica._checks._replay import ReplayCheck
 from aioraft.objects import Dict, List, Objects
+from aioraft.objects._replica import _staged_snapshot
 from aioraft.testing import TEST_CONFIG, Cluster
 
 pytestmark = pytest.mark.asyncio

@@ -8,10 +8,10 @@ import pytest
 
 import aioraft
 import aioraft.sync
-from aioraft._wire._ranges import Range, Ranges
-from aioraft._wire._transactions import RANGE
 from aioraft.objects import Dict, Set
 from aioraft.objects._tables import _scan
+from aioraft.objects._wire._ranges import Range, Ranges
+from aioraft.objects._wire._transactions import RANGE
 from deployments import Deployment, side_by_side
 from shops import PLACES, shops
 

@@ -14,11 +14,11 @@ import pytest
 import pytest_asyncio
 
 import aioraft
-from aioraft._wire._headers import command_header
 from aioraft.objects import Counter, Dict, Job, List, Map, Objects, Queue, Set
 from aioraft.objects._tables._listing import Listing
 from aioraft.objects._tables._table import Table
 from aioraft.objects._watching import _waiting
+from aioraft.objects._wire._headers import command_header
 from aioraft.testing import Cluster
 from replicas import Replicas, alone, snapshot
 from stub_core import settle

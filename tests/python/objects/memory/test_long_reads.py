@@ -12,16 +12,16 @@ from aiohttp import test_utils, web
 
 import aioraft
 from aioraft import MemoryLimitError
+from aioraft._binding._codec._values import encoder
+from aioraft._binding._memory import _process, _system
 from aioraft._cli._server._app import _error_middleware
 from aioraft._cli._server._keys import key_routes
 from aioraft._cli._server._objects import object_routes
 from aioraft._cli._server._transaction import transaction_routes
-from aioraft._codec._values import encoder
-from aioraft._memory import _process, _system
-from aioraft._transactions._result_size import is_longer_than
 from aioraft.objects import Dict, List, Map, Queue, Set, watch_query
 from aioraft.objects._queues._running_job import _is_lack_of_room
 from aioraft.objects._tables import _listing
+from aioraft.objects._transactions._result_size import is_longer_than
 from deployments import Deployment
 
 pytestmark = pytest.mark.asyncio

@@ -20,12 +20,12 @@ from prometheus_client import CollectorRegistry
 import aioraft
 import aioraft.sync
 from aioraft import MemoryLimitError
+from aioraft._binding._memory import _budget, _system
 from aioraft._cli._command import ExitStatus
-from aioraft._memory import _budget, _system
 from aioraft._web._refusals import refusal_for
 from aioraft._web._report import report
-from aioraft._wire._transactions import Guarded, entry_of
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Table
+from aioraft.objects._wire._transactions import Guarded, entry_of
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
 from heap import kept_bytes
@@ -299,8 +299,8 @@ async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: 
 
         with pytest.raises(MemoryLimitError):
             await asyncio.to_thread(put_from_a_thread)
-        monkeypatch.setattr("aioraft._session._negotiation.from_node", lambda error: error)
-        monkeypatch.delattr("aioraft._errors.MemoryLimitError")
+        monkeypatch.setattr("aioraft.objects._session._negotiation.from_node", lambda error: error)
+        monkeypatch.delattr("aioraft._binding._errors.MemoryLimitError")
         with pytest.raises(aioraft.NotCommittedError, match="max_state_bytes"):
             await keys.put("a", VALUE)
 

@@ -19,9 +19,9 @@ import pydantic
 import pytest
 
 import aioraft
-from aioraft._codec._stored_shapes import form
-from aioraft._codec._values import decoder, encoder, writer
+from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
+from aioraft.objects._codec._stored_shapes import form
 from replicas import alone
 
 pytestmark = pytest.mark.unit

@@ -16,8 +16,8 @@ import msgspec
 import pydantic
 import pytest
 
-from aioraft._codec._hints import field_names, setter_of, style_of
-from aioraft._codec._values import checked_decoder, writer
+from aioraft._binding._codec._hints import field_names, setter_of, style_of
+from aioraft._binding._codec._values import checked_decoder, writer
 from aioraft.objects import Dict
 from replicas import alone
 

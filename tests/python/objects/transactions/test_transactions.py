@@ -15,9 +15,9 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft import Transaction
-from aioraft._replica._transactions._ledger import Ledger
-from aioraft._wire._transactions import Commit, Decision
 from aioraft.objects import Counter, Dict, Job, Queue, watch_query
+from aioraft.objects._replica._transactions._ledger import Ledger
+from aioraft.objects._wire._transactions import Commit, Decision
 from aioraft.testing import TEST_CONFIG
 from processes import make_random
 from shops import PLACES, Shop, shops

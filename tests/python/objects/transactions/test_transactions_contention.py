@@ -6,10 +6,10 @@ import itertools
 
 import pytest
 
-from aioraft._log._lines import Lines
-from aioraft._wire._ranges import Range
-from aioraft._wire._transactions import KEY, RANGE
 from aioraft.objects import Dict
+from aioraft.objects._log._lines import Lines
+from aioraft.objects._wire._ranges import Range
+from aioraft.objects._wire._transactions import KEY, RANGE
 from deployments import Deployment
 
 pytestmark = pytest.mark.asyncio

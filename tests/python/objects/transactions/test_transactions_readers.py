@@ -6,10 +6,10 @@ import contextvars
 import pytest
 
 import aioraft
-from aioraft._replica import _journal
-from aioraft._replica._transactions._reader import Reader
-from aioraft._transactions import _run
+from aioraft.objects._replica import _journal
+from aioraft.objects._replica._transactions._reader import Reader
 from aioraft.objects._tables import _scan
+from aioraft.objects._transactions import _run
 from shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]

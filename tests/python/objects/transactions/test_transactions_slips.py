@@ -175,7 +175,7 @@ async def test_x7_holds_for_a_reused_batch_and_beyond_the_limits(limit, monkeypa
         batch.clear()
 
     if limit:
-        monkeypatch.setattr(f"aioraft._transactions.{limit}", 1)
+        monkeypatch.setattr(f"aioraft.objects._transactions.{limit}", 1)
     async with shops() as it:
         await it.own.stock.update({"a": 0, "b": 0})
         await asyncio.gather(*(it.own.calls.transact(add) for _ in range(3)))

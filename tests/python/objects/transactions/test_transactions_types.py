@@ -72,7 +72,7 @@ async def test_a_lease_survives_json_and_is_not_granted_twice(
     async with node_with(tmp_path, jobs=jobs) as node:
         for item in "ab":
             await jobs.put(item)
-        monkeypatch.setattr("aioraft._runtime.runtime.random.getrandbits", lambda bits: 2**bits - 1)
+        monkeypatch.setattr("aioraft._binding._runtime.runtime.random.getrandbits", lambda bits: 2**bits - 1)
         job = await node.transact(lambda t: t.on(jobs).take())
         assert job is not None
         with pytest.raises(aioraft.NotCommittedError):

@@ -28,7 +28,9 @@ def in_small_steps(run):
     @functools.wraps(run)
     def patched(seed):
         with contextlib.ExitStack() as stack:
-            for name in ("_replica._objects._STEP_KEYS", "objects._tables._scan._PAGE_BYTES") if seed % 2 else ():
+            for name in (
+                ("objects._replica._objects._STEP_KEYS", "objects._tables._scan._PAGE_BYTES") if seed % 2 else ()
+            ):
                 stack.enter_context(mock.patch(f"aioraft.{name}", 1))
             return run(seed)
 

@@ -7,8 +7,8 @@ from unittest import mock
 
 import aioraft
 import bank_bugs
-from aioraft._transactions._scopes import narrowed
-from aioraft._wire._ranges import Range
+from aioraft.objects._transactions._scopes import narrowed
+from aioraft.objects._wire._ranges import Range
 from aioraft.testing import World
 from bank_callers import ACCOUNTS, Teller, make_bank
 from bank_notes import check_notes
@@ -46,14 +46,17 @@ class CarelessTeller(Teller):
 
 BUGS = {name: (patch, "is_serializable") for name, patch in bank_bugs.BUGS.items()} | {
     "phantom-in-a-range": (
-        mock.patch("aioraft._replica._transactions._reader.narrowed", between_its_keys),
+        mock.patch("aioraft.objects._replica._transactions._reader.narrowed", between_its_keys),
         "phantom in its range",
     ),
     "direct-reads-forgotten": (
-        mock.patch("aioraft._transactions._direct.DirectCalls._note", lambda *_: None),
+        mock.patch("aioraft.objects._transactions._direct.DirectCalls._note", lambda *_: None),
         "is_serializable",
     ),
-    "changes-not-undone": (mock.patch("aioraft._replica._journal.Journal._add", lambda *_: None), "did not exist"),
+    "changes-not-undone": (
+        mock.patch("aioraft.objects._replica._journal.Journal._add", lambda *_: None),
+        "did not exist",
+    ),
 }
 
 

@@ -6,16 +6,19 @@ import asyncio
 import datetime
 from unittest import mock
 
-from aioraft._replica._upkeep import Upkeep
-from aioraft._runtime import runtime
+from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
+from aioraft.objects._replica._upkeep import Upkeep
 from aioraft.testing import World
 
 from . import config_of, despite_faults, in_small_steps, node_or_client
 
 BUGS = {
     "dates-never-checked": (mock.patch.object(Upkeep, "find_dates", lambda *_: None), "outlived"),
-    "limit-never-set": (mock.patch("aioraft._replica._contents._held.Held.set_limits", lambda *_: None), "too many"),
+    "limit-never-set": (
+        mock.patch("aioraft.objects._replica._contents._held.Held.set_limits", lambda *_: None),
+        "too many",
+    ),
     "half-an-entry-shown": (mock.patch("aioraft.objects._progress.Progress.entry_ended", mock.AsyncMock()), "a part"),
 }
 

@@ -8,7 +8,7 @@ import random
 from unittest import mock
 
 import aioraft
-from aioraft._wire._admin import AdminError
+from aioraft._binding._wire._admin import AdminError
 from aioraft.objects import List
 from aioraft.testing import World
 
@@ -16,7 +16,7 @@ from . import Outcomes, config_of
 
 BUGS = {
     "takeover-forgets-drain": (
-        mock.patch("aioraft._cluster._workers._machine_run.MachineRun._record", lambda *_: None),
+        mock.patch("aioraft._binding._cluster._workers._machine_run.MachineRun._record", lambda *_: None),
         "votes again",
     ),
 }

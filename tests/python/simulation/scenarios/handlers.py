@@ -18,12 +18,13 @@ SHARDS, SECONDS = 4, 30
 BUGS = {
     "exit-of-a-handler-ends-its-process": (
         mock.patch(
-            "aioraft._background._supervisor._ends_the_process", lambda it: isinstance(it, SystemExit | GeneratorExit)
+            "aioraft._binding._background._supervisor._ends_the_process",
+            lambda it: isinstance(it, SystemExit | GeneratorExit),
         ),
         "SystemExit",
     ),
     "lost-work-cancelled-once": (
-        mock.patch("aioraft._background._supervisor.HandlerCall._insist", lambda *_: None),
+        mock.patch("aioraft._binding._background._supervisor.HandlerCall._insist", lambda *_: None),
         "runners|jobs|timer",
     ),
 }

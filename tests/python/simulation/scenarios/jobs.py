@@ -23,7 +23,7 @@ def without_lines(self, tables, prepare=QueueState._prepare_load, **others):
 
 BUGS = {
     "handler-commits-without-its-lease": (
-        mock.patch("aioraft._transactions._handlers.finish_in", finish_without_lease),
+        mock.patch("aioraft.objects._transactions._handlers.finish_in", finish_without_lease),
         "effects",
     ),
     "ordering-keys-ignored": (mock.patch("aioraft.objects._queues._state._line_of", lambda it: it.id + " "), "order"),

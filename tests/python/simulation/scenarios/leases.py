@@ -9,7 +9,7 @@ import random
 import time
 from unittest import mock
 
-from aioraft._runtime._pacing import Body
+from aioraft._binding._runtime._pacing import Body
 from aioraft.objects import Queue
 from aioraft.testing import World
 
@@ -24,13 +24,19 @@ def spare_jobs(body, reason, cancel=Body.cancel):
 
 
 BUGS = {
-    "lock-not-renewed": (mock.patch("aioraft._log._claims.lease_renewal_due", lambda *_: 1e18), "without a fault"),
+    "lock-not-renewed": (
+        mock.patch("aioraft._binding._log._claims.lease_renewal_due", lambda *_: 1e18),
+        "without a fault",
+    ),
     "job-not-renewed": (mock.patch.object(Queue, "renew", mock.AsyncMock(return_value=True)), "job .* successor"),
     "holder-outlives-its-lease": (
-        mock.patch("aioraft._log._claims.Lease.seconds_left", lambda _: 9),
+        mock.patch("aioraft._binding._log._claims.Lease.seconds_left", lambda _: 9),
         "lock.* successor",
     ),
-    "holder-not-cancelled": (mock.patch("aioraft._log._claims.Claim.mark_lost", lambda _: None), "lock.* successor"),
+    "holder-not-cancelled": (
+        mock.patch("aioraft._binding._log._claims.Claim.mark_lost", lambda _: None),
+        "lock.* successor",
+    ),
     "handler-outlives-its-lease": (mock.patch.object(Body, "cancel", spare_jobs), "job .* successor"),
 }
 

@@ -12,7 +12,7 @@ LIMIT_BYTES, VALUE = 200_000, bytes(5000)
 
 BUGS = {
     "commands-in-flight-not-counted": (
-        mock.patch("aioraft._memory._budget.Budget._has_share", lambda *_: True),
+        mock.patch("aioraft._binding._memory._budget.Budget._has_share", lambda *_: True),
         "beyond its limit",
     ),
 }

@@ -17,7 +17,7 @@ BUGS = {
     ),
     "migrated-copies-not-compared": (
         mock.patch.multiple(
-            "aioraft._replica._checks._comparison.StateComparison",
+            "aioraft._binding._replica._checks._comparison.StateComparison",
             request=lambda _: None,
             compare_when_quiet=lambda _: None,
         ),

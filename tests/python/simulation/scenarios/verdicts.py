@@ -12,7 +12,7 @@ from aioraft.testing import World
 
 from . import Outcomes, node_or_client
 
-_WAS_APPLIED = "aioraft._replica._transactions._reader.Reader.was_applied"
+_WAS_APPLIED = "aioraft.objects._replica._transactions._reader.Reader.was_applied"
 
 BUGS = {
     "lost-verdict-taken-for-a-commit": (mock.patch(_WAS_APPLIED, lambda *_: True), "writes are lost"),

@@ -22,7 +22,7 @@ const MODE_PRIVATE: u32 = 0o600;
 const MODE_SHARED: u32 = 0o660;
 const SET_GROUP_ID: u32 = 0o2000;
 
-/// The longest path of a Unix socket. `aioraft._config` has the same limit for Python.
+/// The longest path of a Unix socket. `aioraft._binding._config` has the same limit for Python.
 const PATH_BYTES_MAX: usize = if cfg!(target_vendor = "apple") { 103 } else { 107 };
 
 /// After this many refused connections in a row, a socket file counts as stale: no process listens on it. One refusal

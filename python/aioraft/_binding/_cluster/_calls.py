@@ -1,0 +1,699 @@
+"""`Calls`: the methods of nodes, groups and clients. `ReplicaCalls` has those that only nodes and groups have."""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import contextlib
+import math
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from types import TracebackType
+from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, TypeVarTuple, Unpack, overload
+
+from ..._core import Core
+from .. import _upper_floor
+from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
+from .._coordination._calls import CoordinationCalls
+from .._errors import (
+    ConfigError,
+    FatalError,
+    LockLostError,
+    NodeClosedError,
+    ProposalTimeoutError,
+    RaftError,
+    ReadTimeoutError,
+    RemovedError,
+    SnapshotError,
+    WrongLoopError,
+    describe_type,
+    safe_repr,
+)
+from .._log._claims import Claims
+from .._log._commits import Commits
+from .._log._fences import Holding
+from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
+from .._log._room import as_items
+from .._log._route import Route
+from .._log._typed_results import result_reader
+from .._replica._replica import Replica
+from .._runtime import runtime
+from .._runtime._other_loops import on_loop
+from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from .._runtime._tracing import tracing
+from .._state_machine import StateMachine
+from .._wire._entries import Data
+from .._wire._metrics import LockMetrics, Metrics
+from .._wire._metrics import from_core as metrics_from_core
+from .._wire._status import Status, from_core, why_no_leader
+
+Args = TypeVarTuple("Args")
+V = TypeVar("V")
+R = TypeVar("R")
+
+_OUTAGE_ELECTIONS: Final = 4
+"""An election begins within two election timeouts, and a split vote may need a second one."""
+
+
+class ProposeOptions(TypedDict, total=False):
+    timeout: Timeout
+    holding: Holding | None
+    key: str | None
+
+
+@paced_calls
+class Calls(CoordinationCalls, abc.ABC, Generic[R]):
+    """What a process can do with the cluster, as one of its nodes (`Node`) or as a client (`Client`).
+
+    Use it as the type of arguments that can be either: `async def sell(cluster: aioraft.Calls[int]) -> None`. `R` is
+    what `propose` returns. For a client, "this node" means the node that it is connected to.
+
+    Every call returns a result or raises a `RaftError`, whose `outcome` says what became of the proposal. Cancelling a
+    call stops the waiting, not the proposal. A node or client can be used only from the event loop in which it was
+    started; calls from other loops raise `WrongLoopError`. After a node has stopped by itself, for example because its
+    disk has failed, every call raises `FatalError`; after it was closed, `NodeClosedError`.
+    """
+
+    _cluster: str
+    _address: str | None = None
+    _has_left_groups = False
+    """Whether `aclose` has begun to end the sessions in groups."""
+    _is_process_ending = False
+    """Whether this node or client closes because its process ends. The work under its locks then ends, too."""
+
+    _event_loop: asyncio.AbstractEventLoop | None = None
+    """That of a node or worker, from its start on."""
+
+    def __init__(self, config: Config | None) -> None:
+        """Raises `ConfigError`."""
+        if config is None:
+            config = Config()
+        elif not isinstance(config, Config):
+            raise ConfigError(f"config = {safe_repr(config)}: it must be an aioraft.Config")
+        self._config = config
+
+    # Start and end
+
+    @abc.abstractmethod
+    async def start(self) -> None:
+        """Start the node or client. `async with` does this."""
+
+    @abc.abstractmethod
+    async def aclose(self) -> None:
+        """Close the node or client. `async with` does this."""
+
+    def _renew(self) -> None:
+        """Let a closed node or client start again, for an application that is started twice in one process."""
+        self._address, self._has_left_groups = None, False
+
+    async def _wait_for_kind(self, kind: str) -> None:
+        """A worker waits until the node in its process has this kind of groups."""
+
+    async def _on_own_loop(self, call: Callable[[], Awaitable[V]]) -> V:
+        """Make a call from any loop: the node of a worker has its own."""
+
+        async def run() -> V:
+            return await call()
+
+        return await on_loop(self._event_loop, run())
+
+    def _node_or_self(self) -> Calls[Any]:
+        """Return the node that a `Worker` runs in this process; otherwise this object."""
+        return self
+
+    def _serve(self) -> None:
+        """Note that a web application has this. It makes a `Worker` fit to run the node."""
+
+    def _why_down(self) -> str | None:
+        """Return why this process cannot serve until something restarts it or its node. Any thread may call this."""
+        rejoining = self._loops.rejoining
+        if rejoining.failure is not None:
+            return f"{self._display_name} was removed, and cannot join anew: see its log"
+        core = self._running
+        if core is None or core.status()["role"] != "stopped" or rejoining.is_under_way:
+            return None
+        if isinstance(core.stopped, RemovedError):
+            return f"{self._display_name} was removed from its cluster: end this process"
+        # The error's own text may quote a command, and anybody may ask a probe.
+        return f"{self._display_name} is stopped for good: see its log, and start the process again"
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            await self.aclose()
+        except LockLostError:
+            if kind is None:  # an exception that the body raised takes precedence
+                raise
+
+    async def ready(self, *, timeout: Duration | None = None) -> None:
+        """Wait until there is a leader and this node has applied all that was committed before this call.
+
+        `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
+        """
+        await self._log.barrier(check_timeout(timeout))
+
+    async def wait_stopped(self) -> None:
+        """Wait until the node is closed, and return; raise `FatalError` if it stops by itself.
+
+        Use this in a service that must not continue without its node:
+
+        ```python
+        async with asyncio.TaskGroup() as tasks, aioraft.Node(...) as node:
+            tasks.create_task(node.wait_stopped())
+        ```
+
+        Enter the task group first: otherwise it would wait for the node to close, and the node would close only after
+        the group. Cancelling stops the waiting. Raises `NodeClosedError` if the node is not started.
+        """
+        self._log.core()
+        with contextlib.suppress(NodeClosedError):
+            await self._log.wait(self._wait_for_end_of_core)
+
+    async def _wait_for_end_of_core(self) -> None:
+        core = self._log.core()
+        try:
+            while True:
+                await core.wait_leadership(core.leadership[0])
+        except NodeClosedError:
+            await core.close(self._config.close_timeout)  # it is closing: wait until it is closed
+            raise
+
+    def _routes(self) -> list[Route]:
+        """Return the routes that close with this node or client: its own, and those of its groups."""
+        return [self._log.nearest]
+
+    def _all_claims(self) -> list[Claims]:
+        return [route.held for route in self._routes() if route.held is not None]
+
+    def _release_own_locks(self) -> list[str]:
+        """Release the locks of the current task, because that task closes this node or client; return their names."""
+        return [name for claims in self._all_claims() for name in claims.release_own()]
+
+    async def _release_all_locks(self) -> float:
+        """Release all locks, in half of `Config.close_timeout` at most; return how much of that timeout is left."""
+        began, seconds = runtime.monotonic(), (self._config.close_timeout - self._loops.closing_s) / 2
+        if closing := [claims.close(seconds) for claims in self._all_claims()]:
+            # `gather` yields to the loop, which could run new calls.
+            await (asyncio.gather(*closing) if closing[1:] else closing[0])
+        return max(0.0, self._config.close_timeout - (runtime.monotonic() - began))
+
+    async def _close_with_groups(
+        self, close_groups: Callable[[], Awaitable[list[str]]], starting: asyncio.Task[object] | None = None
+    ) -> None:
+        """Close a node or client. `close_groups` ends its sessions in groups, and returns the locks lost by that."""
+        own_locks, began = self._release_own_locks(), runtime.monotonic()
+        try:
+            await self._loops.close()
+            self._has_left_groups = True
+            own_locks += await close_groups()
+        except BaseException:  # it closes even if this call is cancelled
+            self._close_core(self._config.close_timeout)
+            raise
+        await self._close_log(own_locks, runtime.monotonic() - began, starting)
+
+    async def _close_log(
+        self, own_locks: list[str], spent_s: float, starting: asyncio.Task[object] | None = None
+    ) -> None:
+        """Release locks, close the core, and cancel `starting`. Raises `LockLostError` if the caller had `own_locks`.
+
+        `spent_s` is subtracted from `Config.close_timeout`: the caller has used these seconds, or needs them itself.
+        """
+        remaining_s = max(0.0, self._config.close_timeout - spent_s)
+        try:
+            if self._running is not None:
+                self._running.prepare_to_close()
+            remaining_s = max(0.0, await self._release_all_locks() - spent_s)
+            if unfinished := self._background_calls():
+                began = runtime.monotonic()
+                await asyncio.wait(unfinished, timeout=remaining_s)
+                remaining_s = max(0.0, remaining_s - (runtime.monotonic() - began))
+        finally:
+            closed = self._close_core(remaining_s)
+        if starting is not None:
+            starting.cancel()
+            await asyncio.wait([starting])
+        if closed is not None:
+            await closed
+        if own_locks:
+            raise LockLostError(
+                f"{' and '.join(own_locks)} is lost: the task that holds it has closed {self._display_name}"
+            )
+
+    def _background_calls(self) -> set[asyncio.Task[None]]:
+        """Return the calls that continue although their callers were cancelled."""
+        backends = [route.backend for route in self._routes() if route.backend is not None]
+        return {call for backend in backends for call in backend.unfinished_calls()}
+
+    def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
+        """Refuse new calls, and give pending ones `seconds` to end. Return the core's future; None if not started."""
+        if (held := self._log.nearest.held) is not None and not self._is_process_ending:
+            held.keep_until_expiry()
+        closed = None if self._running is None else self._running.close(seconds)
+        self._closing = True  # last, because the calls above raise in the wrong loop, and must then change nothing
+        return closed
+
+    # Writing and reading
+
+    @overload
+    async def propose(self, data: Data, *, result: None = ..., **options: Unpack[ProposeOptions]) -> R: ...
+    @overload
+    async def propose(self, data: Data, *, result: type[V], **options: Unpack[ProposeOptions]) -> V: ...
+    @overload
+    async def propose(self, data: Data, *, result: object, **options: Unpack[ProposeOptions]) -> Any: ...
+    @paces_itself
+    async def propose(
+        self,
+        data: Data,
+        *,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+        result: object = None,
+    ) -> Any:
+        """Propose `data`, which every node applies once, and return what `apply` returned on this node.
+
+        Any node can propose: it forwards the proposal to the leader, and sends it again if that fails. The proposal is
+        still applied exactly once, as long as this process lives. Proposals that are awaited one after the other are
+        applied in that order, concurrent ones in any order. While too much is pending (`Config.max_pending_proposals`,
+        `max_pending_bytes`), `propose` waits for room.
+
+        `result`: the type of the result, such as a dataclass, a pydantic model or `list[Receipt]`. Without it, a plain
+        `Node` returns the object itself, but `from_env`, a client, and a group without a copy here return builtin
+        types: a dataclass as a dict. With it, all return the same copy, in which times with a zone are in UTC.
+
+        `key`: an idempotency key. Of all proposals with the same key, on any node, only the first is applied, and the
+        others raise `AppliedWithoutResultError`. So a command can be proposed again after a crash, or when an HTTP
+        request is repeated. The cluster remembers a key for `Config.key_lifetime`.
+
+        `holding`: the grant of a lock, semaphore or election, or a tick, from this same node, client or group. The
+        proposal takes effect only if that still holds at its entry in the log, so it never follows the next holder's.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
+
+        Raises:
+        - TypeError: `data` is not bytes, or `key` is not a string. `ConfigError`: `timeout` or `result` is wrong.
+        - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`): never applied, safe to retry.
+        - `OutcomeUnknownError` (also a TimeoutError): the deadline passed after the proposal was sent, or the client's
+          session has expired. It may be applied.
+        - `ApplyError`: `apply` raised the exception in `__cause__`. The proposal counts as applied.
+        - `UnreadableValueError`: applied, but its result does not fit `result`. `values[None]` has it as it came.
+        - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or `key` was used before.
+        - `LockLostError`: not applied, because `holding` had ended.
+        - `NodeClosedError`, `FatalError`: see their `outcome`.
+
+        Cancelling stops the waiting, not the proposal.
+        """
+        try:
+            if result is None and not tracing.is_on:
+                return await self._log.propose(data, timeout, key, holding)
+            read = result_reader(result, is_applied=True)
+            with tracing.tracer.call("propose"):
+                return read(await self._log.propose(data, timeout, key, holding))
+        except Exception:
+            await pause_after_failures()
+            raise
+
+    @overload
+    async def propose_many(
+        self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: Literal[False] = ...
+    ) -> list[R]: ...
+    @overload
+    async def propose_many(
+        self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: Literal[True]
+    ) -> list[R | RaftError]: ...
+    @overload
+    async def propose_many(
+        self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: bool
+    ) -> list[R] | list[R | RaftError]: ...
+    async def propose_many(
+        self, items: Iterable[Data], *, timeout: Timeout = DEFAULT_TIMEOUT, return_exceptions: bool = False
+    ) -> list[R] | list[R | RaftError]:
+        """Propose each of `items`, and return the results in the same order. Faster than a `propose` for each.
+
+        Each item is a separate proposal: the items are applied in any order, and each may fail by itself. With
+        `return_exceptions` the list holds the exceptions of failed items. Otherwise the exception of the first failed
+        item is raised when all have ended; the others may have been applied. An error of the whole call (an item that
+        is too long or not bytes, no room in time, a closed node) is raised at once, with nothing proposed.
+
+        `timeout` applies to all items together; errors and cancellation are as with `propose`.
+        """
+        seconds = resolve_timeout(timeout, self._config.propose_timeout)
+        with tracing.tracer.call("propose_many"):
+            results = await self._log.propose_many(as_items(items), seconds)
+        if not return_exceptions:
+            failed = [result for result in results if isinstance(result, RaftError)]
+            if failed:
+                failed[0].add_note(f"{len(failed)} of {len(results)} items failed; return_exceptions=True shows each")
+                raise failed[0]
+        return results
+
+    @paces_itself
+    async def transact(
+        self,
+        function: Callable[[_upper_floor.Transaction, *Args], Awaitable[V]],
+        /,
+        *args: *Args,
+        key: str | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        holding: Holding | None = None,
+        fingerprint: str | bytes | None = None,
+        name: str | None = None,
+    ) -> V:
+        """Run `function(transaction, *args)`, apply all its writes or none, and return its result.
+
+        ```python
+        async def pay(t: aioraft.Transaction, payer: str, amount: int) -> None:
+            await t.on(balances).put(payer, (await t.on(balances).get(payer) or 0) - amount)
+            await t.on(receipts).put(f"{payer} has paid {amount}")
+
+
+        await node.transact(pay, "ada", 5)
+        ```
+
+        It takes effect as if it had run alone at one moment during this call. The function runs in this task, and runs
+        again if what it has read has changed meanwhile. It is never replayed. If it raises, nothing is written, and
+        this call raises the same exception. docs/reference/transactions.md has the limits.
+
+        `key`: an idempotency key. Once a transaction with this key has written, later ones return its result without
+        running, for `Config.key_lifetime`. The result must take at most 64 KiB, and have the function's declared type.
+        A repeat must have the same function, and the same `fingerprint`, such as the request's body, if both calls have
+        one. The function counts by its `__qualname__`: after a rename, give the former one as `name`.
+
+        `timeout`: seconds for all runs together, by default `Config.propose_timeout`; None tries for ever. It does not
+        interrupt the function. `holding`: as for `propose`.
+
+        Raises:
+        - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`, `MemoryLimitError`): nothing is written.
+          If a command has failed, as `put` does on a full queue, its exception is the `__cause__`.
+        - `LockLostError`: nothing is written, because `holding` had ended.
+        - `OutcomeUnknownError`: all of it may be applied, or none. Repeat it only with the same `key`.
+        - `AppliedWithoutResultError`: `key` was used before, and that result was not kept.
+        - `KeyReusedError`: `key` was used by another call, which was applied.
+        - `ReentrantCallError`: the function has tried to change, without `t.on`, what it had read.
+        - `ConfigError`; `NodeClosedError`, `FatalError`: see their `outcome`.
+
+        If it is cancelled after the function has returned, it may still be applied.
+        """
+        try:
+            if self._log.route.backend is None:
+                self._log.running_core()
+                raise self._log.route.no_backend_error()
+            result: V = await _upper_floor.begin_transaction(
+                self._log, function, args, timeout, key=key, holding=holding, fingerprint=fingerprint, name=name
+            )
+        except Exception:
+            await pause_after_failures()
+            raise
+        return result
+
+    async def drop_object(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> bool:
+        """Delete a ready-made object with all its data, on every node; return whether there was one.
+
+        Nodes keep an object that their build leaves out, so that a rollback finds it. Drop it once no member declares
+        it. `timeout`: seconds, by default `Config.propose_timeout`. Raises `ConfigError` while a member declares it,
+        and the errors of `propose`. After `OutcomeUnknownError` or a cancellation it may be dropped: repeat the call.
+        """
+        if self._log.route.backend is None:
+            raise self._log.route.no_backend_error()
+        return await _upper_floor.drop_object(self._log, name, timeout)
+
+    @overload
+    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: None = ...) -> Any: ...
+    @overload
+    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: type[V]) -> V: ...
+    @overload
+    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: object) -> Any: ...
+    @paces_itself
+    async def query(
+        self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT, result: object = None
+    ) -> Any:
+        """Call `query` of the state machine, and return its result; see `StateMachine.query`.
+
+        `question` is the argument of that method, encoded by the caller. `result`: as for `propose`.
+
+        The result includes everything that was committed before this call. With `stale`, this node answers from what it
+        has applied, without asking the other nodes.
+
+        `timeout`: seconds, by default `Config.read_timeout`; None waits for ever.
+
+        Raises what `query` raised, and:
+        - TypeError: `question` is not bytes. `ConfigError`: `timeout` or `result` is wrong.
+        - `UnreadableValueError`: the answer does not fit `result`.
+        - `ReadTimeoutError` (also a TimeoutError): the deadline passed.
+        - `NodeClosedError`, `FatalError`.
+        """
+        if not isinstance(question, (bytes, bytearray, memoryview)):
+            raise TypeError(
+                f"query({describe_type(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
+            )
+        log, data = self._log, bytes(question)
+
+        async def ask(left: float | None) -> Any:
+            read = result_reader(result, is_applied=False)
+            return read(await log.route.query_machine(data, stale, left))
+
+        with tracing.tracer.call("query"):
+            return await log.read(ask, timeout)
+
+    async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
+        """Wait until this node has applied everything committed before this call; return the read index.
+
+        A read of the state machine right after it, without another await in between, is linearizable. Concurrent
+        barriers share one round trip to a majority. While there is no leader, the node tries again.
+
+        `timeout`: seconds, by default `Config.read_timeout`; None waits for ever. Raises `ReadTimeoutError`.
+        """
+        seconds = resolve_timeout(timeout, self._config.read_timeout)
+        if tracing.is_on:
+            with tracing.tracer.call("read_barrier"):
+                return await self._log.barrier(seconds)
+        return await self._log.barrier(seconds)
+
+    @paced_iterator
+    def commits(self, after: int | None = None) -> Commits:
+        """Iterate over the entries that this node applies, in order: `async for entry in node.commits()`.
+
+        `after`: begin after this index. 0 is the beginning of the log, the `Commits.position` of an earlier iteration
+        continues it, and None means from now on: nothing that was acknowledged to any process before this call, and
+        everything that this process proposes after it. That takes one read from the leader, for which those proposals
+        wait. For all later proposals of other processes too, pass `after=await node.read_barrier()`.
+
+        It yields every command, also those for which `apply` has raised. If `after` is ahead of this node, the leader
+        is first asked whether the cluster has come that far, without a deadline. If not, the iteration raises
+        `Compacted`.
+
+        Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
+        iteration ends.
+        """
+        self._log.running_core()
+        if after is not None and not is_whole(after, 0, 2**64 - 1):
+            raise ConfigError(
+                f"commits(after={safe_repr(after)}): it must be an index (0 for the beginning), or None for now"
+            )
+        return Commits(self._log, after)
+
+    @property
+    def objects(self) -> Mapping[str, _upper_floor.Replicated]:
+        """The replicated objects, by their names; `Counter.on(node, "hits")` returns one of them with its type."""
+        backend = self._log.nearest.backend
+        return {} if backend is None else backend.objects
+
+    # Who leads
+
+    @paced_iterator
+    def leadership(self) -> LeadershipChanges:
+        """Iterate over who leads: first the current leader, then each change. A slow reader gets only the newest.
+
+        Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
+        iteration ends.
+        """
+        return LeadershipChanges(self._running_log())
+
+    async def wait_for_leader(self, *, timeout: Duration | None = None) -> Leadership:
+        """Wait until a leader is known, and return it and its term.
+
+        `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
+        """
+        seconds = check_timeout(timeout)
+        try:
+            async with asyncio.timeout(seconds):
+                return await self._log.read(lambda _: wait_until_leader_known(self._core), None)
+        except TimeoutError as error:
+            raise ReadTimeoutError(
+                f"{self._display_name} found no leader within {seconds} s: {why_no_leader(self.status())}"
+            ) from error
+
+    # Status, metrics and settings
+
+    def check_leader(self) -> None:
+        """Raise `ProposalTimeoutError` if the cluster has had no known leader for longer than an election explains.
+
+        That is four election timeouts, or `Config.propose_timeout` if there has been none since the start. Call it
+        before a call that blocks a server: in an outage, the request then fails at once, and not at its deadline. Never
+        waits, and may be called from any thread.
+        """
+        core = self._log.nearest.of_first_group.core
+        if core is None or (absence := core.leader_absence) is None:
+            return
+        seconds, is_first = absence
+        patience_s = _OUTAGE_ELECTIONS * self._config.election_timeout
+        if is_first:
+            patience_s = max(patience_s, self._config.propose_timeout or math.inf)
+        if seconds >= patience_s:
+            raise ProposalTimeoutError(
+                f"no leader has been known for {seconds:.0f} s, so the call was not made: a majority of the voters is "
+                "down, cut off, or still loading"
+            )
+
+    def status(self) -> Status:
+        """Return this node's role, indexes and counters. Never waits, and may be called from any thread.
+
+        The values may be a moment old. After the node has ended, the role is "closed", or "stopped" if it stopped by
+        itself.
+        """
+        return from_core(self._core.status())
+
+    def metrics(self) -> Metrics:
+        """Return counters and measurements since the start, and the current lengths of queues. Never waits.
+
+        Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
+        """
+        return metrics_from_core(
+            self._core.metrics(), self._lock_metrics(), self._loops.metrics(), self._loops.transactions
+        )
+
+    def _lock_metrics(self) -> LockMetrics:
+        return self._log.nearest.lock_totals.metrics()
+
+    @property
+    def cluster(self) -> str:
+        """The name of the cluster."""
+        return self._cluster
+
+    @property
+    def config(self) -> Config:
+        """The configuration of this node or client."""
+        return self._config
+
+    def _repr_state(self) -> str:
+        """Return the text for `repr`: the address while the node or client runs, otherwise its state."""
+        try:
+            stopped = None if self._running is None else self._running.stopped
+        except WrongLoopError:  # `repr` must work in a debugger of another thread or a forked process
+            return f"of another thread or process, {self._address}"
+        if isinstance(stopped, FatalError):
+            return "stopped"
+        if self._closing or stopped is not None:
+            return "closed"
+        return self._address or "not started"
+
+    @property
+    @abc.abstractmethod
+    def _display_name(self) -> str:
+        """How errors name this node or client."""
+
+    @property
+    def _core(self) -> Core:
+        """The core. Raises if the node is not started. After the node has ended, the core's own methods raise."""
+        return self._log.nearest.started_core()
+
+    @property
+    def _running(self) -> Core | None:
+        return self._log.nearest.core
+
+    @property
+    def _closing(self) -> bool:
+        return self._log.nearest.is_closing
+
+    @_closing.setter
+    def _closing(self, is_closing: bool) -> None:
+        self._log.nearest.is_closing = is_closing
+
+
+@paced_calls
+class ReplicaCalls(Calls[R]):
+    """`Calls`, and the methods that need a local copy of the log: for a `Node`, or a `Group` with a replica here."""
+
+    async def snapshot(self, *, timeout: Duration | None = None) -> int:
+        """Take a snapshot of the state machine on this node now, and return its index once it is durable.
+
+        Nodes also take snapshots by themselves (`Config.snapshot_entries`, `snapshot_bytes`, and when they close); this
+        is for a planned moment. If a snapshot is being taken, this waits for that one. The log is compacted afterwards.
+
+        `timeout`: seconds; None waits for ever. Cancelling stops the waiting, not the snapshot.
+
+        Raises:
+        - `SnapshotError`: there is no `StateMachine.snapshot`, it raised (the node logs the exception), or the snapshot
+          could not be written. The node continues.
+        - `SnapshotTimeoutError` (also a TimeoutError): the deadline passed; the snapshot continues.
+        - `NodeClosedError`, `FatalError`.
+        """
+        return await self._log.read(self._snapshot, check_timeout(timeout))
+
+    def _snapshot(self, seconds: float | None) -> Awaitable[int]:
+        if self._log.nearest.is_remote:
+            self._log.running_core()
+            raise SnapshotError(
+                f"this process has no copy of {self._display_name}: call snapshot() on a node that has one"
+            )
+        return self._core.snapshot(seconds)
+
+    # Leadership
+
+    async def transfer_leader(self, to: int | None = None, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
+        """Transfer leadership to another node, and return its id once it leads.
+
+        `to` is the id of the target; None stands for the connected voter with the longest log. If `to` is this node,
+        and it leads, the call returns at once. First the target catches up, while this node still accepts proposals.
+        Then proposals wait until the target leads, usually for some milliseconds. If a third node is elected instead,
+        its id is returned.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever. Cancelling stops the waiting, not
+        the transfer.
+
+        Raises:
+        - `ConfigError`: `to` cannot be a node's id.
+        - `TransferError`: this node does not lead, `to` is not a voter or not connected, there is no other voter, or
+          the target did not take over within an election timeout. The message names the reason and the leader. The node
+          continues.
+        - `TransferTimeoutError` (also a TimeoutError): the deadline passed; the target may still take over.
+        - `NodeClosedError`, `FatalError`.
+        """
+        seconds = resolve_timeout(timeout, self._config.propose_timeout)
+        target = None if to is None else check_id("to", to)
+        return await self._log.read(lambda left: self._core.transfer_leader(target, left), seconds)
+
+    @paced_iterator
+    def leading(self) -> Leading:
+        """Iterate over the terms in which this node leads and has caught up.
+
+        The body of an `async with term` is cancelled when the term ends.
+
+        ```python
+        async for term in node.leading():
+            async with term:
+                await job()
+        ```
+
+        Raises `NodeClosedError` or `FatalError` at once if the node is not running; when it is closed later, the
+        iteration ends.
+        """
+        return Leading(self._running_log())
+
+    # State
+
+    @property
+    def state_machine(self) -> StateMachine[R]:
+        """The state machine; reading it right after `read_barrier` is linearizable."""
+        return self._copy("state_machine").state_machine
+
+    def _copy(self, what: str) -> Replica:
+        if not isinstance(copy := self._log.nearest, Replica):
+            raise ConfigError(
+                f"{what}: this process has no copy of {self._display_name}; call query(), or ask a node that has one"
+            )
+        return copy

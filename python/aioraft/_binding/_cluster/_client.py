@@ -1,0 +1,232 @@
+"""`Client`, with which a process uses a cluster without being one of its nodes; `connect` makes one."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+from ... import _core
+from .. import _upper_floor
+from .._codec._hints import msgspec
+from .._config import Config, Duration, check_cluster, check_socket_path, check_timeout, parse_address
+from .._errors import ConfigError, NodeClosedError, RaftError, ReadTimeoutError, safe_repr
+from .._log._claims import check_seconds
+from .._log._route import Route
+from .._runtime._pacing import ignore_failure, paced_calls
+from .._session._session import Session
+from .._wire._metrics import Metrics
+from ._calls import Calls
+from ._groups import ClientGroups, RemoteGroup, close_all
+
+S = TypeVar("S")
+
+_UNIX_PREFIX: Final = "unix:"
+_ADDRESS_HINT: Final = "it must be 'host:port' or 'unix:/path/of.sock', or several of them"
+
+
+def connect(
+    addresses: str | Iterable[str],
+    *,
+    objects: Mapping[str, Any] | None = None,
+    session_ttl: Duration = 60.0,
+    cluster: str = "default",
+    config: Config | None = None,
+    timeout: Duration | None = None,
+) -> Client:
+    """Return a client of the cluster that has nodes at `addresses`. Use it with `async with`.
+
+    ```python
+    async with aioraft.connect("unix:/run/app.sock", timeout=10) as client:
+        left = await client.propose(b'["bolt", 5]')
+    ```
+
+    - `addresses`: one or several addresses of nodes: "host:port" as in their `members`, or "unix:/path" for the
+      `client_socket` of a node on this machine. The client uses the first node that answers, and another one if that
+      fails, so name several.
+    - `objects`: replicated objects by their names, with the same classes as on the nodes. They are optional:
+      `Counter.on(client, "hits")` also returns an object that is not given here.
+    - `session_ttl`: seconds without contact after which the cluster ends the session of this client, 5 or more.
+    - `cluster`: the name of the cluster, as on its nodes.
+    - `config`: the deadlines, limits, `tls` and `release_locks_on_exit`. Other fields have no effect on a client.
+    - `timeout`: seconds after which `async with` raises `ReadTimeoutError` if the client is not connected. Connecting
+      needs a leader. None waits for ever, so scripts and tools should give a timeout. The client logs what it waits
+      for.
+
+    Raises `ConfigError`.
+    """
+    return Client(addresses, objects=objects, session_ttl=session_ttl, cluster=cluster, config=config, timeout=timeout)
+
+
+@paced_calls
+class Client(Calls[Any]):
+    """Uses a cluster from a process that is not one of its nodes. Made by `connect`; `Calls` describes its methods.
+
+    The client is connected to one node, called its host, which proposes for it and answers its queries. If the host
+    fails, the client uses another node and all calls continue there: proposals are still applied exactly once, watches
+    and `commits()` continue without a gap, and locks are kept. The client learns the members' addresses from the nodes,
+    so it keeps working if all nodes are replaced, one after another.
+
+    If the client has no contact with the cluster for `session_ttl`, its session ends: pending proposals raise
+    `OutcomeUnknownError`, whose message says so, and locks are lost. The client then continues with a new session.
+
+    The client gets the results of `apply` and `query` as builtin types, such as lists instead of tuples. They are
+    encoded by msgspec.
+
+    A result can be 127 MiB long. For a longer one, a query raises ValueError, and a proposal raises an `ApplyError`
+    whose cause is that ValueError. The arguments of a query can be 4 MiB longer than the node's
+    `Config.max_entry_bytes`: longer ones raise `ProposalTooLargeError`.
+    """
+
+    def __init__(
+        self,
+        addresses: str | Iterable[str],
+        *,
+        objects: Mapping[str, Any] | None = None,
+        session_ttl: Duration = 60.0,
+        cluster: str = "default",
+        config: Config | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """See `connect`."""
+        msgspec()  # now, so that the event loop does not wait for the import at the first result
+        super().__init__(config)
+        self._addresses = _check_addresses(addresses)
+        self._session_ttl = check_seconds("session_ttl", session_ttl, least=5, most=86_400)
+        self._cluster = check_cluster(cluster)
+        self._timeout = check_timeout(timeout)
+        self._begin_session({} if objects is None else objects)
+        self._groups: list[ClientGroups[Any]] = []
+
+    async def start(self) -> None:
+        """Connect to a node. `async with` does this.
+
+        While the client reaches no node, it tries again and logs a warning. After the `timeout` of `connect` it raises
+        `ReadTimeoutError`. Raises `ConfigError` if the nodes are of another cluster, or of a version that cannot talk
+        to this one. If the call fails or is cancelled, it leaves nothing open; make a new client then.
+        """
+        if self._closing:
+            raise NodeClosedError(f"{self._display_name} is closed: connect() makes another one")
+        if self._running is not None:
+            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
+        core = self._session.make_core(self._addresses, self._cluster)
+        try:
+            await self._connect(core)
+            self._session.attach()
+            self._address = ", ".join(self._addresses)
+        except BaseException:
+            await self._session.abandon()
+            raise
+
+    def _begin_session(self, objects: Mapping[str, Any]) -> None:
+        self._session = Session(self._display_name, self._config, self._session_ttl)
+        self._backend = _upper_floor.RemoteBackend(self._session, objects)  # a client can use any object of its nodes
+        self._session.set_backend(self._backend)
+        self._log = self._session.log
+        self._loops.addresses = self._addresses
+
+    def _renew(self) -> None:
+        super()._renew()
+        former = self._backend
+        self._begin_session({})
+        self._backend.inherit(former)
+        for groups in self._groups:
+            groups._begin(self._addresses)
+
+    def _start_for_stale_queries(self, *, keeps_host: bool = False) -> asyncio.Future[str]:
+        """Begin to connect, and allow stale queries of objects at once: a node answers them without a majority.
+
+        The returned future ends when the client has a session, or cannot get one.
+        """
+        core = self._session.make_core(self._addresses, self._cluster, keeps_host=keeps_host)
+        started = core.start()
+        ignore_failure(started)
+        self._session.attach()
+        return started
+
+    async def _connect(self, core: _core.Core) -> None:
+        try:
+            async with asyncio.timeout(self._timeout):
+                await core.start()
+        except TimeoutError as error:
+            raise ReadTimeoutError(
+                f"{self._display_name} was not connected within {self._timeout:g} s: "
+                f"{core.obstacle or 'no node has answered'}"
+            ) from error
+
+    async def aclose(self) -> None:
+        """Release locks, let pending calls end, and close the session, so that others can take the locks at once.
+
+        The code under locks, elections and ticks is cancelled, and has half of `Config.close_timeout` to end. If it
+        runs longer, its lock stays held until its `ttl` is over, or a node sees this process exit
+        (`Config.release_locks_on_exit`). Calls that are still pending after the whole timeout raise `NodeClosedError`;
+        calls to groups do so after half of it. `aclose` may be called again. If it is cancelled, it stops waiting, but
+        the client closes. For a task that holds a lock itself, see `Node.aclose`.
+        """
+        self._session.has_ended = True
+        await self._close_with_groups(lambda: close_all(self._open_groups()))
+
+    def _routes(self) -> list[Route]:
+        return [self._session, *(group.session for group in self._open_groups())]
+
+    def _open_groups(self) -> list[RemoteGroup[Any]]:
+        return [group for groups in self._groups for group in groups._connections.all_open()]
+
+    @property
+    def id(self) -> int:
+        """The id of the client's session, as in `Leader.id`. It changes when the session expires."""
+        return self.status().id
+
+    @property
+    def objects(self) -> Mapping[str, _upper_floor.Replicated]:
+        """The replicated objects that were used so far, by their names."""
+        return self._backend.objects
+
+    def groups(self, kind: str, make: Callable[[], S]) -> ClientGroups[S]:
+        """Return the groups of this kind, as with `Node.groups`.
+
+        ```python
+        rooms = client.groups("rooms", Room)
+        lobby = await rooms.open("lobby")
+        await lobby.state.say("hello")
+        ```
+
+        `make` is the same as on the nodes, and determines the class of `Group.state`. The data stays on the nodes.
+        Another call with the same arguments returns the same object, with its connections. Raises `ConfigError`.
+        """
+        for groups in self._groups:
+            if (groups._kind, groups._make) == (kind, make):
+                return groups
+        created = ClientGroups(self, self._addresses, kind, make)
+        self._groups.append(created)
+        return created
+
+    def metrics(self) -> Metrics:
+        """Return counters and measurements of this client's calls. Otherwise as `Node.metrics`."""
+        # Metrics of peers are for nodes only. A client's `status` has peers just to show which node the client uses.
+        return dataclasses.replace(super().metrics(), peers=())
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Client of {self._cluster!r}: {self._repr_state()}>"
+
+    @property
+    def _display_name(self) -> str:
+        return f"the client of {' and '.join(self._addresses)}"
+
+
+def _check_addresses(addresses: str | Iterable[str]) -> list[str]:
+    is_single = isinstance(addresses, str) or not isinstance(addresses, Iterable)
+    checked = [_check_address(address) for address in ([addresses] if is_single else addresses)]
+    if not checked:
+        raise ConfigError(f"addresses = {safe_repr(addresses)}: {_ADDRESS_HINT}")
+    return checked
+
+
+def _check_address(address: object) -> str:
+    if not isinstance(address, str) or address.startswith("/"):
+        raise ConfigError(f"addresses = {safe_repr(address)}: {_ADDRESS_HINT}")
+    if address.startswith(_UNIX_PREFIX):
+        return _UNIX_PREFIX + check_socket_path("the address after 'unix:'", address.removeprefix(_UNIX_PREFIX))
+    parse_address("addresses", address)
+    return address

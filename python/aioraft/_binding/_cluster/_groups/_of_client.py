@@ -1,0 +1,71 @@
+"""`ClientGroups`: a client's groups of one kind."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
+
+from .... import _core
+from ..._config import DEFAULT_TIMEOUT, Timeout, check_text, resolve_timeout
+from ..._errors import (
+    AppliedWithoutResultError,
+)
+from ..._runtime._pacing import paced_calls
+from .._calls import Calls
+from ._group import Group
+from ._remote import Connections
+from ._table import check_group_id, outcome_timeout, remove_group
+
+S = TypeVar("S")
+
+
+@paced_calls
+class ClientGroups(Generic[S]):
+    """The groups of one kind, for a client. Made by `Client.groups`."""
+
+    def __init__(self, client: Calls[Any], addresses: list[str], kind: str, make: Callable[[], S]) -> None:
+        """See `Client.groups`."""
+        self._client = client
+        self._kind = check_text("kind", kind)
+        self._make = make
+        self._begin(addresses)
+
+    def _begin(self, addresses: list[str]) -> None:
+        """Begin without connections, also when the client is started again."""
+        self._addresses = addresses
+        self._connections = Connections(self._client, self._client._log.route.session_ttl, self._kind, self._make)
+
+    async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
+        """Return the group called `name`. If there is none, create it.
+
+        All groups share the client's connection to each node, and an unused group needs no closing. The nodes must have
+        called `Node.groups` for the same kind. `timeout` and errors are as with `Groups.open`. A read-only client gets
+        `NotCommittedError` if the group does not exist.
+        """
+        check_text("the name of a group", name)
+        seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
+        again = f"{self._kind} {name!r} may still be created: call open() again"
+        async with outcome_timeout(seconds, again, lambda: self._connections.obstacle(name)):
+            while True:
+                core = self._client._log.running_core()
+                if (group := self._connections.get_open(name)) is not None:
+                    return group
+                await self._client._wait_for_kind(self._kind)
+                with contextlib.suppress(AppliedWithoutResultError):
+                    group_id = check_group_id(await _core.Groups(core).create(self._kind, name))
+                    group = await self._connections.get(name, group_id, self._addresses)
+                    if group is not None:
+                        return group
+
+    async def remove(self, name: str, *, force: bool = False, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
+        """Remove the group called `name` with its whole state: see `Groups.remove`."""
+        check_text("the name of a group", name)
+        seconds = resolve_timeout(timeout, self._client.config.propose_timeout)
+        former = self._connections.get_open(name)
+        await remove_group(_core.Groups(self._client._log.running_core()), self._kind, name, seconds, force=force)
+        if former is not None:  # it can still look open, because its node may report the removal later
+            self._connections.forget(former)
+
+    def __repr__(self) -> str:
+        return f"<aioraft.ClientGroups {self._kind!r}>"

@@ -1,0 +1,51 @@
+"""What nodes and clients share when they create and remove groups in the cluster's table."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Callable
+
+from .... import _core
+from ..._errors import (
+    AppliedWithoutResultError,
+    ConfigError,
+    OutcomeUnknownError,
+    RaftError,
+)
+
+
+async def remove_group(table: _core.Groups, kind: str, name: str, seconds: float | None, *, force: bool) -> None:
+    """Remove a group, and wait until it is gone."""
+    advice = "call remove() again, with force=True if a majority of its copies is lost for good"
+    async with outcome_timeout(seconds, f"{kind} {name!r} may still be removed: {advice}"):
+        removing = table.remove(kind, name, force)
+        while True:
+            with contextlib.suppress(AppliedWithoutResultError):
+                await removing
+                return
+            # The removal has begun. A second `remove` could hit a group that was created since.
+            removing = table.wait_removed(kind, name)
+
+
+def check_group_id(group_id: int) -> int:
+    """Return `group_id`, a result of `_core.Groups.create`. Raise `ConfigError` for 0, which means too many groups."""
+    if group_id == 0:
+        raise ConfigError("the cluster has 10,000 groups already: remove some")
+    return group_id
+
+
+@contextlib.asynccontextmanager
+async def outcome_timeout(
+    seconds: float | None, what: str, obstacle: Callable[[], str | None] = lambda: None
+) -> AsyncGenerator[None]:
+    """Raise `OutcomeUnknownError` if the body takes longer than `seconds`. `what` says what may still happen, unless
+    `obstacle` returns why the body could not end.
+    """
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError as error:
+        if isinstance(error, RaftError):
+            raise
+        raise OutcomeUnknownError(f"there was no answer within {seconds:g} s, and {obstacle() or what}") from error

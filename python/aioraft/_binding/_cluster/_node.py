@@ -1,0 +1,732 @@
+"""`Node`: one member of a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import functools
+import os
+import shutil
+import socket
+import weakref
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Never, Protocol, Required, TypeVar, Unpack, overload
+
+from ..._core import Core, Faults
+from .. import _upper_floor
+from .._config import (
+    Config,
+    Duration,
+    check_cluster,
+    check_data_dir,
+    check_id,
+    check_members,
+    check_reachable,
+    check_socket_path,
+    check_timeout,
+)
+from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError, WrongLoopError
+from .._log._route import Route
+from .._memory import Budget, fit_to_memory
+from .._replica._applier import begin_test_checks
+from .._replica._checks._replay import CheckSchedule
+from .._replica._replica import NodeParts, Replica
+from .._runtime import runtime
+from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
+from .._state_machine import StateMachine, claim, has_make_durable, has_snapshot, is_durable, read_durable_applied
+from .._wire._entries import plain_index
+from .._wire._metrics import Metrics
+from .._wire._questions import (
+    HasCode,
+    HasCopies,
+    HasGroup,
+    LifetimeOfKeys,
+    ListContents,
+    NodeQuestion,
+    Operate,
+    WhyStopped,
+)
+from .._wire._status import GroupInfo, GroupOrder
+from ._acceptance import report_when_accepted
+from ._calls import ReplicaCalls
+from ._changes import ChangesMembers, check_metadata
+from ._groups import Groups, NodeGroups
+from ._groups._arrival import wait_for_copies
+from ._inventory import Inventory
+from ._policy import PolicySettings, Standing, check_policy
+from ._start import (
+    Place,
+    Seeds,
+    bind,
+    check_listen,
+    check_seeds,
+    founder_count,
+    log_listening,
+    log_memory_storage,
+    log_no_compaction,
+    warn_of_missing_members,
+)
+
+if TYPE_CHECKING:
+    from ._workers import Defaults, Worker
+
+
+R = TypeVar("R")
+S = TypeVar("S")
+
+
+class _Settings(PolicySettings, total=False):
+    """Arguments of every `Node`, except its state machine and those that identify it."""
+
+    data_dir: Required[str | os.PathLike[str] | None]
+    objects: Mapping[str, Any] | None
+    listen: str | socket.socket | None
+    advertise: str | None
+    client_socket: str | os.PathLike[str] | None
+    metadata: Mapping[str, str] | None
+    cluster: str
+    config: Config | None
+
+
+class _ById(_Settings):
+    id: int
+    members: Mapping[int, str]
+
+
+class _ByName(_Settings):
+    name: str
+    seeds: Sequence[str]
+    bootstrap_expect: int
+
+
+class _OnlyById(_ById, total=False):
+    name: None
+    seeds: None
+    bootstrap_expect: None
+
+
+class _OnlyByName(_ByName, total=False):
+    id: None
+    members: None
+
+
+class _JoinSettings(_Settings, total=False):
+    name: Required[str]
+    seeds: Required[Sequence[str]]
+    bootstrap_expect: int | None
+
+
+class Host(Protocol):
+    """The worker that runs a node of `Node.from_env`."""
+
+    def answer(self, question: Operate | HasCode) -> object: ...
+    def on_core(self, core: Core, *, has_joined: bool) -> None: ...
+
+
+@paced_calls
+class Node(ReplicaCalls[R], ChangesMembers):
+    """One member of a cluster, inside this process. `R` is what its state machine's `apply` returns.
+
+    ```python
+    async with aioraft.Node(id=1, members=members, data_dir="data", state_machine=Stock()) as node:
+        left = await node.propose(b'["bolt", 5]')
+    ```
+
+    A `Node` can be started only once. Consensus runs on a separate thread and does not wait for the event loop.
+
+    More methods are described in the base classes: `Calls` has those that a `Client` has too, `ReplicaCalls` those that
+    need a copy of the log, `ChangesMembers` those that change the members of the cluster, and `CoordinationCalls` has
+    locks, elections and timers.
+    """
+
+    @overload
+    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_OnlyById]) -> None: ...
+    @overload
+    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_OnlyByName]) -> None: ...
+    @overload
+    def __init__(self: Node[Never], *, state_machine: None = ..., **settings: Unpack[_OnlyById]) -> None: ...
+    @overload
+    def __init__(self: Node[Never], *, state_machine: None = ..., **settings: Unpack[_OnlyByName]) -> None: ...
+    def __init__(
+        self,
+        *,
+        id: int | None = None,
+        members: Mapping[int, str] | None = None,
+        name: str | None = None,
+        seeds: Sequence[str] | None = None,
+        bootstrap_expect: int | None = None,
+        data_dir: str | os.PathLike[str] | None,
+        state_machine: StateMachine[R] | None = None,
+        objects: Mapping[str, Any] | None = None,
+        listen: str | socket.socket | None = None,
+        advertise: str | None = None,
+        client_socket: str | os.PathLike[str] | None = None,
+        metadata: Mapping[str, str] | None = None,
+        voters: int | None = None,
+        zone: str | None = None,
+        priority: int | None = None,
+        forget_after: Duration | None = None,
+        cluster: str = "default",
+        config: Config | None = None,
+    ) -> None:
+        """Check the arguments; nothing is opened before `start`. Raises `ConfigError`.
+
+        A node needs `id` and `members`, or else `name`, `seeds` and `bootstrap_expect`: `join` describes these three.
+
+        - `id`: this node's key in `members`. Never use an id with a second data directory, even if the first is lost.
+        - `members`: the address, "host:port", of every member by its id. The first nodes of a cluster need the same
+          `members`. Later the log records the members, and the addresses given here are tried as well. Listing more
+          nodes adds none, and logs a warning. A new node for an existing cluster lists itself and existing members, and
+          waits until it is added (`add_learner`). Host names are resolved again at each reconnect. In a test with one
+          node, port 0 lets the system choose.
+        - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
+          and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
+          knows its votes and what it has acknowledged.
+        - `state_machine`: a new instance, for this node only. Leave it out if you use only replicated objects, locks,
+          elections and timers.
+        - `objects`: replicated objects by their names, the same on all nodes: see `Replicated`.
+        - `listen`: where to accept connections, if not at the node's address in `members`: "host:port" (port 0 lets
+          the system choose), or a bound TCP socket, which the node takes over and closes.
+        - `advertise`: the address under which other nodes reach this one, if not the one in `members`.
+        - `client_socket`: the path of a Unix socket for clients on this machine, which use
+          `aioraft.connect("unix:/its/path")`. Processes of the same user can connect, and those of the directory's
+          group if the directory has the set-group-ID bit.
+        - `metadata`: facts about this node, such as `{"http": "http://10.0.0.1:8080"}`, which `status()` and
+          `members()` return on all nodes. The node publishes these facts at its start, and again whenever another
+          node has changed them. With None, only `update_member` changes them. 4 KiB at most.
+        - `voters`: the cluster keeps this many voters. Its other members follow, and replace a voter that closes or
+          stays away (docs/operations/scaling.md). The same on all nodes.
+        - `zone`: where this node runs. Voters, and the copies of each group, are spread over zones.
+        - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes. With
+          `voters`, higher priorities get the votes first.
+        - `forget_after`: seconds after which an unreachable member is removed; a voter only if it has been replaced.
+          The same on all nodes.
+        - `cluster`: the name of the cluster. Nodes of another cluster are refused.
+        """
+        super().__init__(config)
+        if self._config.tls is not None and self._config.tls.cert is None:
+            raise ConfigError("Config.tls has no cert: a node needs a certificate, so give TLS both cert= and key=")
+        if advertise is not None:
+            check_reachable("advertise", advertise)
+        self._cluster = check_cluster(cluster)
+        self._data_dir = check_data_dir(data_dir)
+        self._seeds: Seeds | None = None
+        self._discovery: asyncio.Task[Place] | None = None
+        if name is None and seeds is None and bootstrap_expect is None:
+            if id is None and members is None:
+                raise ConfigError(
+                    "a node needs id= and members=, or else name=, seeds= and bootstrap_expect=, with which it gets "
+                    "its id automatically"
+                )
+            self._id = check_id("id", id)
+            self._members = check_members(self._id, {} if members is None else members)
+            own_address = self._members[self._id]
+        elif id is None and members is None:
+            self._seeds = check_seeds(
+                name, seeds, bootstrap_expect, advertise=advertise, listen=listen, cluster=cluster, config=self._config
+            )
+            self._id, self._members = 0, {}  # set by `_start_core`
+            own_address = advertise = self._seeds.advertise
+        else:
+            raise ConfigError(
+                "id= and members= name the nodes of a cluster by hand; name=, seeds= and bootstrap_expect= assign ids "
+                "automatically: give the one or the other"
+            )
+        self._listen = check_listen(own_address if listen is None else listen)
+        self._advertise = advertise
+        self._client_socket = None if client_socket is None else check_socket_path("client_socket", client_socket)
+        published = check_metadata(metadata)
+        is_seed = self._seeds is not None and self._seeds.is_seed
+        if policy := check_policy(
+            metadata, voters=voters, zone=zone, priority=priority, forget_after=forget_after, is_seed=is_seed
+        ):
+            published = check_metadata({**(metadata or {}), **policy})
+        self._leaves_on_close = self._config.leave_on_close and not is_seed
+        self._standing = Standing(metadata=published, hands_over=voters is not None, leaves=self._leaves_on_close)
+        self._joins_anew = voters is not None or forget_after is not None or self._leaves_on_close
+        if published is not None and self._seeds is not None:
+            if "name" in published:
+                raise ConfigError('the key "name" in metadata is reserved for the value of name=: leave it out')
+            check_metadata({**published, "name": self._seeds.name})  # the size limit includes the name
+        self._is_starting = False
+        self._checks: CheckSchedule | None = None
+        self._members_check: asyncio.Task[None] | None = None
+        self._reminders: asyncio.Task[None] | None = None
+        self._faults: Faults | None = None
+        self._host: Host | None = None
+        self._blueprint = _upper_floor.Blueprint(objects or {}) if state_machine is None else None
+        if objects is None and state_machine is not None:
+            self._state_machine: StateMachine[R] = state_machine
+        else:
+            self._state_machine = _upper_floor.Objects(objects or {}, state_machine)
+        self._groups = NodeGroups(self)
+        self._inventory = Inventory(self._groups)
+        if state_machine is not None:
+            claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
+        self._begin_log()
+
+    @overload
+    @classmethod
+    def join(cls, *, state_machine: StateMachine[S], **settings: Unpack[_JoinSettings]) -> Node[S]: ...
+    @overload
+    @classmethod
+    def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...
+    @classmethod
+    def join(
+        cls, *, name: str, seeds: Sequence[str], bootstrap_expect: int | None = None, **settings: Any
+    ) -> Node[Any]:
+        """Return a node that gets its id from the cluster. All nodes can have the same arguments, except their names.
+
+        ```python
+        async with aioraft.Node.join(name=hostname, seeds=seeds, data_dir="data", state_machine=Stock()) as node: ...
+        ```
+
+        - `name`: the name of this node, such as its pod's. If `data_dir` belongs to a member, the node continues as
+          that member. Otherwise it asks the seeds, and the cluster gives it an id, and a vote once it has caught up.
+          The cluster then removes a former member of the same name, assuming that its disk is lost.
+        - `seeds`: addresses to ask, the same on all nodes, in the same order. Use stable host names, such as those of
+          pods, not IP addresses that change.
+        - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
+          connected. They may restart meanwhile. Use 1 only for trials: a node that has lost its disk and reaches no
+          other one would found a second cluster. The default is 3. With a single seed and no `bootstrap_expect`, the
+          node only joins, and the seed may be a DNS name for all members. `Config.join_only` forbids founding.
+        - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host name, or
+          the first label of it, is `name`.
+
+        The other arguments are those of `Node`. Raises `ConfigError`.
+        """
+        settings["bootstrap_expect"] = founder_count(seeds, bootstrap_expect)
+        return cls(name=name, seeds=seeds, **settings)
+
+    @staticmethod
+    def from_env(
+        *,
+        objects: Mapping[str, Any] | None = None,
+        state_machine: Callable[[], StateMachine[Any]] | None = None,
+        **defaults: Unpack[Defaults],
+    ) -> Worker:
+        """Return this process's access to the machine's node, which environment variables describe.
+
+        ```python
+        node = aioraft.Node.from_env(objects={"flags": flags})
+        app = FastAPI(lifespan=aioraft.asgi.lifespan(node))
+        ```
+
+        Without variables the node is alone, on loopback, with its data in `aioraft-data/app`. The variables are in
+        docs/reference/settings.md, such as AIORAFT_SEEDS. Any number of processes may run this code: see `Worker`.
+
+        - `objects`: as for `Node`. The node gets its own instances, made with the same arguments.
+        - `state_machine`: a class, or a function that returns a new state machine.
+        - `defaults`: other arguments of `Node`, such as `data_dir` and `config`. Variables override them, those of
+          `config` field by field.
+
+        Several calls in one process share the node, which gets the objects of all. A call without `defaults`, as in a
+        library, has those of the others.
+
+        Nothing is opened before `start`. Raises `ConfigError`, also for a misspelt variable.
+        """
+        from ._workers import Declaration, Worker  # it makes nodes itself
+
+        return Worker(Declaration(objects, state_machine, defaults), objects)
+
+    # Start and end
+
+    def _renew(self) -> None:
+        if self._blueprint is None:  # the application's state machine cannot be reset, as `start` will say
+            return
+        super()._renew()
+        self._standing.leaves = self._leaves_on_close
+        self._reset_state(self._blueprint)
+        self._begin_log()
+
+    def _begin_log(self) -> None:
+        """Until the start, its route is a replica without a core."""
+        self._log = Replica(self._state_machine, self._display_name, self._config).log
+
+    def _reset_state(self, blueprint: _upper_floor.Blueprint) -> None:
+        self._state_machine = _upper_floor.Objects(blueprint.reset())
+        former, self._groups = self._groups, NodeGroups(self)
+        self._inventory = Inventory(self._groups)
+        self._groups.inherit(former)
+        self._checks = None
+        if former.before_start is not None:
+            self._use_in_test(self._faults)
+
+    def _use_in_worker(self, host: Host) -> Standing:
+        """Call this before the start."""
+        self._host = host
+        return self._standing
+
+    def _leave_if(self, leave: bool) -> None:
+        if leave:
+            self._standing.leaves = True
+
+    def _use_in_test(self, faults: Faults | None = None) -> None:
+        """Turn on, before the start, the checks that cost too much for production. A `Cluster` gives its `faults`."""
+        self._faults = faults
+        begin_test_checks(self._state_machine)
+        self._groups.before_start = begin_test_checks
+
+    async def start(self) -> None:
+        """Open the log, replay it, and listen. Returns when the node listens; `ready` waits for a leader.
+
+        A node with a `name` asks the seeds until it is a member of the cluster, and `start` returns only when the node
+        knows the leader. Limit that with `asyncio.timeout`.
+
+        Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
+        nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
+        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, if
+        `restore` raises, or if the replay gives another state than the node had (docs/advanced/changing-code.md). If it
+        fails or is cancelled, it leaves nothing open. Call it again if only the address was not available or the seeds
+        did not answer; otherwise create a new Node with a new state machine.
+        """
+        if self._closing:
+            raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
+        if self._is_starting or self._running is not None:
+            raise RaftError(f"{self._display_name} has been started already: start it once, or use `async with` alone")
+        self._is_starting = True
+        try:
+            bound = await self._bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
+            try:
+                if self._seeds is None:
+                    await self._start_core(bound, None)
+                else:
+                    await self._start_from_seeds(bound, self._seeds)
+            finally:
+                bound.close()  # the core listens on a duplicate
+        finally:
+            self._is_starting = False
+        log_listening(self._id, self._cluster, self.address, insecure=self._config.insecure)
+        if self._data_dir is None:
+            log_memory_storage(self._id, is_meant=self._faults is not None)
+        if not has_snapshot(self._state_machine):
+            log_no_compaction(self._id)
+        if self._seeds is None and not self._members.keys() <= self.members().keys():
+            check = warn_of_missing_members(self._core, self._id, self._members, self.members)
+            self._members_check = asyncio.create_task(check)  # it ends with the node, at the latest
+        if self._seeds is not None and not self._closing:
+            self._reminders = asyncio.create_task(self._seeds.remind_founders(weakref.WeakMethod(self.status)))
+        if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
+            self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
+
+    async def _bind(self, listen: str | socket.socket, *, insecure: bool) -> socket.socket:
+        return runtime.given_socket(self) or await bind(listen, insecure=insecure)
+
+    @property
+    def _can_join_anew(self) -> bool:
+        """A state machine that stores its own state cannot begin again with an empty log."""
+        return self._joins_anew and self._seeds is not None and not is_durable(self._state_machine)
+
+    async def _join_anew(self, seeds: Seeds, blueprint: _upper_floor.Blueprint) -> Core:
+        """Continue as a new member, with the objects, groups and loops that the application holds."""
+        handles: list[Any] = []
+        while True:
+            seeds.also_ask(it.address for it in self.members().values())
+            await self._core.close(0)
+            if self._checks is not None:
+                self._checks.close(0)
+            await seeds.give_up_place(self._data_dir)
+            with await self._bind(self.address, insecure=True) as bound:  # `start` has checked the address
+                place = await self._discover_place(seeds)
+                handles += self._groups.handles()
+                self._reset_state(blueprint)
+                await self._start_core(bound, place)
+            with contextlib.suppress(RemovedError):
+                await self._groups.catch_up()
+                self._groups.continue_handles(handles)
+                return self._core
+
+    async def ready(self, *, timeout: Duration | None = None) -> None:
+        """Wait until there is a leader and this node has applied all that was committed before this call.
+
+        Until it has returned once, it also waits for the copies of groups that are assigned to this node, except those
+        of groups without a majority, and until a new type has been tried on the stored values.
+
+        `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
+        """
+
+        async def has_copies() -> bool:
+            return self._groups.has_copies()
+
+        deadline = Deadline(check_timeout(timeout))
+        await super().ready(timeout=timeout)
+        await wait_for_copies(self._display_name, has_copies, deadline)
+
+    async def wait_stopped(self) -> None:
+        """As `Calls.wait_stopped`. A removed node that joins anew (docs/operations/scaling.md) has not stopped."""
+        rejoining = self._loops.rejoining
+        try:
+            if rejoining.failure is None:
+                await super().wait_stopped()
+        except FatalError:
+            if rejoining.failure is None:
+                raise
+        if rejoining.failure is not None:
+            raise RemovedError(
+                f"this node was removed, and cannot join anew: {rejoining.failure}"
+            ) from rejoining.failure
+
+    async def _start_from_seeds(self, bound: socket.socket, seeds: Seeds) -> None:
+        """Find the `Place` of a node with a `name`, which is its id and initial members, and start the core with it."""
+        place = await self._discover_place(seeds)
+        try:
+            await self._start_core(bound, place)
+            # A node that has lost its disk may have started as a founder (an initial member) again, and find only now
+            # that its cluster exists. It then joins as a new member.
+            try:
+                new_place = await seeds.wait_for_leader_or_new_place(self._core, place)
+            except RemovedError:  # no seed had answered before the start
+                if not self._joins_anew or self._blueprint is None:
+                    raise
+                bound.close()
+                await self._join_anew(seeds, self._blueprint)
+                return
+            if new_place is not None:
+                await self._core.close(0)
+                await self._start_core(bound, new_place)
+                await seeds.wait_for_leader_or_new_place(self._core, new_place)
+        except BaseException as error:
+            self._closing = True
+            if self._running is not None:
+                await wait_uninterrupted(self._running.close(0))
+            if isinstance(error, NodeClosedError):
+                raise self._closed_during_start_error() from None
+            raise
+
+    async def _discover_place(self, seeds: Seeds) -> Place:
+        """Run `Seeds.find` in a task that `aclose` can cancel."""
+        if self._closing:
+            raise self._closed_during_start_error()
+        self._discovery = asyncio.create_task(seeds.find(self._data_dir, joins_anew=self._can_join_anew))
+        try:
+            return await self._discovery
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if self._closing and task is not None and not task.cancelling():
+                raise self._closed_during_start_error() from None  # it was `aclose` that cancelled the search
+            raise
+        finally:
+            self._discovery = None
+
+    def _closed_during_start_error(self) -> NodeClosedError:
+        return NodeClosedError(f"{self._display_name} was closed while it started")
+
+    async def _start_core(self, bound: socket.socket, place: Place | None) -> None:
+        if self._closing:
+            raise self._closed_during_start_error()
+        joins = None
+        if place is not None:
+            self._id, self._members = place.id, place.members
+            joins = (place.name, place.identity if place.is_new else None)
+        self._checks = None if self._data_dir is None else CheckSchedule(self._data_dir)
+        host, colon, port = self._members[self._id].rpartition(":")
+        members = self._members if int(port) else {self._id: f"{host}{colon}{bound.getsockname()[1]}"}
+        durable_applied = read_durable_applied(self._state_machine)
+        durable_index = 0 if durable_applied is None else plain_index(durable_applied[0])
+
+        def make_core(machine: object, has_batch: bool, has_snapshot: bool) -> Core:
+            return Core(
+                loop=runtime.running_loop(),
+                node_id=self._id,
+                members=members,
+                cluster=self._cluster,
+                data_dir=self._data_dir,
+                listen=bound.fileno(),
+                advertise=self._advertise or members[self._id],
+                joins=joins,
+                config=fit_to_memory(self._config),
+                state_machine=machine,
+                batch=has_batch,
+                snapshots=has_snapshot,
+                durable_applied=durable_applied,
+                # True even without objects: nodes compare their states through digests in special log entries (notes),
+                # and the core delivers such entries only with this flag.
+                objects=True,
+                faults=self._faults,
+                client_socket=self._client_socket,
+                metadata=self._standing.metadata,
+                own_socket=not isinstance(self._listen, socket.socket),
+                durable=is_durable(self._state_machine),
+                bookmarks=has_make_durable(self._state_machine),
+                checks_replays=self._checks is not None,
+            )
+
+        replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
+        is_in_test = self._faults is not None or runtime.is_under_test()
+        parts = NodeParts(self._id, self._checks, self._answer, self._client_socket is not None, is_in_test)
+        core = replica.open(parts, make_core, durable_index)
+        self._log.replace(replica)
+        self._event_loop = asyncio.get_running_loop()
+        try:
+            self._address = await core.start()
+            if self._host is not None:
+                self._host.on_core(core, has_joined=place is not None and place.is_new and place.is_final)
+            replica.attach()
+            self._groups.attach(replica)
+            self._inventory.attach()
+            await replica.wait_for_state(durable_index)
+            await replica.applier.check_build()
+            report_when_accepted(self._groups, core)
+        except BaseException:
+            # The state machine may have seen entries: this node cannot be started again.
+            self._closing = True
+            await wait_uninterrupted(core.close(0))
+            replica.core = None
+            raise
+
+    def _answer(self, question: NodeQuestion) -> object:
+        match question:
+            case HasCode():
+                return self._host is not None and self._host.answer(question)
+            case Operate():
+                return None if self._host is None else self._host.answer(question)
+            case ListContents(ticket):
+                return self._inventory.answer(ticket)
+            case WhyStopped(group):
+                return self._groups.why_stopped(group)
+            case HasGroup(kind, name):
+                return self._groups.routes.route(kind, name) is not None
+            case HasCopies():
+                return self._groups.has_copies()
+            case LifetimeOfKeys():
+                return self._config.key_lifetime
+
+    def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
+        began = runtime.monotonic()
+        if self._reminders is not None:
+            self._reminders.cancel()
+        if self._checks is not None:
+            self._checks.close(seconds / 10)
+        if isinstance(replica := self._log.nearest, Replica):
+            replica.prepare_to_close()
+        return super()._close_core(max(0.0, seconds - (runtime.monotonic() - began)))
+
+    async def aclose(self, *, leave: bool = False) -> None:
+        """Close the node, after a transfer of its leadership and the end of pending calls.
+
+        A node with `voters` first waits until other members have taken its votes, for up to `Config.close_timeout` in
+        addition to the times below. With `leave`, any node does so, for as long as its groups make progress, and the
+        cluster removes it for good once it has closed. If that is not possible, the node logs a warning and closes all
+        the same. It then stays a member while a group needs its vote: keep its data directory.
+
+        1. Loops such as `Queue.consume` stop: work under way has half of `Config.close_timeout` to finish. Then locks,
+           elections and the ticks of timers are released: the code under them is cancelled, and has half of the
+           remaining time to end. Then other nodes can take over at once.
+        2. New calls raise `NodeClosedError`, and `leading()` ends. A leader transfers leadership to the connected voter
+           with the longest log, which saves an election timeout. This takes half of `Config.close_timeout` at most, and
+           is skipped if no voter can take over.
+        3. Pending calls end, if necessary under the next leader. Those that have not ended `Config.close_timeout` after
+           the call of `aclose` raise `NodeClosedError`. Calls to groups on other nodes have half that time.
+           If a majority of the nodes has closed, calls that need it raise at once.
+        4. Each state that has changed gets a snapshot, within the same time. So the next start applies no command
+           again, and does not depend on its code (docs/advanced/changing-code.md).
+        5. The log is written and closed, and the peers are notified. This waits for an fsync that has begun.
+
+        With `close_timeout` = 0 it closes at once. Several tasks may call `aclose`: all calls return when the node is
+        closed. A cancelled call stops waiting, but the node closes. A pending `start` raises `NodeClosedError`.
+        `aclose` waits for a running call of `apply`; the node applies later entries after its next start.
+
+        If the task that calls `aclose` holds a lock itself, it is not cancelled: the lock is released, and `aclose`
+        raises `LockLostError` when the node is closed.
+        """
+        discovery = self._discovery
+        if discovery is not None and discovery.get_loop() is not asyncio.get_running_loop():
+            raise WrongLoopError(f"{self._display_name} is starting in another event loop: close it from that loop")
+        self._leave_if(leave)
+        try:
+            await self._loops.rejoining.close()
+            if self._running is not None and not self._is_starting:
+                await self._standing.hand_over(self._running, self._id, self._config.close_timeout)
+        except asyncio.CancelledError:
+            self._close_core(self._config.close_timeout)
+            raise
+        await self._close_with_groups(self._groups.close_remote, discovery)
+
+    # Groups
+
+    def groups(self, kind: str, make: Callable[[], S], *, replicas: int | None = None) -> Groups[S]:
+        """Return the groups of this kind: separate logs, each with its own leader, state and locks.
+
+        ```python
+        rooms = node.groups("rooms", Room)  # on every node
+        lobby = await rooms.open("lobby")  # created at the first use
+        await lobby.state.say("hello")
+        ```
+
+        `make` returns the initial state of a group, and is called on each node that has a copy. It is the class of a
+        replicated object, or of a state machine with snapshots. Call `groups` once for each kind, on every node, before
+        or after its start. Until a running node has called it, that node has no state for the groups of this kind. If
+        that node is a connected voter, commands of these groups' replicated objects wait on all nodes until it does.
+
+        `replicas`: how many nodes have a copy of each new group; None means all. The cluster chooses the nodes,
+        and moves the copies when nodes come, go, or are out of reach for `Config.absence_timeout`. Give the same number
+        on every node. Nodes without a copy use the group through the others.
+
+        Raises `ConfigError`.
+        """
+        return self._groups.of_kind(kind, make, replicas)
+
+    async def list_groups(
+        self, kind: str | None = None, *, search: str = "", order: GroupOrder = "name", limit: int = 1000
+    ) -> list[GroupInfo]:
+        """Return the groups of the cluster, of all kinds or of one, for dashboards and operators.
+
+        The list is read from this node, so it needs no majority. The node knows the leader, size and rate only of the
+        groups of which it has a copy. `aioraft groups` also asks the other nodes.
+
+        `search`: only groups with this text in their names. `order`: "name", or "size" or "rate" for the largest or
+        busiest groups first. `limit`: the largest number of groups.
+
+        Raises `ConfigError`, `NodeClosedError`, `FatalError`.
+        """
+        return (await self._groups.list_groups(kind, search, order, limit))[0]
+
+    def _routes(self) -> list[Route]:
+        return [*super()._routes(), *self._groups]
+
+    # About the node
+
+    def metrics(self) -> Metrics:
+        """Return counters and measurements since the start, and the current lengths of queues. Never waits.
+
+        Can be called from any thread, and after the node has ended. `aioraft.prometheus` exports all of it.
+        """
+        budget = self._log.route.budget
+        keys = 0 if budget is None else budget.keys
+        metrics = dataclasses.replace(super().metrics(), groups=self._groups.metrics(), idempotency_keys=keys)
+        metrics.limits.update(Budget.NO_REFUSALS if budget is None else budget.refusals)
+        if self._data_dir is None:
+            return metrics
+        try:
+            volume = shutil.disk_usage(self._data_dir)
+        except OSError:  # the directory was removed after the node had ended
+            return metrics
+        return dataclasses.replace(metrics, disk_bytes=volume.total, disk_free_bytes=volume.free)
+
+    @property
+    def id(self) -> int:
+        """This node's id. A node with a `name` gets it in `start`; before, this raises `NodeClosedError`."""
+        if self._id == 0:
+            raise self._log.route.not_running_error()
+        return self._id
+
+    @property
+    def member_id(self) -> int:
+        """The same as `id`. Under `from_env` the two differ, so use this one in code that should run on both."""
+        return self.id
+
+    @property
+    def address(self) -> str:
+        """The address this node listens on, "host:port"."""
+        if self._address is None:
+            raise self._log.route.not_running_error()
+        return self._address
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Node {self._display_name.removeprefix('node ')} of {self._cluster!r}: {self._repr_state()}>"
+
+    @property
+    def _display_name(self) -> str:
+        """The name of this node in errors: it may have no id yet."""
+        return f"node {self._id}" if self._seeds is None or self._id else f"node {self._seeds.name!r}"

@@ -1,0 +1,81 @@
+"""What nodes with the same seeds tell each other, so that they never serve as two clusters (rules M5 and M6).
+
+These are requests to join without an address, which add no member (src/core/node/admin/members.rs).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from ..._core import AdminClient
+from .._config import TLS
+from .._errors import ConfigError
+from .._wire._admin import AdminError
+
+_log: Final = logging.getLogger("aioraft.node")
+
+_TIMEOUT_S: Final = 2.0
+_RETRY_S: Final = 0.5
+_WARN_EVERY_S: Final = 10.0
+
+
+class OneCluster:
+    def __init__(self, cluster: str, tls: TLS | None, advertise: str) -> None:
+        self._cluster, self._tls, self._advertise = cluster, tls, advertise
+
+    async def member_that_reached(self, founder: str) -> str | None:
+        """Return the address of a member of a living cluster, if one has reached this founder."""
+        answer = await self._send(founder, {})
+        return None if answer is None else answer.leader_address
+
+    async def announce(self, node_id: int, founders: Sequence[str]) -> None:
+        """Tell the nodes that may run at these addresses that this node has a cluster."""
+        await asyncio.gather(*(self._send(it, {"member_id": str(node_id)}) for it in founders))
+
+    async def admit_lone_directory(
+        self, data_dir: str, seeds: Callable[[], Awaitable[list[str]]], must_be_empty: Sequence[str]
+    ) -> None:
+        """Wait until a cluster that has never had a second node may serve, and grow by the other `seeds`.
+
+        Raises `ConfigError` if one of them has a cluster, which must be another one.
+        """
+        clock = asyncio.get_running_loop().time
+        warn_at = clock() + _RETRY_S
+        while True:
+            addresses = await seeds()
+            answers = await asyncio.gather(*(self._send(it, {}) for it in addresses))
+            kinds = {seed: answer.kind for seed, answer in zip(addresses, answers, strict=True) if answer is not None}
+            if formed := [seed for seed, kind in kinds.items() if kind == "refused"]:
+                raise lone_directory_error(data_dir, f"the seed {formed[0]} belongs to another one")
+            if not (silent := [it for it in must_be_empty if kinds.get(it) != "forming"]):
+                return
+            if clock() >= warn_at:
+                warn_at = clock() + _WARN_EVERY_S
+                _log.warning(
+                    "%s",
+                    f"data_dir = {data_dir!r} has a cluster of one node, which serves once it is known to be the only "
+                    f"one: start {' and '.join(silent)} with an empty directory",
+                )
+            await asyncio.sleep(_RETRY_S)
+
+    async def _send(self, address: str, metadata: dict[str, str]) -> AdminError | None:
+        """A node with a cluster answers "refused", and one without "forming"."""
+        client = AdminClient(address, cluster=self._cluster, tls=self._tls)
+        try:
+            await client.join(self._advertise, 0, "", metadata, _TIMEOUT_S)
+        except AdminError as answer:
+            return answer
+        finally:
+            client.give_up()
+        return None
+
+
+def lone_directory_error(data_dir: str, contradiction: str) -> ConfigError:
+    return ConfigError(
+        f"data_dir = {data_dir!r} has a cluster that this node has formed alone, for example in a run without seeds, "
+        f"and {contradiction}. To join the seeds' cluster, move this directory away. To grow a cluster from its data "
+        "instead, make this node the first seed, and start all other nodes with empty directories"
+    )

@@ -1,0 +1,174 @@
+"""`Commits` iterates over applied entries."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
+
+from ..._core import Entry
+from .._errors import Compacted, NodeClosedError, ReentrantCallError
+from .._runtime._pacing import ignore_failure, paced_call
+from .._wire._entries import epoch_of
+from ._leadership import wait_until_leader_known
+from ._log import Log
+from ._route import Route
+from ._starts import Start
+
+_READ_BYTES = 256 * 1024
+
+_HOW_TO_GO_ON = (
+    "Begin again from the state: query() it together with the entry.index that apply has seen last, and go on with "
+    "commits(after=max(that index, error.restart)). After `restart` alone, you would get entries that the state has "
+    "already (docs/guide/log.md#when-the-log-no-longer-has-your-position)"
+)
+
+
+class Commits(AsyncIterator["Entry"]):
+    """Iterates over the entries that this node has applied, in the order of the log. Made by `Node.commits`.
+
+    It is a cursor into the log, not a queue. So a reader that pauses costs nothing, and after a cancelled wait (also by
+    `asyncio.timeout`) the iteration can continue without a gap.
+
+    The iteration ends when the node is closed. It raises `FatalError` if the node stops by itself, and `Compacted` if
+    the log no longer has the next entries, or if the position is from entries that a recovery has lost, from a removed
+    group, or beyond all that the cluster has committed. Only one task may iterate at a time.
+    """
+
+    def __init__(self, log: Log, after: int | None) -> None:
+        self._log = log
+        self._core = log.core()
+        self._start = Start.now(log, None, None, _read_index) if after is None else None
+        after = self._core.applied if after is None else after
+        self._fetched_index = after  # every entry up to this index was returned, or is in `_buffer`
+        self._position = after
+        self._buffer: list[Entry] = []  # reversed: the next one is at the end
+        self._is_reading = False
+        self._is_ahead = after > self._core.applied and after > self._core.status()["commit"]
+        """Whether the position has yet to be checked. This copy may lag, or the position is from another log."""
+        self._commit_index: asyncio.Future[int] | None = None
+        if self._is_ahead and asyncio._get_running_loop() is not None:
+            _ = self._ask_for_commit_index()  # now, because a new cluster may soon pass the position
+
+    @property
+    def position(self) -> int:
+        """The index up to which all entries were returned: `commits(after=position)` continues from there.
+
+        It can be higher than the index of the last entry returned, because the log also has entries without a command.
+        Without `after`, it may be too low until the leader has told this node where the iteration begins.
+        """
+        return (self._start and self._start.position) or self._position
+
+    def __aiter__(self) -> Commits:
+        """Return self: a second loop continues where the first one ended."""
+        return self
+
+    async def __anext__(self) -> Entry:
+        """Return the next entry, waiting until it is applied."""
+        while not self._buffer:
+            self._buffer = await self._fetch()
+            self._buffer.reverse()
+        entry = self._buffer.pop()
+        self._position = entry.index if self._buffer else self._fetched_index
+        return entry
+
+    def batches(self) -> AsyncIterator[list[Entry]]:
+        """Iterate over the same entries in lists, which are never empty, with the same cursor."""
+        return _Batches(self)
+
+    async def _next_batch(self) -> list[Entry]:
+        batch = self._buffer[::-1]
+        self._buffer = []
+        while not batch:
+            batch = await self._fetch()
+        self._position = self._fetched_index
+        return batch
+
+    @paced_call
+    async def _fetch(self) -> list[Entry]:
+        """Wait until entries after `_fetched_index` are applied, and read some: [] if none has a command."""
+        if self._is_reading:
+            raise ReentrantCallError("two tasks read from the same commits() at once: make one for each task")
+        self._is_reading = True
+        try:
+            if (start := self._start) is not None:
+                await asyncio.shield(start.own_read)
+                self._start, self._fetched_index, self._position = None, start.position, start.position
+            if self._is_ahead:
+                await self._check_position()
+            return await self._log.wait(self._read)
+        except Compacted as error:
+            raise Compacted(f"{error}. {_HOW_TO_GO_ON}", error.restart) from None
+        except NodeClosedError:
+            raise StopAsyncIteration from None
+        finally:
+            self._is_reading = False
+
+    def _ask_for_commit_index(self) -> asyncio.Future[int]:
+        """The read is a task of its own, so a cancelled wait does not begin it again."""
+        if self._commit_index is None:
+            self._commit_index = asyncio.ensure_future(_read_index(self._log, None))
+            ignore_failure(self._commit_index)  # the iteration may be gone
+        return self._commit_index
+
+    async def _check_position(self) -> None:
+        """Raise `Compacted` if no node can have given out the position. Waiting for it would skip entries."""
+        commit_index = await asyncio.shield(self._ask_for_commit_index())
+        if self._position > commit_index:
+            raise Compacted(
+                f"the position {self._position} is beyond all that this cluster had committed, which was "
+                f"{commit_index}: it is from another cluster, or this one has begun anew",
+                await self._log.wait(self._find_beginning),
+            )
+        self._is_ahead = False
+
+    async def _find_beginning(self) -> int:
+        self._follow_move()
+        try:
+            await self._core.read_applied(0, 1)
+        except Compacted as error:
+            return error.restart
+        return 0
+
+    def _follow_move(self) -> None:
+        if self._core.stopped is not None:  # it stays on a session when a copy arrives, whose log begins later
+            self._core = self._log.core()
+
+    async def _read(self) -> list[Entry]:
+        self._follow_move()
+        applied = self._core.applied
+        if applied <= self._fetched_index and epoch_of(applied) == epoch_of(self._fetched_index):
+            await self._core.wait_applied(self._fetched_index)
+        applied = self._core.applied
+        entries, through = await self._core.read_applied(self._fetched_index, _READ_BYTES)
+        if epoch_of(self._core.applied) != epoch_of(applied):
+            return []  # the read did not know of the recovery yet, so the position was not checked
+        if through == self._fetched_index and epoch_of(through) != epoch_of(applied):
+            await self._core.wait_applied(applied)  # this node cannot check the position until it has caught up
+        # No await from here on, so that each entry is either returned or still after the cursor.
+        self._fetched_index = max(self._fetched_index, through)
+        return entries
+
+
+def _read_index(log: Log, _: object) -> Awaitable[int]:
+    """It takes the route of commands, so a command that waits for it depends on no further node."""
+
+    async def read(route: Route) -> int:
+        core = route.started_core()
+        if not (route.is_remote or log.id.group):  # a resting group may need the read to find its leader
+            await wait_until_leader_known(core)  # unlike a pending read, this does not delay the node's close
+        return await core.read_barrier(None)
+
+    return log.wait(lambda: log.on_route(read))
+
+
+class _Batches(AsyncIterator[list["Entry"]]):
+    """The iterator of `Commits.batches`; a class, because a cancelled wait would end a generator."""
+
+    def __init__(self, commits: Commits) -> None:
+        self._commits = commits
+
+    def __aiter__(self) -> _Batches:
+        return self
+
+    async def __anext__(self) -> list[Entry]:
+        return await self._commits._next_batch()

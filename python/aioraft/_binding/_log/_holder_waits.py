@@ -1,0 +1,58 @@
+"""`HolderWaits`: the calls that wait until the holders of a lock, an election or a presence change."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from typing import Final, TypeAlias
+
+from ..._core import Claims, Core
+
+_LINGER_S: Final = 1.0
+"""How long a watch outlasts its last call. So a loop that waits with a short timeout sends nothing, and gets its answer
+even if a round trip takes longer."""
+
+_Key: TypeAlias = tuple[str, tuple[int, ...]]
+
+
+@dataclasses.dataclass(slots=True)
+class _Watch:
+    number: int
+    answer: asyncio.Future[list[tuple[int, int]]]
+    calls: int = 0
+    ending: asyncio.TimerHandle | None = None
+
+
+class HolderWaits:
+    """Calls with equal arguments share one watch in the core."""
+
+    def __init__(self, core: Core, table: Claims) -> None:
+        self._core, self._table = core, table
+        self._watches: dict[_Key, _Watch] = {}
+
+    async def wait(self, name: str, seen: tuple[int, ...] | None) -> list[tuple[int, int]]:
+        """See `Log.wait_holders`."""
+        if seen is None:
+            return await self._table.wait_holders(name, None)[1]
+        key = name, seen
+        if (watch := self._watches.get(key)) is None:
+            watch = self._watches[key] = _Watch(*self._table.wait_holders(name, list(seen)))
+            watch.answer.add_done_callback(lambda answer: self._end(key, answer))
+        if watch.ending is not None:
+            watch.ending.cancel()
+        watch.calls += 1
+        try:
+            return await asyncio.shield(watch.answer)
+        except asyncio.CancelledError:
+            watch.calls -= 1
+            if not watch.calls:
+                watch.ending = asyncio.get_running_loop().call_later(_LINGER_S, self._end, key, watch.answer)
+            raise
+
+    def _end(self, key: _Key, answer: object) -> None:
+        if (watch := self._watches.get(key)) is not None and watch.answer is answer:
+            del self._watches[key]
+            if watch.answer.cancel():
+                self._core.cancel_wait(watch.number)
+            elif not watch.answer.cancelled():
+                watch.answer.exception()  # no call may be left to retrieve it

@@ -1,0 +1,163 @@
+"""`Leadership`: who leads, and iterators over its changes; `Term`: a term in which this node leads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+from collections.abc import AsyncIterator, Awaitable
+from types import TracebackType
+from typing import TypeVar
+
+from ..._core import Core
+from .._errors import NodeClosedError, RaftError
+from .._runtime._pacing import Body, paced_calls
+from ._log import Log
+
+T = TypeVar("T")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Leadership:
+    """Who leads, as far as this node knows. A hint, never a lock: it may be outdated."""
+
+    term: int
+    """The current term."""
+    leader: int | None
+    """The id of its leader, if known."""
+
+
+@paced_calls
+class LeadershipChanges(AsyncIterator[Leadership]):
+    """Iterates over the known leader and term: first the current ones, then each change. Made by `Node.leadership`.
+
+    A slow reader gets only the newest value. A cancelled wait loses nothing. The iteration ends when the node is
+    closed, and raises `FatalError` if the node stops by itself.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._last: Leadership | None = None
+
+    def __aiter__(self) -> LeadershipChanges:
+        return self
+
+    async def __anext__(self) -> Leadership:
+        """Wait until the leadership differs from the one returned last, and return it."""
+        return await _until_closed(self._log.wait(self._next))
+
+    async def _next(self) -> Leadership:
+        core = self._log.core()
+        while True:
+            version, term, leader, _ = core.leadership
+            current = Leadership(term, leader)
+            if current != self._last:
+                self._last = current
+                return current
+            await core.wait_leadership(version)
+
+
+@paced_calls
+class Leading(AsyncIterator["Term"]):
+    """Iterates over the terms in which this node leads and has caught up, each once. Made by `Node.leading`.
+
+    The iteration ends when the node is closed, and raises `FatalError` if the node stops by itself.
+    """
+
+    def __init__(self, log: Log) -> None:
+        self._log = log
+        self._last = 0
+
+    def __aiter__(self) -> Leading:
+        return self
+
+    async def __anext__(self) -> Term:
+        """Wait until this node leads in a new term, and has applied all that was committed before; return the term."""
+        return await _until_closed(self._log.wait(self._next))
+
+    async def _next(self) -> Term:
+        await self._log.wait_for_copy()
+        core = self._log.core()
+        while True:
+            version, _, _, leading = core.leadership
+            if leading is not None and leading != self._last:
+                self._last = leading
+                return Term(core, leading)
+            await core.wait_leadership(version)
+
+
+async def wait_until_leader_known(core: Core) -> Leadership:
+    """Wait until `core` knows a leader, which means that it belongs to a cluster."""
+    while True:
+        version, term, leader, _ = core.leadership
+        if leader is not None:
+            return Leadership(term, leader)
+        await core.wait_leadership(version)
+
+
+async def _until_closed(step: Awaitable[T]) -> T:
+    try:
+        return await step
+    except NodeClosedError:
+        raise StopAsyncIteration from None
+
+
+class Term:
+    """A term in which this node leads. As a context manager, it cancels its body when the node no longer leads.
+
+    The `async with` catches this cancellation, as `asyncio.timeout` does, but raises nothing: the code after it
+    continues. Other cancellations are not caught. A node that is closed or has stopped does not lead.
+
+    A term is a hint, not a lock: another node may lead a moment before the body is cancelled, and a body that does not
+    await cannot be cancelled. The body's proposals cannot make replicas differ: if this node no longer leads, it
+    forwards them to the new leader, as any follower does.
+    """
+
+    def __init__(self, core: Core, number: int) -> None:
+        self._core = core
+        self._number = number
+        self._body: Body | None = None
+        self._change: asyncio.Future[None] | None = None
+
+    @property
+    def number(self) -> int:
+        """The term."""
+        return self._number
+
+    @property
+    def ended(self) -> bool:
+        """Whether this node knows that it no longer leads in this term."""
+        return not self._leads()
+
+    def __repr__(self) -> str:
+        return f"<aioraft.Term {self._number}{' ended' if self.ended else ''}>"
+
+    async def __aenter__(self) -> Term:
+        """Begin the body, which is cancelled when the term ends."""
+        if self._body is not None:
+            raise RuntimeError("a term can be entered once: iterate over leading() for the next one")
+        self._body = Body("a term")
+        self._watch_leadership()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool:
+        """Suppress the cancellation if only the end of the term has caused it. Never waits."""
+        if self._change is not None:
+            self._change.cancel()
+        return self._body is not None and self._body.leave(kind)
+
+    def _leads(self) -> bool:
+        return self._core.stopped is None and self._core.leadership[3] == self._number
+
+    def _watch_leadership(self, change: asyncio.Future[None] | None = None) -> None:
+        """Cancel the body if this node no longer leads. Otherwise check again at the next change of leadership."""
+        if self._body is None or self._body.has_ended:
+            return
+        if (change is None or change.exception() is None) and self._leads():
+            with contextlib.suppress(RaftError):
+                self._change = self._core.wait_leadership(self._core.leadership[0])
+                self._change.add_done_callback(self._watch_leadership)
+                return
+        self._body.cancel(f"this node no longer leads in term {self._number}")

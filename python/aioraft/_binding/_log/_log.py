@@ -1,0 +1,281 @@
+"""`Log`: the one way from a call to a core."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, TypeVar, cast
+
+from ..._core import Core
+from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
+from .._errors import (
+    ApplyError,
+    OutcomeUnknownError,
+    ReadTimeoutError,
+    UnknownFieldError,
+    UnreadableValueError,
+)
+from .._runtime._pacing import Deadline, pause_after_failures
+from .._wire._entries import APPLICATION, OBJECT, Data, check_key, encode_key
+from .._wire._moved import CopyMovedError
+from .._wire._outcomes import DeclinedError, Encoded
+from ._backend import Backend, Outgoing
+from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
+from ._fences import Holding, fence_of
+from ._room import propose_slices, wait_for_room
+from ._route import Plain, Route
+from ._starts import STARTING, HeldWrites, Start
+
+T = TypeVar("T")
+
+_NO_FENCE: Final = 0, 0, 0
+"""For an entry that needs a fence, from a caller without `holding=`. It always holds, and needs the same level as any
+other (rule R1)."""
+
+
+class Log:
+    """A replicated log, as this process uses it. It outlives its routes.
+
+    | methods | if the node's copy moves | if the node joins anew |
+    |---|---|---|
+    | `propose`, `send` | repeated if nothing was sent | raise |
+    | `read`, `claim` | repeated | raise |
+    | `wait` | repeated | repeated |
+
+    A repeat gets what is left of its call's timeout.
+    """
+
+    def __init__(self, route: Route) -> None:
+        self.id = route.log_id
+        self.config = route.config
+        self.route = route
+        """Takes commands and claims, unless it `is_diverted`. Each ends on the route on which it has begun."""
+        self.nearest = route
+        """This node's copy while there is one, and otherwise `route`."""
+        self.can_move = False
+        self.is_diverted = False
+        """Whether `route` is a copy that is moving away. The next command opens a session: sessions for all groups
+        would wake thousands of them at once (rule G3)."""
+        self.starts: dict[str | None, Start] = {}
+        """The newest one that is being read: under None for `commits`, otherwise by `Backend.subjects_of`."""
+        self.held_writes = HeldWrites()
+        self.upper_floor: Any = None
+        """What the back ends of all its routes share. The binding never reads it."""
+
+    # The route
+
+    def replace(self, route: Route) -> None:
+        """Continue through another core."""
+        self.route = self.nearest = route
+
+    def current(self) -> Route:
+        """Return the route for a new command."""
+        return self.route
+
+    def core(self) -> Core:
+        """Return the nearest core, which may have ended."""
+        self._follow_move()
+        return self.nearest.started_core()
+
+    def running_core(self) -> Core:
+        self._follow_move()
+        return self.nearest.running_core()
+
+    def _follow_move(self) -> None:
+        """See `MovingLog`."""
+
+    def _go_on_after(self, moved: CopyMovedError) -> None:
+        if not self.can_move:
+            raise moved
+        self._follow_move()
+
+    async def wait_for_copy(self) -> None:
+        """Wait until `core` is one that can lead, if this process may get one."""
+
+    # Proposing
+
+    def propose(self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None) -> Awaitable[Any]:
+        """Send a command to the application's state machine. Await the result at once."""
+        core = self.route.core
+        if key is None and holding is None and not (core is None or self.can_move or core.full or STARTING):
+            # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
+            return core.propose_in_task(
+                data, self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            )
+        return self.send(Plain(data, key), timeout, holding)
+
+    async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:
+        """Propose a request once there is room, and return its result.
+
+        A request that is not `Plain` is one of the route's back end, which encodes it, and has it wait for memory.
+        """
+        seconds = began = deadline = None
+        try:
+            seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            route = self.current() if self.is_diverted else self.route
+            core, budget = route.core or route.started_core(), route.budget
+            if route.clock is not None:
+                began = route.clock()
+            kind, key, fence, declined = OBJECT, None, None, None
+            backend: Backend | None = None
+            outgoing: Outgoing | None
+            if type(request) is not Plain:
+                if (backend := route.backend) is None:
+                    raise route.no_backend_error()
+                outgoing = backend.prepare(request)
+            else:
+                outgoing, kind = (request.data, None, 0, False, False), APPLICATION
+                if request.key is not None:
+                    deadline = Deadline(seconds, began)
+                    key = encode_key(check_key(request.key), await route.key_lifetime(deadline))
+                    seconds = deadline.seconds()
+            while True:
+                if outgoing is None:
+                    deadline = deadline or Deadline(seconds, began)
+                    outgoing = await cast("Backend", backend).negotiate(request, declined, deadline)
+                    seconds = deadline.seconds()
+                data, version, size_bytes, is_unchecked, needs_fence = outgoing
+                if STARTING and self.held_writes.must_wait(self, request):
+                    data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it
+                    deadline = deadline or Deadline(seconds, began)
+                    seconds = await self.held_writes.wait(self, request, deadline)
+                    size_bytes = None  # the memory may be taken by now
+                if size_bytes is None or core.full:
+                    deadline = deadline or Deadline(seconds, began)
+                    if core.full:
+                        await wait_for_room(core, seconds)
+                    size_bytes = 0
+                    if backend is not None:
+                        size_bytes = await backend.reserve(request, bytes(data), version, deadline)
+                    seconds = deadline.seconds()
+                if holding is not None:
+                    fence = fence_of(holding, self.id, core)
+                elif needs_fence:
+                    fence = _NO_FENCE
+                if budget is not None:
+                    budget.taken_bytes += size_bytes
+                try:
+                    result = await core.propose_in_task(data, seconds, kind, key, is_unchecked, fence)
+                    break
+                except DeclinedError:
+                    outgoing, declined = None, bytes(data)
+                except ApplyError as error:
+                    if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
+                        raise error.__cause__ from None
+                    if backend is not None:
+                        error.__cause__ = backend.cause_of(error, version)
+                    error._group = self.id.group
+                    raise
+                except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
+                    if budget is not None and kind == OBJECT:
+                        budget.promise([bytes(data)], [size_bytes])
+                    raise
+                finally:
+                    if budget is not None:
+                        budget.ended_bytes += size_bytes
+            if backend is not None and route.is_remote:
+                return backend.decode(request, version, result)
+            return result.value if type(result) is Encoded else result
+        except Exception as error:
+            if not (self.can_move and isinstance(error, CopyMovedError)):
+                await pause_after_failures()  # inlined, because `@paced_call` would add a coroutine to each call
+                raise
+            error.raise_if_sent()
+        self._follow_move()
+        return await self.send(request, (deadline or Deadline(seconds, began)).seconds(), holding)
+
+    async def propose_many(self, items: list[Data], seconds: float | None) -> list[Any]:
+        """Return a result or an exception for each item. If this raises, nothing was proposed."""
+        most = self.config.max_entry_bytes
+        if STARTING and items and self.held_writes.must_wait(self, first := Plain(items[0], None)):
+            items = [*map(bytes, items)]
+            seconds = await self.held_writes.wait(self, first, Deadline(seconds))
+        results = await self.read(
+            lambda left: propose_slices(self.current().started_core(), items, left, most), seconds
+        )
+        return (
+            [it.for_caller() if isinstance(it, CopyMovedError) else it for it in results] if self.can_move else results
+        )
+
+    def propose_from_thread(
+        self, data: Data, run: Callable[[float | None, Callable[[Any], bool] | None], T], clock: Callable[[], float]
+    ) -> T:
+        """Propose without a task. `run(seconds, begin)` blocks, and proposes on the event loop unless `begin` has."""
+        core, seconds, began = self.route.core, self.config.propose_timeout, clock()
+        if core is None or self.is_diverted or STARTING:
+            return run(seconds, None)
+        try:
+            return run(seconds, functools.partial(core.propose_for_thread, data=data, timeout=seconds))
+        except CopyMovedError as error:
+            error.raise_if_sent()
+        return run(None if seconds is None else max(0.0, seconds - (clock() - began)), None)
+
+    # Reading
+
+    async def read(self, action: Callable[[float | None], Awaitable[T]], timeout: Timeout) -> T:
+        """Return the result of an action that may be repeated. It gets the seconds that are left."""
+        try:
+            seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            began = clock() if self.can_move and (clock := self.route.clock) is not None else None
+            left = seconds
+            while True:
+                try:
+                    return await action(left)
+                except CopyMovedError as moved:
+                    self._go_on_after(moved)
+                    left = Deadline(seconds, began).seconds()
+        except Exception:
+            await pause_after_failures()
+            raise
+
+    def on_route(self, action: Callable[[Route], Awaitable[T]]) -> Awaitable[T]:
+        """As `read`, for a step of a call that has a `Deadline`."""
+        return action(self.route)
+
+    def barrier(self, seconds: float | None) -> Awaitable[int]:
+        """Await the result at once."""
+        return self.nearest.started_core().read_barrier_in_task(seconds)
+
+    async def wait(self, action: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of an action that waits for news. It begins again on each new route."""
+        while True:
+            try:
+                return await self.id.home.rejoining.outlast(action)
+            except CopyMovedError as moved:
+                self._go_on_after(moved)
+
+    # Locks
+
+    def claims(self) -> Claims:
+        """Return those to which a new claim belongs."""
+        return self.current().claims()
+
+    def claim(
+        self, what: str, name: str, permits: int, ttl: float, timeout: float | None, note: str = ""
+    ) -> Awaitable[Claim]:
+        """See `Claims.acquire`."""
+        return self.claims().acquire(what, name, permits, ttl, timeout, note, self.claims)
+
+    async def holders(self, name: str | None, limit: int) -> list[LockHolder]:
+        seconds = self.config.read_timeout
+        try:
+            async with asyncio.timeout(seconds):
+                held = await self.read(lambda _: self.running_core().locks(limit, name), None)
+                return [it for it in map(holder_from_core, held) if it.kind != JOINING]
+        except TimeoutError as error:
+            raise ReadTimeoutError(f"for {seconds} s no node has answered the request for the list of locks") from error
+
+    async def wait_holders(self, name: str, seen: Tokens | None) -> list[tuple[int, int]]:
+        """Wait until the holders' tokens differ from `seen`, and return the holders of `name` with their tokens.
+
+        With None, the call does not wait.
+        """
+        return await self.wait(lambda: self.claims().wait_holders(name, seen))
+
+    async def list_after_change(self, name: str, seen: Tokens | None) -> tuple[Tokens, list[LockHolder]]:
+        """As `wait_holders`. Return the tokens for the next call, and the holders in full."""
+        holders = await self.wait_holders(name, seen)
+        listed = [*map(holder_from_core, await self.wait(lambda: self.claims().core.locks(LISTED_MAX, name)))]
+        # The list may have a newer holder. With the earlier tokens, its end would not count as a change.
+        return (*(it.token for it in listed), *(token for _, token in holders[LISTED_MAX:])), listed

@@ -1,0 +1,104 @@
+"""Waits for room, and splits long lists of proposals into slices.
+
+There is *room* for a proposal while the node is below `Config.max_pending_proposals` and `max_pending_bytes`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Iterable
+from typing import Any
+
+from ..._core import Core
+from .._errors import FatalError, NodeClosedError, ProposalTimeoutError, ProposalTooLargeError, RaftError, describe_type
+from .._wire._entries import Data
+
+# A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
+_SLICE_ITEMS = 1024
+_SLICE_BYTES = 1024 * 1024
+
+
+def as_items(items: Iterable[Data]) -> list[Data]:
+    """Return `items` as a list; raises TypeError, naming the item, if one of them is not bytes."""
+    if isinstance(items, (str, bytes, bytearray, memoryview)) or not isinstance(items, Iterable):
+        raise TypeError(
+            f"propose_many(items = {describe_type(items)}): it takes several commands, such as [b'one', b'two']; "
+            "propose() takes a single one"
+        )
+    listed = list(items)
+    for position, item in enumerate(listed):
+        if not isinstance(item, (bytes, bytearray, memoryview)):
+            raise TypeError(
+                f"propose_many: items[{position}] is {describe_type(item)}, not bytes, a bytearray or a memoryview: "
+                "encode it first, such as with str.encode or json.dumps(...).encode(); nothing was proposed"
+            )
+    return listed
+
+
+async def wait_for_room(core: Core, timeout: float | None) -> float | None:
+    """Wait until there is room for a proposal; return what is left of `timeout`."""
+    loop = asyncio.get_running_loop()
+    start = loop.time()
+    try:
+        async with asyncio.timeout(timeout):
+            while core.full:
+                await core.wait_room()
+    except TimeoutError as error:
+        raise ProposalTimeoutError(
+            f"the proposal waited {timeout} s for room and was not sent: more is proposed than the cluster commits; "
+            "propose less at once, or raise Config.max_pending_proposals or max_pending_bytes"
+        ) from error
+    return None if timeout is None else max(0.0, timeout - (loop.time() - start))
+
+
+async def propose_slices(core: Core, items: list[Data], timeout: float | None, max_entry_bytes: int) -> list[Any]:
+    """Propose `items`, and wait for room where necessary; return a result or exception for each."""
+    slices = _split_into_slices(items, max_entry_bytes)
+    loop = asyncio.get_running_loop()
+    deadline = math.inf if timeout is None else loop.time() + timeout
+    sent: list[asyncio.Future[list[Any]]] = []
+    unsent: list[RaftError] = []
+    try:
+        for part in slices:
+            if unsent:
+                unsent += unsent[:1] * len(part)
+                continue
+            remaining_s = None if timeout is None else max(0.0, deadline - loop.time())
+            try:
+                if core.full:
+                    remaining_s = await wait_for_room(core, remaining_s)
+                sent.append(core.propose_many(part, remaining_s))
+            except (ProposalTimeoutError, NodeClosedError, FatalError) as error:
+                if not sent:
+                    raise
+                unsent += [error] * len(part)
+        results: list[Any] = []
+        for future in sent:
+            results += await future
+        return results + unsent
+    finally:
+        for future in sent:
+            future.cancel()  # changes nothing unless this call was cancelled
+
+
+def _split_into_slices(items: list[Data], max_entry_bytes: int) -> list[list[Data]]:
+    if len(items) <= _SLICE_ITEMS and sum(map(len, items)) <= _SLICE_BYTES:
+        return [items] if items else []
+    # The core would refuse only the slice with an item that is too large, after earlier slices were proposed. So all
+    # items are checked first, and the whole call is refused.
+    sizes = [memoryview(item).nbytes for item in items]
+    if max(sizes) > max_entry_bytes:
+        raise ProposalTooLargeError(
+            f"an item has {max(sizes)} bytes, and Config.max_entry_bytes = {max_entry_bytes}: nothing was proposed; "
+            "split it, or raise the limit on all nodes"
+        )
+    slices: list[list[Data]] = [[]]
+    slice_bytes = 0
+    for item, size in zip(items, sizes, strict=True):
+        if len(slices[-1]) >= _SLICE_ITEMS or slice_bytes >= _SLICE_BYTES:
+            slices.append([])
+            slice_bytes = 0
+        slices[-1].append(item)
+        slice_bytes += size
+    return slices

@@ -1,0 +1,141 @@
+"""`Route`: one core, through which a `Log` is reached for as long as that core lives.
+
+A `Replica` is the local route, and a `Session` the remote one. Only the `Log` sends through them.
+"""
+
+from __future__ import annotations
+
+import abc
+import contextlib
+import copy
+import dataclasses
+import functools
+import math
+from collections.abc import Callable, Generator
+from typing import Any
+
+from ... import _core
+from ..._core import Core
+from .._background._loops import Loops
+from .._config import Config
+from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
+from .._memory import Budget
+from .._runtime._pacing import Deadline
+from .._wire._entries import Data
+from .._wire._moved import CopyMovedError
+from ._backend import Backend
+from ._claims import Claims, Leftovers, LockCounts
+from ._fences import LogId
+
+
+@dataclasses.dataclass(slots=True)
+class Plain:
+    """A command for the application's state machine."""
+
+    data: Data
+    key: str | None
+
+
+class Route(abc.ABC):
+    def __init__(self, name: str, config: Config, beside: Route | None, group: int) -> None:
+        """`name` is for errors. `beside` is another route of the same node or client, if there is one."""
+        self.name = name
+        self.config = config
+        self.log_id: LogId = LogId(Loops(config.close_timeout) if beside is None else beside.log_id.home, group)
+        self.lock_totals: LockCounts = LockCounts() if beside is None else beside.lock_totals
+        self.of_first_group: Route = beside.of_first_group if beside is not None and group else self
+        self.core: Core | None = None
+        self.is_remote = False
+        self.is_closing = False
+        self.clock: Callable[[], float] | None = None
+        """That of the event loop, if a request can come back unsent from this route. Others need no time of start."""
+        self.budget: Budget | None = None
+        """Counts the commands in flight. For a remote route, the host does that."""
+        self.session_ttl = math.inf
+        self.held: Claims | None = None
+        """The locks that are held or awaited through this route. Created at the first use."""
+        self.backend: Backend | None = None
+        """None if only a state machine and locks use this route."""
+
+    # The core
+
+    def started_core(self) -> Core:
+        """Raises if it is not started. After its end, the core's own methods raise."""
+        if self.core is None:
+            raise self.not_running_error()
+        return self.core
+
+    def running_core(self) -> Core:
+        """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
+        core = self.started_core()
+        stopped = core.stopped
+        if stopped is not None:
+            error = copy.copy(stopped)  # a copy, so that each call has its own traceback
+            if isinstance(error, RaftError):
+                error.outcome = Outcome.NOT_COMMITTED
+            raise error from stopped.__cause__
+        if self.is_closing:
+            raise self.not_running_error()
+        return core
+
+    def not_running_error(self) -> NodeClosedError:
+        if self.is_closing:
+            return NodeClosedError(f"{self.name} is closed")
+        return NodeClosedError(f"{self.name} is not started: call its start(), or use it as a context manager")
+
+    @property
+    def is_open(self) -> bool:
+        return self.core is not None and self.core.stopped is None and not self.is_closing
+
+    @property
+    def has_moved(self) -> bool:
+        return isinstance(self.started_core().stopped, CopyMovedError)
+
+    def outdate(self) -> None:  # noqa: B027 - only a copy has a state
+        """This route has ended, and its log goes on through another one."""
+
+    def claims(self) -> Claims:
+        core = self.running_core()
+        if self.held is None:
+            timeout, leftovers = self.config.propose_timeout, self._leftovers()
+            self.held = Claims(
+                core, _core.Claims(core), timeout, self.session_ttl, leftovers, self.lock_totals, self.log_id
+            )
+            self.held.on_claim = functools.partial(self.log_id.home.on_claim, self.log_id.group)
+        return self.held
+
+    def _leftovers(self) -> Leftovers | None:
+        """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
+        return None
+
+    # What differs between a copy and a session
+
+    @abc.abstractmethod
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        """Return for how many seconds the cluster is to remember an idempotency key."""
+
+    @abc.abstractmethod
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        """Return the answer of the application's state machine."""
+
+    def no_backend_error(self) -> ConfigError:
+        return ConfigError(f"{self.name} has no replicated objects, which transactions need: see objects=")
+
+
+def not_sent_error(what: str, reason: str) -> ProposalTimeoutError:
+    """Return the error for a command whose deadline passed before it could be sent."""
+    return ProposalTimeoutError(f"{what} was not sent: {reason}")
+
+
+@contextlib.contextmanager
+def before_sending(what: str, why: Callable[[], str | None] = lambda: None) -> Generator[None]:
+    """Surround a wait of a command that is not proposed yet, so that its errors say so. `why` explains a timeout."""
+    try:
+        yield
+    except ProposalTimeoutError:  # a wait inside of this one has explained it
+        raise
+    except TimeoutError as error:
+        raise not_sent_error(what, why() or str(error)) from error
+    except (FatalError, NodeClosedError) as error:
+        error.outcome = Outcome.NOT_COMMITTED
+        raise

@@ -1,0 +1,480 @@
+"""`Budget`: admits a command only if every voter has memory for it (rule B1).
+
+Each node reports its *capacity* to its peers: the size of the state for which it has memory. Unlike free memory, the
+capacity is also right for a voter that has not applied the latest entries yet.
+
+All members admit commands at the same time, by the same reports. So each keeps its commands *in flight*, admitted but
+not applied yet, within its share of the room that is left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import contextlib
+import dataclasses
+import heapq
+import logging
+import math
+import weakref
+from collections.abc import Callable, Container, Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+
+from .._errors import MemoryLimitError, RaftError, format_bytes
+from .._former.errors import NEVER_FITS
+from .._runtime._pacing import UNREACHABLE_INDEX
+from .._wire._status import MemoryStatus
+from ._failed_jobs import FailedJobs, HasQueues
+from ._process import UNCHECKED_BYTES, Gauge
+
+if TYPE_CHECKING:
+    from ..._core import Core
+    from .._config import Config
+
+
+_ROW_OBJECTS_BYTES: Final = 96
+"""A table's row, and its place in the index of the keys."""
+
+_ROW_RESIZE_BYTES: Final = 128
+"""Pages of rows that change while a snapshot is written are copied. This much is kept free for each row."""
+
+ROW_BYTES: Final = _ROW_OBJECTS_BYTES + _ROW_RESIZE_BYTES
+"""What a row adds to the size of the state, besides its key and value."""
+
+_VALUE_SHARE: Final = 16
+"""A decoded value may take this fraction of a voter's limit. Then it can still be read and removed when the state has
+reached its limit."""
+
+_JOBS_SHARE: Final = 32
+"""Entries that end jobs may take the state beyond its limit by this fraction. Needs are estimated from above, so
+without it a full store could not move a job on to its next queue."""
+
+_WARNING_FILL: Final = 0.85
+"""The `MemoryStatus.fill` from which the status names a voter. The alert in examples/prometheus has the same."""
+
+_LARGEST_NAMED: Final = 3
+_LARGEST_LOGS: Final = 16
+"""Refusals and the status name so many objects, from so many logs."""
+
+_ALLOWANCE_BYTES: Final = 4 << 20
+"""Small commands may take this much before the figures are renewed."""
+
+_IDLE_INTERVAL_S: Final = 1.0
+"""The core also takes the reports as heartbeats of the event loop (src/core/node/hangs.rs)."""
+_BUSY_INTERVAL_S: Final = 0.2
+"""The time between two reports; the shorter one while the state changes, or a voter is short of memory."""
+
+_READING_AGE_MAX_S: Final = 0.25
+"""How old a measurement of the process may be for a small command."""
+
+_REPORT_DELAY_MAX_S: Final = 2.0
+"""How soon a peer's report is assumed to show a command that this node has applied."""
+
+_FREEING_S: Final = 5.0
+"""How soon a member is assumed to report the memory of deleted rows as free. A snapshot that runs still holds them."""
+
+_PROMISE_S: Final = 10.0
+"""How long a promised command may take to be applied while there is a leader. Its sender may have given it up."""
+
+_log: Final = logging.getLogger("aioraft.node")
+
+
+class Size(NamedTuple):
+    """The size of tables."""
+
+    rows: int = 0
+    content_bytes: int = 0
+    keys: int = 0
+    """The number of idempotency keys."""
+
+    @property
+    def state_bytes(self) -> int:
+        return self.content_bytes + self.rows * ROW_BYTES
+
+
+class Need(NamedTuple):
+    """The memory that a command takes on each node, at most."""
+
+    growth_bytes: int
+    """What it adds to the size of the state."""
+    transient_bytes: int
+    """What it takes only until it is applied."""
+    value_bytes: int = 0
+    """The largest value that it stores, decoded."""
+    can_wait: bool = False
+    """Whether it waits for the commands in flight, if they may take the memory."""
+    ends_job: bool = False
+
+
+class Recording(Protocol):
+    """The journal of one log, while it keeps earlier states."""
+
+    past_bytes: int
+
+    def free(self, size_bytes: int) -> None: ...
+
+
+class Counted(HasQueues, Protocol):
+    """The objects of one log: the cluster's own, or that of a group."""
+
+    def size(self) -> Size: ...
+
+    def parts(self) -> dict[str, int]:
+        """Return the `Size.state_bytes` of each object, by its name in a message."""
+        ...
+
+
+@dataclasses.dataclass(slots=True)
+class _Member:
+    memory: MemoryStatus
+    """Its last report."""
+    votes: bool
+    capacity_max_bytes: int = 0
+    """The highest capacity that it has reported since it connected."""
+    absent_since: float | None = None
+
+    def mark_absent(self, now: float) -> None:
+        """From now on its highest capacity counts: a restart frees what the rest of its process has taken."""
+        spare_bytes = self.memory.spare_bytes + self.capacity_max_bytes - self.memory.capacity_bytes
+        self.memory = dataclasses.replace(self.memory, capacity_bytes=self.capacity_max_bytes, spare_bytes=spare_bytes)
+        self.absent_since = now
+
+
+class Budget:
+    """The memory of a node, which all its logs share, and what it knows of its peers' memory."""
+
+    NO_REFUSALS: Final = (("memory", 0), ("max_state_bytes", 0))
+    """The limits that it counts in `Metrics.limits`."""
+
+    def __init__(self, node_id: int, core: Core, config: Config) -> None:
+        """Report this node's memory from now on, until `core` ends."""
+        self.past_bytes = 0
+        """What the `Past` of each log keeps, together. That has a limit of its own."""
+        self.pasts: dict[Recording, None] = {}
+        self.taken_bytes = self.ended_bytes = 0
+        """The sums of all admitted commands, and of those that are no longer in flight."""
+        self.allowance_bytes = 0
+        """Small commands need no `judge` while `taken_bytes` stays within this."""
+        self.changed: dict[Counted, None] = {}
+        """The logs whose size may have changed since it was counted. Their order shows in `_recent_sizes`."""
+        self.promises: dict[int, list[tuple[int, float]]] = {}
+        """Commands in flight that no task of this node awaits, by their hashes: the bytes and the expiry of each."""
+        self.keys = 0
+        """The idempotency keys of all logs."""
+        self.refusals = dict(self.NO_REFUSALS)
+        self.turn = asyncio.Lock()
+        """Held by the call that waits for room, so that calls keep their order."""
+        self._id, self._core, self._config = node_id, core, config
+        self._loop = asyncio.get_running_loop()
+        self._sizes: dict[Counted, Size] = {}
+        self._rows = self._state_bytes = self._common_bytes = 0
+        self._newest_common_bytes = 0
+        """The largest size of the common logs that any connected member has."""
+        self._unreported_bytes = 0
+        """Growth of the other logs that the peers' reports may lack."""
+        self._partial_sizes: collections.deque[tuple[float, int]] = collections.deque()
+        """The recent sizes of the groups that only some nodes have, with their times."""
+        self._recent_sizes: collections.deque[tuple[float, int]] = collections.deque()
+        """Likewise for the whole state."""
+        self._largest: str | None = None
+        """Kept until the next report: a node may have thousands of groups, and of refusals."""
+        self._failed_jobs = FailedJobs(core)
+        self._gauge = Gauge()
+        self._members: dict[int, _Member] = {}
+        """This node, and the peers that have reported."""
+        self._shares = 2
+        self._was_busy = self._is_short = False
+        self._measured_at = -math.inf
+        self._timer: asyncio.TimerHandle | None = None
+        self._report()
+        with contextlib.suppress(RaftError):  # the node has stopped already, which its calls report
+            core.wait_applied(UNREACHABLE_INDEX).add_done_callback(self._end)
+
+    # Commands
+
+    def judge(self, what: str, need: Need, voters: Callable[[], Container[int]]) -> bool:
+        """Return whether a command may be proposed now. Raises `MemoryLimitError` if a voter has no room for it.
+
+        With False, there may be room once the commands in flight are applied, or the peers have reported again.
+        `voters` returns the voters of the command's log. It is called only if some member lacks room.
+        """
+        self.renew(measures=need.growth_bytes + need.transient_bytes > UNCHECKED_BYTES)
+        may_go, counted = True, None
+        for node_id, member in self._members.items():
+            excess = self._excess(node_id, member, need)
+            refusal = excess[1] if excess else self._shortage(node_id, member, need)
+            if refusal is None and (not need.can_wait or self._has_share(node_id, member, need)):
+                continue
+            counted = voters() if counted is None else counted
+            if node_id != self._id and node_id not in counted:
+                continue
+            if excess or (refusal and not (need.can_wait and self._may_free_memory(member))):
+                hints = self._absence_hint(node_id, member)
+                hints += NEVER_FITS if self._never_fits(member, need) else self._largest_hint()
+                raise _limit_error(f"{what} was refused: {refusal}{hints}", "memory" if excess is None else excess[0])
+            may_go = False
+        return may_go
+
+    def count_refusal(self, error: MemoryLimitError) -> None:
+        self.refusals[error._limit] += 1
+
+    def promise(self, commands: list[bytes], sizes: list[int]) -> None:
+        """Count each command as in flight, with its size in bytes, until an entry with its data is applied."""
+        promises, expiry = self.promises, self._loop.time() + _PROMISE_S
+        self.taken_bytes += sum(sizes)
+        for key, size_bytes in zip(map(hash, commands), sizes, strict=True):
+            if size_bytes:
+                promises.setdefault(key, []).append((size_bytes, expiry))
+
+    def settle(self, commands: Iterable[bytes]) -> None:
+        """End the promises for these commands, which are applied or given up."""
+        promises = self.promises
+        for key in map(hash, commands):
+            if (same := promises.get(key)) is not None:
+                self.ended_bytes += same.pop()[0]
+                if not same:
+                    del promises[key]
+
+    def _never_fits(self, member: _Member, need: Need) -> bool:
+        memory = member.memory
+        return (
+            need.value_bytes > memory.limit_bytes // _VALUE_SHARE
+            or need.growth_bytes > (memory.max_state_bytes or math.inf)
+            or _lasting_bytes(need, memory) * self._shares > memory.limit_bytes
+        )
+
+    def _excess(self, node_id: int, member: _Member, need: Need) -> tuple[str, str] | None:
+        """Return which fixed limit of a member a command exceeds, and how. Free memory would not help it."""
+        memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
+        if need.value_bytes > (most := memory.limit_bytes // _VALUE_SHARE):
+            return "memory", (
+                f"one of its values takes about {format_bytes(need.value_bytes)} when decoded, and node {node_id} "
+                f"allows {format_bytes(most)} with {_limit_text(memory)}: split the value, or raise the limit"
+            )
+        max_bytes = memory.max_state_bytes
+        if need.growth_bytes and max_bytes is not None and state_bytes + need.growth_bytes > _widened(max_bytes, need):
+            return "max_state_bytes", (
+                f"it adds about {format_bytes(need.growth_bytes)} to a state of {format_bytes(state_bytes)}, and "
+                f"node {node_id} has Config.max_state_bytes = {max_bytes}: delete data, or raise that"
+            )
+        return None
+
+    def _shortage(self, node_id: int, member: _Member, need: Need) -> str | None:
+        """Return why a member has no memory for a command, even without the commands in flight."""
+        memory, state_bytes = member.memory, self._state_of(member, self._common_bytes)
+        limit = _limit_text(memory)
+        if need.growth_bytes:
+            needed_bytes = _lasting_bytes(need, memory)
+            left_bytes = max(0, _widened(memory.capacity_bytes, need) - state_bytes) // self._shares
+            if needed_bytes > left_bytes:
+                return (
+                    f"it needs about {format_bytes(needed_bytes)}, and node {node_id} has room for commands of "
+                    f"{format_bytes(left_bytes)} within {limit}: delete data, send less at once, or raise the limit"
+                )
+        spare_bytes = max(0, memory.spare_bytes - max(0, state_bytes - memory.state_bytes))
+        if need.transient_bytes > max(UNCHECKED_BYTES, spare_bytes):
+            return (
+                f"it needs about {format_bytes(need.transient_bytes)} for a moment, and node {node_id} has "
+                f"{format_bytes(spare_bytes)} to spare within {limit}: handle less at once, or raise the limit"
+            )
+        return None
+
+    def _has_share(self, node_id: int, member: _Member, need: Need) -> bool:
+        """Whether a command fits this node's share of a member's room, beside the commands in flight."""
+        memory, in_flight_bytes = member.memory, self.taken_bytes - self.ended_bytes
+        if not need.growth_bytes:
+            return not in_flight_bytes or in_flight_bytes * self._shares + need.transient_bytes <= memory.spare_bytes
+        state_bytes = self._newest_state_of(node_id, member)
+        if (most := memory.max_state_bytes) is not None and (
+            state_bytes + in_flight_bytes * self._shares + need.growth_bytes > _widened(most, need)
+        ):
+            return False
+        needed_bytes = (in_flight_bytes + _lasting_bytes(need, memory)) * self._shares
+        return state_bytes + needed_bytes <= _widened(memory.capacity_bytes, need)
+
+    def _may_free_memory(self, member: _Member) -> bool:
+        """Whether so much was deleted lately that a member's next reports may show more memory."""
+        deleted_bytes = max(size for _, size in self._recent_sizes) - self._state_bytes
+        return member.absent_since is None and deleted_bytes > member.memory.limit_bytes // 64
+
+    def _state_of(self, member: _Member, common_bytes: int) -> int:
+        """Return the size of a member's state once the logs that all nodes have are of this size."""
+        return member.memory.state_bytes - member.memory.common_bytes + common_bytes
+
+    def _newest_state_of(self, node_id: int, member: _Member) -> int:
+        """Return the size of a member's state with everything that any member is known to have applied."""
+        return self._state_of(member, self._newest_common_bytes) + (
+            0 if node_id == self._id else self._unreported_bytes
+        )
+
+    def _absence_hint(self, node_id: int, member: _Member) -> str:
+        if member.absent_since is None:
+            return ""
+        return f"; node {node_id} is absent, and counts until it is removed or Config.absence_timeout has passed"
+
+    def _largest_hint(self) -> str:
+        if not self._largest:
+            logs = heapq.nlargest(_LARGEST_LOGS, self._sizes, key=lambda log: self._sizes[log].state_bytes)
+            parts = heapq.nlargest(_LARGEST_NAMED, ((size, name) for log in logs for name, size in log.parts().items()))
+            self._largest = ", ".join(f"{name} ({format_bytes(size)})" for size, name in parts if size)
+        return self._largest and f"; largest on node {self._id}: {self._largest}; `aioraft clear` empties an object"
+
+    # Figures
+
+    def forget(self, log: Counted) -> None:
+        """Stop counting a log that has ended."""
+        self.changed.pop(log, None)
+        self._resize(log, Size())
+        del self._sizes[log]
+        self._failed_jobs.forget(log)
+
+    def renew(self, *, measures: bool = False) -> None:
+        """Bring the figures and the allowance up to date. With `measures`, do not reuse a recent measurement."""
+        now = self._loop.time()
+        self._was_busy |= bool(self.changed)
+        while self.changed:
+            log, _ = self.changed.popitem()
+            self._resize(log, log.size())
+            self._failed_jobs.note_change(log)
+        if measures or now > self._measured_at + _READING_AGE_MAX_S:
+            self._measure()
+        self._read_peers(now)
+        present = [member.memory.common_bytes for member in self._members.values() if member.absent_since is None]
+        self._newest_common_bytes = max(self._common_bytes, *present)
+        # A report has no position in the logs that only some nodes have. So their recent growth counts for every peer.
+        partial_bytes = self._state_bytes - self._common_bytes
+        self._unreported_bytes = partial_bytes - min([partial_bytes, *(size for _, size in self._partial_sizes)])
+        room_bytes = min(
+            member.memory.state_limit_bytes - self._newest_state_of(node_id, member)
+            for node_id, member in self._members.items()
+        )
+        share_bytes = room_bytes // self._shares - (self.taken_bytes - self.ended_bytes)
+        self.allowance_bytes = 0 if self.turn.locked() else self.taken_bytes + min(_ALLOWANCE_BYTES, share_bytes)
+
+    def _resize(self, log: Counted, size: Size) -> None:
+        before = self._sizes.get(log, Size())
+        self._sizes[log] = size
+        growth_bytes = size.state_bytes - before.state_bytes
+        if -growth_bytes > UNCHECKED_BYTES:
+            _remember(self._recent_sizes, self._loop.time(), self._state_bytes, _FREEING_S)
+        self.keys += size.keys - before.keys
+        self._rows += size.rows - before.rows
+        self._state_bytes += growth_bytes
+        self._common_bytes += growth_bytes if log.is_common else 0
+
+    def _measure(self) -> None:
+        resize_bytes = self._rows * _ROW_RESIZE_BYTES
+        reading = self._gauge.read(self._state_bytes - resize_bytes)
+        memory = MemoryStatus(
+            limit_bytes=reading.limit_bytes,
+            used_bytes=reading.used_bytes,
+            spare_bytes=reading.spare_bytes,
+            state_bytes=self._state_bytes,
+            common_bytes=self._common_bytes,
+            capacity_bytes=max(0, self._state_bytes + reading.room_bytes - resize_bytes),
+            max_state_bytes=self._config.max_state_bytes,
+        )
+        self._members[self._id] = _Member(memory, votes=True)
+        self._measured_at = self._loop.time()
+
+    def _read_peers(self, now: float) -> None:
+        members, peers = {self._id: self._members[self._id]}, self._core.peers_memory()
+        for peer in peers:
+            known = self._members.get(peer["id"])
+            if peer["connected"] and peer["memory"] is not None:
+                memory = MemoryStatus(**peer["memory"])
+                before_bytes = known.capacity_max_bytes if known is not None and known.absent_since is None else 0
+                members[peer["id"]] = _Member(memory, peer["votes"], max(before_bytes, memory.capacity_bytes))
+            elif known is not None:
+                known.votes = peer["votes"]
+                if known.absent_since is None:
+                    known.mark_absent(now)
+                if now < (known.absent_since or now) + self._config.absence_timeout:
+                    members[peer["id"]] = known
+        self._members = members
+        # At least two, because the needs of commands are estimates.
+        self._shares = max(2, 1 + sum(peer["connected"] for peer in peers))
+
+    # Reports
+
+    def _report(self) -> None:
+        self._largest = None
+        self._expire_promises()
+        self.renew(measures=True)
+        now, own = self._loop.time(), self._members[self._id].memory
+        _remember(self._partial_sizes, now, self._state_bytes - self._common_bytes, _REPORT_DELAY_MAX_S)
+        _remember(self._recent_sizes, now, self._state_bytes, _FREEING_S)
+        short = {node_id: self._projected(it) for node_id, it in self._members.items() if it.votes}
+        short = {node_id: memory for node_id, memory in sorted(short.items()) if memory.fill >= _WARNING_FILL}
+        trouble = "; ".join(_describe(node_id, memory) for node_id, memory in short.items())
+        advice = f"delete data, or raise the limit{self._largest_hint()}" if short else ""
+        self._core.set_memory(own, f"{trouble}: {advice}" if trouble else None)
+        self._failed_jobs.report()
+        if own.fill >= _WARNING_FILL and not self._is_short:
+            fields = {"node": self._id, "limit": "memory"}
+            _log.warning("%s: %s", _describe(self._id, own), advice, extra={"aioraft": fields})
+        self._is_short = own.fill >= _WARNING_FILL - 0.05 * self._is_short  # one warning while it stays near that
+        interval_s = _BUSY_INTERVAL_S if self._was_busy or short else _IDLE_INTERVAL_S
+        self._was_busy = False
+        # The timer must not keep a node alive that the application has dropped.
+        self._timer = self._loop.call_later(interval_s, _report_again, weakref.WeakMethod(self._report))
+
+    def _projected(self, member: _Member) -> MemoryStatus:
+        """Return a member's memory once it has applied what this node has."""
+        return dataclasses.replace(member.memory, state_bytes=self._state_of(member, self._common_bytes))
+
+    def _expire_promises(self) -> None:
+        now, has_leader = self._loop.time(), self._core.leadership[2] is not None
+        for key, same in list(self.promises.items()):
+            if not has_leader:
+                same[:] = [(size_bytes, now + _PROMISE_S) for size_bytes, _ in same]
+            while same and same[0][1] < now:
+                self.ended_bytes += same.pop(0)[0]
+            if not same:
+                del self.promises[key]
+
+    def _end(self, applied: asyncio.Future[None]) -> None:
+        _ = applied.cancelled() or applied.exception()
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+def _report_again(reference: Callable[[], Callable[[], None] | None]) -> None:
+    if (report := reference()) is not None:
+        with contextlib.suppress(RaftError):  # the node has ended, or this is a forked child
+            report()
+
+
+def _remember(sizes: collections.deque[tuple[float, int]], now: float, size_bytes: int, window_s: float) -> None:
+    sizes.append((now, size_bytes))
+    while sizes[0][0] < now - window_s:
+        sizes.popleft()
+
+
+def _lasting_bytes(need: Need, memory: MemoryStatus) -> int:
+    """Return how much of a member's room a command takes. The reserve beyond the room has space for one value."""
+    return need.growth_bytes + max(0, need.transient_bytes - memory.limit_bytes // _VALUE_SHARE)
+
+
+def _limit_error(message: str, limit: str) -> MemoryLimitError:
+    """In a variable of the frame that raises it, it would keep the refused command until a garbage collection."""
+    error = MemoryLimitError(message)
+    error._limit = limit
+    return error
+
+
+def _widened(limit_bytes: int, need: Need) -> int:
+    return limit_bytes + limit_bytes // _JOBS_SHARE if need.ends_job else limit_bytes
+
+
+def _limit_text(memory: MemoryStatus) -> str:
+    return f"its memory limit of {format_bytes(memory.limit_bytes)}"
+
+
+def _describe(node_id: int, memory: MemoryStatus) -> str:
+    state = f"a state of {format_bytes(memory.state_bytes)}"
+    if memory.state_limit_bytes == memory.max_state_bytes:
+        reason = f"{state}, and Config.max_state_bytes = {memory.max_state_bytes}"
+    else:
+        reason = f"{format_bytes(memory.used_bytes)} of {format_bytes(memory.limit_bytes)} in use, with {state}"
+    return f"node {node_id} is at {min(memory.fill, 1):.0%} of the point at which it refuses new data ({reason})"

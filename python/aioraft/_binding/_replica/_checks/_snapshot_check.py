@@ -1,0 +1,65 @@
+"""`SnapshotCheck`: in tests, finds a snapshot that has lost a part of the state.
+
+A node that closes takes a snapshot, and its next run begins with it. If `snapshot` or `restore` leaves out a field,
+that restart loses acknowledged data without any error. Production cannot tell this from a new build whose
+`state_digest` is another function, and must not refuse that one. A test can afford a digest of the code, which tells
+the two apart.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final
+
+from ...._core import Core
+from ..._runtime._code_digest import digest_of
+from ..._state_machine import StateMachine
+from ._comparison import value_digest
+
+_MEMO: Final = "snapshot"
+
+
+def lost_state_text(machine: StateMachine[Any]) -> str:
+    return (
+        f"{type(machine).__name__}.state_digest() gives another value after restore() than when snapshot() was called. "
+        "So the snapshot leaves out a part of the state, or restore() does, and each restart would lose that part: let "
+        "both handle every field that apply changes"
+    )
+
+
+def state_digest_of(machine: StateMachine[Any]) -> int | None:
+    """None if the machine has no digest, or if that raises, which the comparison of the copies logs."""
+    try:
+        state = machine.state_digest()
+    except Exception:
+        return None
+    return None if state is None else value_digest(state)
+
+
+class SnapshotCheck:
+    def __init__(self, machine: StateMachine[Any]) -> None:
+        self._machine = machine
+        self._code = digest_of(type(machine))
+        self._expected: tuple[int, int] | None = None
+        """The index of the last run's last snapshot, and the digest of its state, if this code has taken it."""
+
+    def begin(self, memos: Mapping[str, bytes]) -> None:
+        memo = json.loads(memos.get(_MEMO, b"{}"))
+        if memo.get("code") == self._code:
+            self._expected = memo["index"], memo["digest"]
+
+    def on_capture(self, core: Core, index: int) -> None:
+        if (digest := state_digest_of(self._machine)) is not None:
+            core.store_memo(_MEMO, json.dumps({"index": index, "code": self._code, "digest": digest}).encode())
+
+    def on_restore(self, core: Core, index: int) -> str | None:
+        """Return what is wrong with the restored state, or None."""
+        expected, self._expected = self._expected, None
+        if expected is None or expected[0] != index:
+            # This may be another node's snapshot, which a repair can send for the very index of the memo.
+            core.store_memo(_MEMO, b"{}")
+            return None
+        if state_digest_of(self._machine) == expected[1]:
+            return None
+        return f"the snapshot of index {index} is incomplete: {lost_state_text(self._machine)}"

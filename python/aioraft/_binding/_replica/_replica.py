@@ -1,0 +1,209 @@
+"""`Replica`: a node's copy of a log, be it the first group or another one."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from ..._core import Core
+from .._config import Config
+from .._log._claims import Leftovers
+from .._log._log import Log
+from .._log._route import Route
+from .._memory import Budget, check_read
+from .._runtime._pacing import Deadline
+from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
+from .._wire._entries import plain_index
+from .._wire._moved import CopyMovedError
+from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
+from ._applier import Applier
+from ._checks._comparison import StateComparison
+from ._checks._raised import RaisedEntries
+from ._checks._replay import CheckSchedule, ReplayCheck
+from ._checks._snapshot_check import SnapshotCheck
+from ._compared_machine import ComparedMachine
+from ._site import CopySite
+
+
+class NodeParts(NamedTuple):
+    """What all copies on a node share."""
+
+    id: int
+    checks: CheckSchedule | None
+    """None without a data directory."""
+    answer: Callable[[NodeQuestion], object]
+    has_workers: bool
+    """Whether clients on its machine may share its memory. One takes twice an answer's size to receive it."""
+    is_in_test: bool
+    """Whether to make the checks that cost too much for production."""
+
+
+class Placement(NamedTuple):
+    """What sets the copy of a further group apart."""
+
+    first: Replica
+    id: int
+    path: str
+    """Its kind and name, with a slash."""
+    is_common: bool
+    leftovers: Callable[[], Leftovers]
+
+
+class Replica(Route):
+    """The local route. It wires an `Applier` to a core, with the comparison of its state and the check of its replay.
+
+    Call `open`, and `attach` once the core runs.
+    """
+
+    node: NodeParts
+    copies: StateComparison
+    site: CopySite
+
+    def __init__(
+        self,
+        machine: StateMachine[Any],
+        name: str,
+        config: Config,
+        group: Placement | None = None,
+        log: Log | None = None,
+    ) -> None:
+        """With `log`, it is to replace the route of that one."""
+        beside = group.first if group is not None else None if log is None else log.route
+        super().__init__(name, config, beside, 0 if group is None else group.id)
+        self.machine = machine
+        self.replay: ReplayCheck | None = None
+        """Set if the state is checked after a restart. It must not be shown before."""
+        self._group = group
+        self._is_outdated = False
+        self.applier = make_applier(machine, self)
+        self.backend = self.applier.backend
+        self.serve(log or Log(self))
+
+    def serve(self, log: Log) -> None:
+        """Let the back end of this copy call `log`."""
+        self.log = log
+        if self.backend is not None:
+            self.backend.serve(log)
+
+    def open(self, node: NodeParts, make_core: Callable[[object, bool, bool], Core], durable_index: int = 0) -> Core:
+        """`make_core` gets what applies the entries, whether that takes batches, and whether it has snapshots.
+
+        `durable_index` is the plain index up to which a state that is durable by itself has applied the log.
+        """
+        machine, applier, own, group = self.machine, self.applier, self.applier.own, self._group
+        self.node, self.copies = node, applier.copies
+        if group is None:
+            self.copies.node = node.id
+            if applier.has_digests:
+                self.copies.compare_when_quiet()
+        else:
+            self.copies.begin_group(group.path, group.first.copies)
+            self.clock = asyncio.get_running_loop().time
+        if own is not None:
+            self.copies.raised = RaisedEntries(self.copies, durable_index)
+        if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
+            snapshot_check = None
+            if node.is_in_test and _overrides(self.state_machine, "state_digest"):
+                snapshot_check = SnapshotCheck(self.state_machine)
+            self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
+        for_core = applier.open(self, self.replay, self.copies.raised)
+        self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
+        if self.replay is not None:
+            self.replay.attach(core)
+        if self.copies.raised is not None:
+            self.copies.raised.attach(core)
+        return core
+
+    async def wait_for_state(self, durable_index: int) -> None:
+        """Wait until the node's own log has restored its snapshot, and checked its replay. Raises `FatalError`."""
+        if self.replay is not None:
+            return await self.replay.wait()
+        core = self.started_core()
+        snapshot_index = plain_index(core.status()["snapshot_index"])
+        while max(durable_index, plain_index(core.applied)) < snapshot_index:
+            await core.wait_applied(core.applied)
+
+    def prepare_to_close(self) -> None:
+        """A state that is durable by itself takes no snapshot when it closes, which is when others store this."""
+        if self.core is not None and self.copies.raised is not None and is_durable(self.machine):
+            self.copies.raised.store()
+
+    def attach(self) -> None:
+        core, group = self.started_core(), self._group
+        if group is None:
+            node_core, budget, is_common = core, Budget(self.node.id, core, self.config), True
+        else:
+            node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
+        self.budget = budget
+        path, shared = (None, {}) if group is None else (group.path, group.first.site.shared)
+        self.site = CopySite(
+            self.node.id, self.config, core, node_core, budget, is_common, self.running_core, path, shared
+        )
+        self.applier.attach(self.site)
+        self.copies.attach(core)
+
+    # The calls of this node
+
+    @property
+    def state_machine(self) -> StateMachine[Any]:
+        """That of the application, if it has one."""
+        return self.machine if self.applier.own is None else self.applier.own
+
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return self.config.key_lifetime
+
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        self.running_core()
+        await self.wait_until_readable(stale, seconds)
+        return self.state_machine.query(question)
+
+    async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
+        """Wait until the state may be shown; unless `stale`, also until it has all that was committed before."""
+        if not stale:
+            await self.started_core().read_barrier_in_task(seconds)
+        elif self.replay is not None:
+            await self.replay.wait()
+        while self.applier.is_midway:
+            core = self.started_core()
+            await core.wait_applied(core.applied)
+        if self._is_outdated:  # the wait has ended just before the copy
+            raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
+
+    # The calls of clients
+
+    def answer(self, question: bytes) -> object:
+        """Answer a client. Called by `_outcomes.ask`."""
+        if question[:1] == ABOUT_NODE:
+            return self.node.answer(decode_node_question(question))
+        return self.applier.answer(question, has_workers=self.node.has_workers)
+
+    def check_answer(self, size_bytes: int) -> None:
+        """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""
+        check_read(size_bytes)
+
+    # The end of a copy
+
+    def _leftovers(self) -> Leftovers | None:
+        return None if self._group is None else self._group.leftovers()
+
+    @property
+    def can_be_rebuilt(self) -> bool:
+        """Whether this copy has failed, and a new state may fare better: not if this build does not fit the log."""
+        stopped = self.started_core().stopped
+        is_edited = self.replay is not None and self.replay.has_failed
+        return stopped is not None and isinstance(stopped.__cause__, Exception | None) and not is_edited
+
+    def outdate(self) -> None:
+        """Make direct reads of this ended copy's state raise an error. The group's `read_barrier` goes on, so a program
+        that has kept the state would take it for current.
+        """
+        self._is_outdated = True
+        self.applier.hide_state()
+
+
+@functools.singledispatch
+def make_applier(machine: StateMachine[Any], replica: Replica) -> Applier:
+    """Return the applier for a new replica, by the class of its state."""
+    return ComparedMachine(machine)

@@ -1,0 +1,235 @@
+"""Passes snapshots between the state machine and the core: `take` writes one to a `Capture`, and `restore` reads one.
+
+A `Capture` is a snapshot that is being written: a bounded queue of chunks, which a thread writes to the file.
+
+The core calls both functions on the event loop, in order with the calls of `apply`. `take` returns before a long
+snapshot is complete. If `snapshot()` returns bytes, `take` writes them at once. It reads an iterable on the loop, a
+short slice of time in each turn, and calls a callable in a thread. None of this is an asyncio task. So a program that
+cancels all tasks does not cancel a snapshot, and asyncio does not report one as pending when the loop ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import io
+import logging
+from collections.abc import AsyncIterable, Awaitable, Callable, Coroutine, Generator, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from ..._core import Capture, Chunks, Core
+from .._errors import describe_type, safe_repr
+from .._runtime import runtime
+from .._state_machine import Chunk, SnapshotData, StateMachine
+
+OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
+"""The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot
+contains only a state machine's state."""
+
+_SLICE_S = 0.001
+"""How long an iterable is read before other tasks run, unless one chunk takes longer. A serialising thread works in
+such slices too, because it holds the GIL."""
+
+_PAUSE_S = 0.0001
+"""How long a serialising thread sleeps after each slice, which releases the GIL long enough for the event loop's thread
+to take it.
+
+Otherwise each turn of the loop could wait for the interpreter's switch interval, 5 ms. `sleep(0)` is not enough: the
+thread would take the GIL again before another one has woken up.
+"""
+
+_CHUNK = (bytes, bytearray, memoryview)
+
+_EXIT_EXCEPTIONS = (KeyboardInterrupt, SystemExit)
+"""Exceptions that end the program. The event loop gets them, as from any callback."""
+
+_log = logging.getLogger("aioraft.snapshot")
+
+
+def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
+    """Call `snapshot` of `machine`, and write the result to `capture`. Raises only `_EXIT_EXCEPTIONS`."""
+    loop = asyncio.get_running_loop()
+    try:
+        returned: Any = _make_durable(machine, capture) if capture.is_bookmark else machine.snapshot()
+        if _is(returned, *_CHUNK):
+            _write_value(capture, returned)
+        elif callable(returned) and not _is(returned, Iterable):
+            _start_thread(capture, returned)
+        else:
+            _ChunkPump(core, capture, _as_iterator(returned), loop).start()
+    except BaseException as error:
+        _fail(capture, error)
+        if isinstance(error, _EXIT_EXCEPTIONS):
+            raise
+
+
+def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
+    """Return the empty content of a bookmark, which is complete only once the state is durable (rule D5)."""
+    wait: Any = machine.make_durable()
+    capture.set_position(*machine.durable_applied() or (0, 0))
+    if wait is None:
+        return b""
+    if not callable(wait):
+        raise TypeError(f"make_durable() returned {describe_type(wait)}: it must be None, or a plain function")
+
+    def content() -> bytes:
+        if _is(returned := wait(), Awaitable, AsyncIterable, Generator):
+            raise TypeError(f"the function of make_durable() returned {describe_type(returned)}, which is not run")
+        return b""
+
+    return content
+
+
+class _ChunkPump:
+    """Reads an iterable on the event loop, a slice at a time, no faster than the disk writes the chunks."""
+
+    def __init__(self, core: Core, capture: Capture, chunks: Iterator[object], loop: asyncio.AbstractEventLoop) -> None:
+        self._core = core
+        self._capture = capture
+        self._chunks = chunks
+        self._loop = loop
+        self._context = contextvars.copy_context()  # all slices run in this context, as if one task read the chunks
+
+    def start(self) -> None:
+        """Read the first chunk before the next `apply`: a generator must capture the state before its first `yield`."""
+        self._capture.open(chunked=True)
+        self._context.run(self._read_slice, until=0.0)
+
+    def _read_slice(self, *, until: float | None = None) -> None:
+        if until is None:
+            until = runtime.monotonic() + _SLICE_S
+        try:
+            for chunk in self._chunks:
+                has_room = self._capture.write(_as_bytes(chunk))
+                if not has_room:
+                    room = self._core.wait_capture_room(self._capture)
+                    room.add_done_callback(lambda _: self._resume(), context=self._context)
+                    return
+                if runtime.monotonic() >= until:
+                    self._loop.call_soon(self._resume, context=self._context)
+                    return
+            self._capture.finish()
+        except BaseException as error:
+            _fail(self._capture, error)
+            if isinstance(error, _EXIT_EXCEPTIONS):
+                raise
+
+    def _resume(self) -> None:
+        if self._capture.is_over:
+            _close(self._chunks)
+        else:
+            self._read_slice()
+
+
+def _start_thread(capture: Capture, serialise: Callable[[], object]) -> None:
+    context = contextvars.copy_context()
+    runtime.start_thread("aioraft-serialise", context.run, _serialise, capture, serialise)
+
+
+def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
+    """Call `serialise`, and write the result to `capture`. Runs in a thread.
+
+    Stops early if the snapshot has failed or the node has ended.
+    """
+    try:
+        returned: Any = serialise()
+        if _is(returned, *_CHUNK):
+            _write_value(capture, returned)
+            return
+        chunks = _as_iterator(returned)
+        capture.open(chunked=True)
+        until = runtime.monotonic() + _SLICE_S
+        for chunk in chunks:
+            if not capture.write(_as_bytes(chunk)):
+                capture.wait_room()
+                until = runtime.monotonic() + _SLICE_S
+            elif runtime.monotonic() >= until:
+                runtime.pause_thread(_PAUSE_S)
+                until = runtime.monotonic() + _SLICE_S
+            if capture.is_over:
+                _close(chunks)
+                return
+        capture.finish()
+    except BaseException as error:
+        _fail(capture, error)
+
+
+def _write_value(capture: Capture, value: Chunk) -> None:
+    capture.open(chunked=False)
+    capture.write(_as_bytes(value))
+    capture.finish()
+
+
+def _as_iterator(returned: Any) -> Iterator[object]:
+    """Iterate over `returned`, unless it is of a type that is surely a mistake."""
+    if _is(returned, Iterable) and not _is(returned, str, Mapping):
+        iterator: Iterator[object] = iter(returned)
+        return iterator
+    if _is(returned, Coroutine):
+        returned.close()  # avoids the warning that it was never awaited
+    if _is(returned, Awaitable, AsyncIterable):
+        raise TypeError(
+            f"snapshot() returned {describe_type(returned)}, which is not awaited: use a plain def, not async"
+        )
+    raise TypeError(
+        f"snapshot() returned {describe_type(returned)}: it must be bytes (such as json.dumps(...).encode()), an "
+        "iterable of chunks of bytes, or a non-async callable that returns one of these"
+    )
+
+
+def _as_bytes(chunk: Any) -> bytes:
+    if type(chunk) is bytes:
+        return chunk
+    if _is(chunk, *_CHUNK):
+        return bytes(chunk)
+    raise TypeError(f"a chunk of snapshot() is {describe_type(chunk)}: it must be bytes, a bytearray or a memoryview")
+
+
+def _is(value: object, *kinds: type) -> bool:
+    """Like isinstance, but without narrowing the type for type checkers."""
+    return isinstance(value, kinds)
+
+
+def _fail(capture: Capture, error: BaseException) -> None:
+    """End `capture`, and log the error: the node continues, and perhaps no call waits for the snapshot."""
+    method = "make_durable" if capture.is_bookmark else "snapshot"
+    if not capture.is_over and not isinstance(error, _EXIT_EXCEPTIONS):
+        _log.error(
+            "the snapshot of index %d failed, and the node continues: %s() raised %s",
+            capture.index,
+            method,
+            safe_repr(error),
+            exc_info=error,
+            extra={"aioraft": {"index": capture.index}},
+        )
+    capture.fail(f"{method}() raised {safe_repr(error)}")
+
+
+def _close(chunks: Iterator[object]) -> None:
+    """Run the `finally` of a generator now. An error there has no effect any more."""
+    close = getattr(chunks, "close", None)
+    if close is not None:
+        try:
+            close()
+        except Exception:
+            _log.debug("an iterable of snapshot() failed while it was closed", exc_info=True)
+
+
+def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Iterable[None]:
+    """Restore a snapshot to `machine`, in the form in which `snapshot` returned it: as chunks or as one value.
+
+    Return the steps that are left, between which the core lets other tasks run.
+    """
+    # Only if its own class has the method: a subclass may override `restore`.
+    in_steps: Callable[[object, Chunks], Iterable[None]] | None = vars(type(machine)).get("_restore_in_steps")
+    if is_chunked and in_steps is not None:
+        return in_steps(machine, chunks)
+    machine.restore(iter(chunks) if is_chunked else _joined(chunks))
+    return ()
+
+
+def _joined(chunks: Chunks) -> bytes:
+    value = io.BytesIO()  # grows in place, and `getvalue` does not copy the bytes
+    for chunk in chunks:
+        value.write(chunk)
+    return value.getvalue()

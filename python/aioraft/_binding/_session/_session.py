@@ -1,0 +1,147 @@
+"""`Session`: how a process uses a log of which it has no copy. A `Client` has one, and so has each `RemoteGroup`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Protocol
+
+from ..._core import Core, Entry
+from .._codec._values import decoder_of
+from .._config import Config
+from .._errors import ApplyError, NotCommittedError
+from .._former.errors import from_node
+from .._log._backend import Backend
+from .._log._log import Log
+from .._log._route import Route
+from .._memory import fit_to_memory
+from .._runtime import runtime
+from .._runtime._pacing import Deadline, wait_uninterrupted
+from .._wire import _outcomes
+from .._wire._declared_errors import is_declared
+from .._wire._entries import APPLICATION, OBJECT
+from .._wire._questions import NodeQuestion, encode_question
+from ._key_lifetime import KeyLifetime
+
+
+class SessionBackend(Backend, Protocol):
+    """The back end of a session, which follows its start."""
+
+    def use(self, core: Core) -> None:
+        """The session has made its core, in the running event loop."""
+        ...
+
+    def attach(self) -> None:
+        """The session takes calls from now on."""
+        ...
+
+
+class Session(Route):
+    """The remote route: a session in a log, on one of the nodes that have a copy. That node is its *host*."""
+
+    def __init__(self, name: str, config: Config, ttl: float, beside: Route | None = None, group: int = 0) -> None:
+        """`ttl` is in seconds."""
+        super().__init__(name, config, beside, group)
+        self.is_remote = True
+        self.session_ttl = ttl  # the session's end frees all its locks, so no lease may be longer
+        self.log: Log = Log(self)
+        self.has_ended = False
+        """Whether the client is closed, or could not start."""
+        self.log_here: Log | None = None
+        """That of the node behind this client's socket, while it runs on this event loop."""
+        self.seen_here = 0
+        """The index of the last read that went straight to that node's copy."""
+        self._backend: SessionBackend | None = None
+
+    def set_backend(self, backend: SessionBackend) -> None:
+        """Call this before `make_core`."""
+        self.backend = self._backend = backend
+
+    def make_core(
+        self, addresses: list[str], cluster: str, shared: Core | None = None, *, keeps_host: bool = False
+    ) -> Core:
+        """Return a core that uses the nodes at `addresses` once it is started.
+
+        A session in a group has the thread and credentials of the core `shared`.
+        """
+        core = Core.connect(
+            loop=runtime.running_loop(),
+            addresses=addresses,
+            cluster=cluster,
+            session_ttl=self.session_ttl,
+            config=fit_to_memory(self.config),
+            state_machine=ResultDecoder(),
+            group=None if shared is None else (shared, self.log_id.group, self.name),
+            keeps_host=keeps_host,
+        )
+        self.core, self.clock = core, asyncio.get_running_loop().time
+        self._lifetime = KeyLifetime(core, self.config.key_lifetime)
+        if self._backend is not None:
+            self._backend.use(core)
+        return core
+
+    def attach(self) -> None:
+        """Let the back end send its calls."""
+        if self._backend is not None:
+            self._backend.attach()
+
+    def serve(self, log: Log) -> None:
+        """Let the back end call `log`."""
+        if self._backend is not None:
+            self._backend.serve(log)
+
+    async def abandon(self) -> None:
+        """Close a core whose start has failed or was cancelled."""
+        self.has_ended = self.is_closing = True
+        await wait_uninterrupted(self.started_core().close(0))
+
+    def forget_log_here(self) -> None:
+        """The node has ended. The next one answers stale reads only once it has got as far as the direct reads here."""
+        self.log_here = None
+        if self.core is not None and self.seen_here:
+            self.core.note_seen(self.seen_here)
+
+    # Questions to the host
+
+    async def key_lifetime(self, deadline: Deadline) -> float:
+        return await self._lifetime.seconds(deadline)
+
+    async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
+        return await _outcomes.await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
+
+    async def ask(
+        self, question: NodeQuestion, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+    ) -> Any:
+        """Return the host's answer, which has the type `hint`. With `local`, only this machine's node is asked."""
+        return await self.ask_encoded(encode_question(question), hint, seconds, stale=stale, local=local)
+
+    async def ask_encoded(
+        self, question: bytes, hint: Any, seconds: float | None, *, stale: bool, local: bool = False
+    ) -> Any:
+        core = self.started_core()
+        try:
+            if local:
+                _, answer = await core.query_local(question, stale, seconds)
+            else:
+                _, answer = await core.query_in_task(question, OBJECT, stale, seconds)
+        except ApplyError as error:
+            raise refusal_in(error) from None
+        return decoder_of(hint)(answer)
+
+
+def refusal_in(error: ApplyError) -> BaseException:
+    """Return what the host has raised for a question."""
+    cause = error.__cause__ or error
+    return from_node(cause) if isinstance(cause, NotCommittedError) else cause
+
+
+class ResultDecoder:
+    """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
+
+    def apply(self, entry: Entry) -> Any:
+        if entry.kind == APPLICATION:
+            return _outcomes.decode(entry.data)
+        return entry.index, _outcomes.unwrap_result(entry.data)  # the back end knows the type, and decodes it
+
+    def _is_refusal(self, _: Entry, error: BaseException) -> bool:
+        """Whether the core need not log `error`, whose caller was cancelled."""
+        return is_declared(error)

@@ -1,0 +1,317 @@
+"""An application's replicated state: its base class `StateMachine`, and the checks of a subclass."""
+
+from __future__ import annotations
+
+import abc
+import inspect
+import typing
+import weakref
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
+
+from .._core import Entry
+from ._errors import ConfigError, FatalError, safe_repr
+
+if TYPE_CHECKING:
+    from .._core import Entry
+
+
+R = TypeVar("R")
+
+Chunk: TypeAlias = bytes | bytearray | memoryview
+"""A part of a state. `bytes` are used as they are; the others, which may change, are copied."""
+
+SnapshotData: TypeAlias = Chunk | Iterable[Chunk] | Callable[[], Chunk | Iterable[Chunk]]
+"""What `StateMachine.snapshot` returns: the whole state, its chunks, or a function that returns either, called in a
+thread."""
+
+LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError)
+"""Errors that may occur on one replica only. If `apply` raises one, the node stops."""
+
+Raises: TypeAlias = type[Exception] | tuple[type[Exception], ...]
+
+# Dictionaries without values, because they keep their order.
+declared_errors: Final[dict[type[Exception], None]] = {}
+"""The classes that any `raises=` of this process has named. Nodes send their attributes to clients."""
+refusals: Final[dict[type[Exception], None]] = {}
+"""Those of `declared_errors` that a state machine has named."""
+
+_REPLICATED_HINT: Final = (
+    "a replicated object, of which a node can have several, by their names: Node(objects={{'its name': {0}()}}), and "
+    "in tests Cluster(3, lambda: aioraft.objects.Objects({{'its name': {0}()}}))"
+)
+
+
+class StateMachine(abc.ABC, Generic[R]):
+    """The application's state, changed by one entry after the other; `R` is what `apply` returns.
+
+    Every node has an instance of its own and applies the same entries in the same order, so `apply` must be
+    deterministic: what it does may depend on the state and the entry only (never on a local clock, on randomness, or on
+    the iteration order of a set). `apply` is a plain method, never `async`, and blocks the event loop while it runs;
+    consensus continues. Its `contextvars` are a copy of those at the node's start, not those of the proposer, which
+    other replicas do not have.
+
+    `raises` declares the exceptions with which `apply` or `query` refuses a call:
+
+    ```python
+    class Stock(aioraft.StateMachine[int], raises=OutOfStock): ...
+    ```
+
+    These classes and their subclasses reach the caller as themselves, with their attributes, also under `from_env` and
+    in a client that has imported them. The nodes do not log them. A subclass of the state machine inherits them.
+
+    An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
+    snapshot and applies the later entries; docs/advanced/changing-code.md says what that means for edited code. A state
+    that is durable by itself continues where it was (`durable_applied`).
+    """
+
+    __slots__ = ("__weakref__",)
+    __raises__: ClassVar[tuple[type[Exception], ...]] = ()
+
+    def __init_subclass__(cls, *, raises: Raises = (), **options: Any) -> None:
+        """Raises `ConfigError` if `raises` is not a class of exceptions, or a tuple of them."""
+        super().__init_subclass__(**options)
+        if own := check_raises(raises):
+            cls.__raises__ = own
+            refusals.update(dict.fromkeys(own))
+
+    @abc.abstractmethod
+    def apply(self, entry: Entry) -> R:
+        """Change the state by one entry and return the result of its `propose`.
+
+        An `Exception` is a result as well: `propose` raises an `ApplyError` with this `__cause__`, and the entry counts
+        as applied. So raise before changing anything. Other nodes log the exception, unless `raises` declares it. The
+        nodes report a difference if they have not raised for the same entries.
+
+        MemoryError, RecursionError, OSError, exception groups with one of them, and other BaseExceptions may occur on
+        one replica only. They stop this node, and the entry does not count as applied. An awaitable is not a valid
+        result, and is replaced by a TypeError.
+        """
+
+    def apply_batch(self, entries: Sequence[Entry]) -> Sequence[R | Exception]:
+        """Override to apply many entries in one call: return a result or an exception instance for each, in order.
+
+        If it raises, or returns another number of results, this node stops, because it cannot know which entries were
+        applied.
+        """
+        return [self.apply(entry) for entry in entries]
+
+    def query(self, question: bytes) -> Any:
+        """Override to answer `Node.query` and `Client.query`: return something about the state, and change nothing.
+
+        It is for clients, which have no copy of the state. msgspec must be able to encode the result, and clients get
+        it as builtin types. The caller gets an `Exception` that this raises; other BaseExceptions stop this node.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no query()")
+
+    def snapshot(self) -> SnapshotData:
+        """Override, with `restore`, so that the node can compact its log: return the state after the last `apply`.
+
+        The node calls this on the event loop, between two calls of `apply`, as `Config.snapshot_entries` and
+        `snapshot_bytes` say, for `Node.snapshot`, and when the node closes. A state of less than 1 MiB also gets one
+        within seconds of a change. Return one of these:
+
+        - bytes: the whole state. This is the simplest, for a state that is serialised within milliseconds.
+        - an iterable of chunks of bytes, such as a generator: the node reads it on the event loop, for a millisecond at
+          a time, as fast as the disk writes. So a state of any size takes little additional memory.
+        - a callable: the node calls it in a separate thread. It returns bytes or an iterable, which is read in that
+          thread. Use this for a state that takes long to serialise, with code that releases the GIL or is written in
+          Python.
+
+        Later calls of `apply` must not change what this method has returned: return a copy, or a structure that `apply`
+        replaces and never modifies. A generator can make the copy before its first `yield`, because that part runs at
+        once. A callable must not make the copy itself, because `apply` runs at the same time.
+
+        If it raises, only this snapshot fails: the node logs the error, `Node.snapshot` raises `SnapshotError`, and the
+        log grows until a snapshot succeeds. Without this method the log is never compacted.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no snapshot()")
+
+    def restore(self, data: Any) -> None:
+        """Override, with `snapshot`: replace the whole state by what `snapshot` returned, here or on another node.
+
+        `data` is bytes if `snapshot` returned bytes, else an iterator over the same chunks, as bytes. Read it before
+        this method returns. The node calls this on the event loop: at its start, before any `apply`, and later if the
+        leader no longer has the entries that this node lacks.
+
+        If it raises, this node stops, because it cannot continue without that state.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no restore()")
+
+    def state_digest(self) -> bytes | int | str | None:
+        """Override to let the nodes compare their states, and log an error if they differ.
+
+        Return something small that is equal for equal states, such as a checksum that `apply` keeps up to date. All
+        nodes call this at the same entry, once in 20 seconds, after the last proposal, and after a restart. Nodes
+        without replicated objects also compare what `apply` returned for that entry, even without this method.
+
+        Each node also stores the digest, up to twice a second, and refuses to start if a replay gives another one.
+        Without this method it can compare only the results of `apply`. In tests, a restart or a simulation fails if
+        `restore` does not bring back the digest that the state had at its `snapshot`.
+        """
+        return None
+
+    def durable_applied(self) -> tuple[int, int] | None:
+        """Override if the state is durable by itself, as in a database: return its position (index, term), or None.
+
+        These are `Entry.index` and `Entry.term` of the last entry whose effect is durable. `apply` must store them
+        together with that effect, atomically. `Node.start` calls this. The node then applies only the entries
+        after that one, but first restores a snapshot if that is newer. It does not start if its log has no such entry,
+        because then the state belongs to another log.
+        """
+        return None
+
+    def make_durable(self) -> Callable[[], object] | None:
+        """Override, with `durable_applied`, for a large state: make all applied entries survive a power failure.
+
+        The node then calls this instead of `snapshot` before it compacts its log, and keeps no copy of the state. It
+        calls `snapshot` only when another node or a backup needs the state. If the state is later lost, or replaced by
+        an older copy, the node refuses to start (docs/advanced/state-machines.md).
+
+        The node calls this on the event loop, between two calls of `apply`, and then `durable_applied`, which must
+        count all applied entries. To wait for the disk without blocking the loop, return a function: the node calls it
+        in a thread, while `apply` or `restore` may run. What `restore` has written must become durable too.
+
+        If either raises, the node logs the error, keeps its log, and tries again later. An fsync that has failed may
+        have lost data, so do not let a repeated one pass for a success.
+        """
+        raise NotImplementedError(f"{type(self).__name__} has no make_durable()")
+
+
+def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
+    """Return the declared classes, and have nodes send their attributes to clients. Raises `ConfigError`."""
+    kinds = raises if isinstance(raises, tuple) else (raises,)
+    for kind in kinds:
+        if not (isinstance(kind, type) and issubclass(kind, Exception)):
+            raise ConfigError(f"raises={safe_repr(raises)}: it must be a class of exceptions, or a tuple of them")
+        if issubclass(kind, LOCAL_ERRORS):
+            raise ConfigError(
+                f"raises={kind.__name__}: an OSError, MemoryError or RecursionError is a fault of one node, and stops "
+                "it in a command: derive the class from Exception or ValueError"
+            )
+        declared_errors[kind] = None
+    return kinds
+
+
+def is_refusal(machine: StateMachine[Any], error: BaseException) -> bool:
+    """Whether the class of `machine`, or one of its bases, has declared `error`."""
+    return any(isinstance(error, vars(base).get("__raises__", ())) for base in type(machine).__mro__)
+
+
+# The keys are ids, because a state machine may be unhashable, such as a dataclass.
+_claimed: weakref.WeakValueDictionary[int, StateMachine[Any]] = weakref.WeakValueDictionary()
+
+
+def claim(machine: StateMachine[Any]) -> None:
+    """Reserve `machine` for one node. Raises `ConfigError` if it is not a state machine, or another node has it."""
+    check_state_machine(machine)
+    if is_claimed(machine):
+        raise already_claimed_error(machine)
+    _claimed[id(machine)] = machine
+
+
+def is_claimed(machine: StateMachine[Any]) -> bool:
+    return _claimed.get(id(machine)) is machine
+
+
+def already_claimed_error(machine: StateMachine[Any]) -> ConfigError:
+    return ConfigError(
+        f"state_machine = {safe_repr(machine)} belongs to another node already: make a new instance for each node"
+    )
+
+
+def check_state_machine(machine: StateMachine[Any]) -> None:
+    if isinstance(machine, type) and issubclass(machine, StateMachine):
+        raise ConfigError(
+            f"state_machine = {machine.__name__}: it must be an instance, such as {machine.__name__}(), not the class"
+        )
+    if _is_replicated(type(machine)):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)}: it is {_REPLICATED_HINT.format(type(machine).__name__)}"
+        )
+    if not isinstance(machine, StateMachine):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
+        )
+    for method in ("apply", "apply_batch", "query", "snapshot", "restore", "durable_applied", "make_durable"):
+        if _is_async(getattr(machine, method)):
+            raise ConfigError(
+                f"state_machine.{method} is async: it must be a plain method, since every node runs it at the same "
+                "place in the log; do async work after `propose` returns"
+            )
+    if has_snapshot(machine) and not _overrides(machine, "restore"):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has snapshot() and no restore(): a node that starts from its "
+            "snapshot, or is sent one, needs both"
+        )
+    if has_make_durable(machine) and not (is_durable(machine) and has_snapshot(machine)):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has make_durable(), so it also needs durable_applied() for its next "
+            "start, and snapshot() and restore() for other nodes and backups"
+        )
+    if inspect.isgeneratorfunction(machine.restore):
+        raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
+
+
+def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
+    if _is_replicated(type(factory)) or not callable(factory):
+        raise ConfigError(
+            f"factory = {safe_repr(factory)}: each node needs a state machine of its own, so give a factory, such "
+            "as the class"
+        )
+    origin = typing.get_origin(factory) or factory
+    if isinstance(origin, type) and _is_replicated(origin):
+        raise ConfigError(f"factory = {origin.__name__}: each call makes {_REPLICATED_HINT.format(origin.__name__)}")
+
+
+def _is_replicated(kind: type) -> bool:
+    """Whether `kind` is a subclass of `Replicated`."""
+    return hasattr(kind, "_is_replicated_class")
+
+
+def has_batch(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "apply_batch")
+
+
+def has_snapshot(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "snapshot")
+
+
+def has_make_durable(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "make_durable")
+
+
+def is_durable(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "durable_applied")
+
+
+def read_durable_applied(machine: StateMachine[Any]) -> tuple[int, int] | None:
+    """Call `durable_applied`. Raises `FatalError` if that raises, and `ConfigError` for a wrong result."""
+    try:
+        answer = machine.durable_applied()
+    except Exception as error:
+        raise FatalError(
+            f"durable_applied raised {safe_repr(error)}, so the node has not started: see the cause"
+        ) from error
+    if answer is None or _is_position(answer):
+        return answer
+    raise ConfigError(
+        f"durable_applied() returned {safe_repr(answer)}: it must be the (index, term) of an entry that was applied, "
+        "or None if there is none yet"
+    )
+
+
+def _is_position(answer: Any) -> bool:
+    return (
+        answer.__class__ is tuple
+        and len(answer) == 2
+        and all(type(number) is int and 0 < number < 2**64 for number in answer)
+    )
+
+
+def _overrides(machine: StateMachine[Any], method: str) -> bool:
+    return getattr(type(machine), method) is not getattr(StateMachine, method)
+
+
+def _is_async(method: object) -> bool:
+    return inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)

@@ -1,0 +1,43 @@
+"""The one place where the binding loads the objects, and the only names that it uses of them.
+
+They are loaded whole, at the first use of one of these names. That is when a node or a client that may need them is
+made: a client, and a node with `objects=` or without a state machine. So no import runs on our threads later, where a
+fork of the application could interrupt it.
+
+A node with only a state machine never loads them, unless it meets a snapshot of a build that had objects.
+"""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from typing import TYPE_CHECKING, Final
+
+_FLOOR: Final = "aioraft.objects._for_binding"
+
+
+def is_loaded() -> bool:
+    return _FLOOR in sys.modules
+
+
+if TYPE_CHECKING:
+    from ..objects._for_binding import Blueprint as Blueprint
+    from ..objects._for_binding import Objects as Objects
+    from ..objects._for_binding import RemoteBackend as RemoteBackend
+    from ..objects._for_binding import Replicated as Replicated
+    from ..objects._for_binding import Transaction as Transaction
+    from ..objects._for_binding import begin_transaction as begin_transaction
+    from ..objects._for_binding import check_group_state as check_group_state
+    from ..objects._for_binding import drop_object as drop_object
+    from ..objects._for_binding import is_ready_made as is_ready_made
+    from ..objects._for_binding import objects_of_group as objects_of_group
+    from ..objects._for_binding import restore_without_objects as restore_without_objects
+else:
+
+    def __getattr__(name: str) -> object:
+        if not name.startswith("_"):  # tools ask every module for names such as `__path__`
+            floor = importlib.import_module(_FLOOR)
+            globals().update({exported: getattr(floor, exported) for exported in floor.__all__})
+            if name in floor.__all__:
+                return globals()[name]
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,0 +1,65 @@
+"""Snapshots of replicated objects, between this release and former ones.
+
+Those refuse a snapshot with a chunk that they do not know. So a *barrier*, a chunk without content, keeps them from
+misreading one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from ..._binding._codec._values import decoder, encoder
+from .notes import ANY_DEFAULTS, digest_of_commands
+
+CATALOG_BARRIER: Final = ("catalog",)
+"""It must follow the objects, since a former `aioraft export` ends at the first unknown chunk."""
+MIGRATION_BARRIER: Final = ("migrated",)
+
+_TAGS_TABLE: Final = "(tagged values)"
+
+
+def export_barrier(name: str) -> bytes:
+    """A former `aioraft export` would write tags as values. It refuses an object with an unknown table."""
+    return encoder()(("rows", name, _TAGS_TABLE, (), ()))
+
+
+def originals_chunk(*content: object) -> bytes:
+    """Format 5 takes this for the history of an unknown object, and ignores it."""
+    return encoder()(("transactions", "history", "/originals", content))
+
+
+def read_chunks(chunks: Iterable[bytes]) -> Iterator[Any]:
+    """Decode the chunks after the head, one at a time. Leave out the barriers, and give "originals" their name."""
+    for content in map(decoder(Any), chunks):
+        match content:
+            case ["catalog" | "migrated"]:
+                pass
+            case ["rows", _, table, [], []] if table == _TAGS_TABLE:
+                pass
+            case ["transactions", "history", "/originals", part]:
+                yield ["originals", *part]
+            case other:
+                yield other
+
+
+def todays_head(head: dict[str, Any]) -> dict[str, Any]:
+    """Add to the first chunk of a snapshot what its release has not recorded."""
+    head.setdefault("originals", {})
+    head["types"] = {"own": {}, "nodes": {}, "new": {}, **head.get("types", {})}
+    catalog: dict[str, Any] = head.setdefault("catalog", {"is_new": False, "stamps": {}})
+    held, stamps = catalog.get("held", {}), catalog["stamps"]
+    if "accepted" not in catalog:  # every shape may have run, with any defaults
+        digests = {name: {stamp: [ANY_DEFAULTS] for stamp, *_ in links} for name, (_, _, links, _) in held.items()}
+        running = {name: {node: it[name][0] for node, it in stamps.items() if name in it} for name in held}
+        catalog["accepted"] = digests, running, {}
+    if "uses" not in catalog:
+        own_classes = [
+            (name, digest_of_commands(commands))
+            for node, knows in head["nodes"].items()
+            for name, commands in knows.items()
+            if name not in stamps.get(node, ())
+        ]
+        catalog["uses"] = {"former": own_classes}
+    catalog["uses"] = {"accepted": [], "former": [], "used": {}, **catalog["uses"]}
+    return head

@@ -1,0 +1,34 @@
+"""Tells a call of an object that the function of a transaction makes it. Tasks inherit that with their context."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Coroutine, Generator
+from contextvars import ContextVar
+from typing import Any, Final, Protocol
+
+from ..._binding._background._loops import OF_ONE_CALL
+
+
+class _DirectCalls(Protocol):
+    """`DirectCalls` of the package `_transactions`, as the modules below it know it."""
+
+    def before_command(self, call: Any, *, is_nested: bool = False) -> None: ...
+    def before_query(self, log: Any, target: Any, query: str) -> Callable[..., Coroutine[Any, Any, Any]]: ...
+    def warn_of_write(self, target: Any, command: str) -> None: ...
+    def forget_unwritten(self) -> None: ...
+
+
+DIRECT_CALLS: Final[ContextVar[_DirectCalls | None]] = ContextVar("aioraft: direct calls", default=None)
+OF_ONE_CALL.append(DIRECT_CALLS)
+
+
+@contextlib.contextmanager
+def outside_of_transactions() -> Generator[None]:
+    """For the calls of plug-ins, to which the application cannot add `t.on`."""
+    token = DIRECT_CALLS.set(None)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ValueError):  # an abandoned coroutine is closed in another context
+            DIRECT_CALLS.reset(token)

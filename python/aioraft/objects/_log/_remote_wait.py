@@ -1,0 +1,80 @@
+"""`RemoteWait`: how an object on a client waits for news of its state.
+
+`_replica._serving._client_waits` is the node's side.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeAlias
+
+from ..._binding._codec._values import encoder
+from ..._binding._runtime._other_loops import post_soon
+from ..._binding._runtime._pacing import paced_call
+from ..._binding._wire._outcomes import await_query
+from ..._core import Core
+from .._wire._questions import Wait
+
+Send: TypeAlias = Callable[[bytes], Awaitable[tuple[int, bytes]]]
+
+
+class RemoteWait:
+    """The waits of one reader, one after another."""
+
+    def __init__(
+        self,
+        find_core: Callable[[], Core],
+        run_query: Callable[[str, bytes, Send], Awaitable[tuple[int, Any]]],
+    ) -> None:
+        """`run_query` is that of the route, for the reader's object."""
+        self._find_core = find_core
+        self._run_query = run_query
+        self._sent: _Sent | None = None
+        self.answer = b""
+        """The last result, encoded."""
+
+    @paced_call
+    async def ask(
+        self, kind: str, detail: bytes | float | None, query: str, arguments: bytes, *, resumes: bool = False
+    ) -> Any:
+        """Return the result of a query once the node has news of this `kind`.
+
+        With `resumes`, the node goes on waiting if the call is cancelled, and the next equal call gets that answer.
+        """
+
+        async def send(asked: bytes) -> tuple[int, bytes]:
+            question = encoder()(Wait(kind, detail, asked))
+            if self._sent is None or self._sent.question != question:
+                self._sent = _Sent(self._find_core(), question)
+            sent, self._sent = self._sent, None
+            try:
+                index, self.answer = await await_query(asyncio.shield(sent.answer))
+            except asyncio.CancelledError:
+                if resumes:
+                    self._sent = sent
+                else:
+                    sent.cancel()
+                raise
+            return index, self.answer
+
+        _, result = await self._run_query(query, arguments, send)
+        return result
+
+
+class _Sent:
+    """A wait at the node. It ends there when this object is dropped."""
+
+    def __init__(self, core: Core, question: bytes) -> None:
+        self.question = question
+        number, self.answer = core.wait(question)
+        self.cancel = cancel = weakref.finalize(self, _cancel_soon, weakref.ref(core), self.answer.get_loop(), number)
+        cancel.atexit = False
+        self.answer.add_done_callback(lambda answer: (cancel.detach(), answer.exception()))
+
+
+def _cancel_soon(find_core: Callable[[], Core | None], loop: asyncio.AbstractEventLoop, number: int) -> None:
+    """Any thread may call this, as the garbage collector does."""
+    if (core := find_core()) is not None:
+        post_soon(loop, core.cancel_wait, number)

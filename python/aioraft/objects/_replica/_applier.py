@@ -1,0 +1,130 @@
+"""`ObjectsApplier`: the `Applier` of `Objects`, through which the binding's replica uses them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from ..._binding._errors import FatalError
+from ..._binding._log._route import Route
+from ..._binding._replica._applier import Applier, Collector, begin_test_checks
+from ..._binding._replica._checks._comparison import Digests
+from ..._binding._replica._checks._raised import RaisedEntries
+from ..._binding._replica._checks._replay import ReplayCheck
+from ..._binding._replica._replica import Replica, make_applier
+from ..._binding._replica._site import CopySite
+from ..._binding._wire._contents import InGroup
+from ..._core import Core
+from .._classes._hidden import hide_state
+from .._tables._listing import Listing
+from ._builds._registrar import Registrar
+from ._local_backend import LocalBackend
+from ._lost_changes import find_lost_changes
+from ._objects import Objects
+from ._serving._browsing import describe_object
+
+_TRIAL_POLL_S: Final = 0.02
+
+_ELECTIONS_UNTIL_VERDICT: Final = 5
+
+
+class ObjectsApplier(Applier):
+    has_digests = True
+
+    def __init__(self, objects: Objects, replica: Replica) -> None:
+        self._objects, self._replica = objects, replica
+        self.own, self.copies = objects.own, objects.copies
+        self.backend = self._backend = LocalBackend(replica, objects)
+
+    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> Objects:
+        objects = self._objects
+        objects.route, objects._backend, objects.replay, objects._raised = route, self._backend, replay, raised
+        return objects
+
+    def attach(self, site: CopySite) -> None:
+        self._objects.attach(site)
+        self._backend.attach()
+
+    def hide_state(self) -> None:
+        for target in self._objects.declared.values():
+            for name in target._schema().state:
+                vars(target).pop(name, None)  # `Replicated` refuses `del` for its state
+            hide_state(target)
+
+    @property
+    def is_midway(self) -> bool:
+        return self._objects._progress.is_midway
+
+    def digests_for_check(self) -> tuple[Digests, bool]:
+        return self._objects.digests_for_check()
+
+    # The verdict on this build
+
+    async def check_build(self) -> None:
+        """Raise `FatalError` if this build has a new type that cannot read the stored values (rule E8).
+
+        This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
+        """
+        if (agreement := self._objects.agreement) is None:
+            return
+        core, registrar = self._replica.started_core(), agreement.registrar
+        if await self._refusal(registrar, is_guess=True) is None:
+            return
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self._replica.config.election_timeout):
+                while not registrar.has_caught_up:
+                    await core.wait_applied(core.applied)
+        if (refusal := await self._refusal(registrar, is_guess=False)) is not None:
+            raise FatalError(refusal, False)
+
+    async def _refusal(self, registrar: Registrar, *, is_guess: bool) -> str | None:
+        while (refusal := registrar.first_refusal(is_guess=is_guess)) is None and registrar.is_trying:
+            await asyncio.sleep(_TRIAL_POLL_S)
+            self._replica.running_core()
+        return refusal
+
+    @property
+    def awaits_verdict(self) -> bool:
+        agreement = self._objects.agreement
+        return agreement is not None and agreement.awaits_verdict
+
+    @property
+    def may_refuse_build(self) -> bool:
+        agreement = self._objects.agreement
+        return agreement is not None and agreement.registrar.may_refuse
+
+    # Clients and operators
+
+    def answer(self, question: bytes, *, has_workers: bool) -> object:
+        result = self._objects.query_object(question)
+        return result.answer(copies=3 if has_workers else 1) if type(result) is Listing else result
+
+    def admits(self, commands: list[bytes]) -> bool:
+        return self._objects.admits_commands(commands)
+
+    def handle_wait(self, core: Core, token: int, question: bytes | None) -> None:
+        self._objects.client_waits.handle(token, question)
+
+    async def describe(self, collector: Collector, place: InGroup) -> None:
+        found, agreement = collector.found, self._objects.agreement
+        if agreement is None:
+            return
+        for name, target in list(self._objects.targets.items()):
+            await collector.pace()
+            if agreement.site.core.stopped is not None:  # it has failed, or has just moved away
+                return
+            found["objects"].append(describe_object(name, target, place))
+        for command, waited_s, reason in agreement.waiting:
+            found["waiting"].append(
+                {**place, "node": found["node"], "command": command, "waited_s": waited_s, "reason": reason}
+            )
+        collector.add_builds(place, agreement.build_of)
+
+
+def _begin_test_checks(objects: Objects) -> None:
+    objects.wrap_command = find_lost_changes
+
+
+make_applier.register(Objects, ObjectsApplier)
+begin_test_checks.register(Objects, _begin_test_checks)

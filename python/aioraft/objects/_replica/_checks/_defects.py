@@ -1,0 +1,51 @@
+"""Logs the exceptions that no command of a ready-made object should raise.
+
+An exception is the result of its entry, so a defect would look like the caller's mistake. If only some replicas raise
+it, their copies differ.
+"""
+
+from __future__ import annotations
+
+import logging
+import traceback
+from typing import Final
+
+from ...._binding._errors import RaftError
+from ...._binding._state_machine import LOCAL_ERRORS
+from ..._classes._methods import Method
+from ..._collections._ready_made import Set
+from ..._transactions._scopes import ready_made_methods
+
+_OF_ANY_COMMAND: Final = (RaftError, ValueError, OverflowError, *LOCAL_ERRORS)
+"""Refusals of an argument or a value, and the errors that stop the node."""
+
+_OF_COMMAND: Final[dict[str, type[Exception]]] = {
+    "increment": KeyError,
+    "set": IndexError,
+    "_finish_lease": LookupError,
+}
+
+_log: Final = logging.getLogger("aioraft.objects")
+
+
+def log_if_defect(method: Method, error: Exception) -> None:
+    """Log only the first defect of a method: a replay may repeat it a million times."""
+    if method.has_defect or isinstance(error, _OF_ANY_COMMAND) or type(error) is _OF_COMMAND.get(method.command):
+        return
+    target = method.target
+    if type(error) is TypeError and issubclass(target.__class__, Set):  # `Set[Any]` refuses an element only here
+        return
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
+    # Outside of the catalog, a command can run the application's code, such as the `__eq__` of a value.
+    is_ours = method.in_catalog or all(it.startswith("aioraft.") for it in modules)
+    if is_ours and method.command in ready_made_methods(target.__class__):
+        method.has_defect = True
+        _log.error(
+            "%s of %r has failed at entry %d by a defect of aioraft. Unless the error names a cure, please report it. "
+            "`aioraft status` will show if the copies differ",
+            method.signature.what,
+            target._name,
+            target.entry.index,
+            exc_info=error,
+            extra={"aioraft": {"index": target.entry.index}},
+        )

@@ -1,0 +1,103 @@
+"""Digests of the state of replicated objects: to compare the nodes' copies, and to check a replay."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from typing import Any, Final
+from zlib import crc32
+
+from ...._binding._codec._offsets import in_utc
+from ...._binding._codec._shapes import shape_of
+from ...._binding._codec._values import has_floats
+from ...._binding._replica._checks._comparison import STATE_DIGEST_PART, Digests, value_digest
+from ...._binding._state_machine import StateMachine
+from ..._classes._replicated import Replicated, Schema
+from ..._classes._stored_types import types_of
+from ..._codec._stored_shapes import form
+from ..._former.digests import revision_of
+from .._contents._fields import Fields
+
+# Longer fields are left out: a digest encodes the whole field, and no entry can be applied meanwhile.
+_COMPARED_BYTES_MAX: Final = 1 << 16
+_CHECKED_BYTES_MAX: Final = 1 << 18
+
+_ENCODED_FORM: Final = 0
+"""The values of the catalog are the same bytes in every build."""
+
+
+class ObjectDigests:
+    """Computes a digest of each field and table, by the names of the object and the attribute, and the digest of the
+    state machine `own`, if it has one.
+
+    Only the fields in `logged` have one: their initial values are in the log (`InitialFields`), while others may still
+    differ between nodes. What `Replicated.save` returns has none, since it may contain sets, whose order differs
+    between processes.
+    """
+
+    def __init__(self, targets: Mapping[str, Replicated], own: StateMachine[Any] | None) -> None:
+        self._targets = targets
+        self._own = own
+        self._sizes: dict[str, int] = {}
+        """The sizes of the fields that were once too long for a comparison."""
+
+    def for_comparison(self, logged: Mapping[str, Fields]) -> Digests:
+        return self._compute(logged, is_check=False)[0]
+
+    def for_check(self, logged: Mapping[str, Fields]) -> tuple[Digests, bool]:
+        """Also return whether the digests cover the whole state."""
+        return self._compute(logged, is_check=True)
+
+    def _compute(self, logged: Mapping[str, Fields], *, is_check: bool) -> tuple[Digests, bool]:
+        digests: dict[str, tuple[int, ...]] = {}
+        is_complete = True
+        for name, target in self._targets.items():
+            schema, fields = target._schema(), logged.get(name, {})
+            is_complete &= type(target).save is Replicated.save
+            for field in sorted(fields.keys() & schema.writers.keys()):
+                data = self._encode(f"{name}.{field}", schema, field, getattr(target, field), is_check=is_check)
+                if data is None:
+                    is_complete = False
+                else:
+                    digests[f"{name}.{field}"] = _form(schema, field, is_check=is_check), crc32(data)
+            for table in schema.tables if fields else ():
+                if not (rows := getattr(target, table)) and table in target._unlisted:
+                    continue
+                number = _form(schema, table, is_check=is_check) if rows._encoded is None else _ENCODED_FORM
+                digests[f"{name}.{table}"] = number, *rows._digest()
+        if self._own is None:
+            return digests, is_complete
+        state = self._own.state_digest()
+        digest = None if state is None else value_digest(state)
+        return (digests, False) if digest is None else ({**digests, STATE_DIGEST_PART: (0, digest)}, is_complete)
+
+    def _encode(self, part: str, schema: Schema, field: str, value: object, *, is_check: bool) -> bytes | None:
+        if self._sizes.get(part, 0) > (_CHECKED_BYTES_MAX if is_check else _COMPARED_BYTES_MAX):
+            return None
+        write = schema.writers[field]
+        try:
+            data = write(value)
+            if len(data) > _COMPARED_BYTES_MAX:
+                self._sizes[part] = len(data)
+            if is_check or _may_gain_floats(schema, field):  # a replay begins with a restored value
+                data = write(schema.fields[field](data))
+            return in_utc(data) if shape_of(schema.hints[field]).has_datetimes else data
+        except (TypeError, ValueError, OverflowError):  # then a snapshot fails as well, with an error
+            return None
+
+
+@functools.cache
+def _may_gain_floats(schema: Schema, name: str) -> bool:
+    """Whether a restore may turn an `int` in a record of this field into a `float`, as after `price: float = 0`."""
+    records = [shape for shape in shape_of(schema.hints[name]).walk() if shape.style is not None]
+    return name in schema.fields and any(has_floats(record.hint) for record in records)
+
+
+@functools.cache
+def _form(schema: Schema, name: str, *, is_check: bool) -> int:
+    """Digests are comparable if this is equal. A migration of the class may change a value and keep its type."""
+    revision = revision_of(
+        shape_of(schema.hints[name]), compares_floats=not is_check and _may_gain_floats(schema, name)
+    )
+    vouched = crc32(" ".join(types_of(schema).vouched.get(name, ())).encode())
+    return (form(schema.hints[name]) ^ vouched) + types_of(schema).version - 1 + revision

@@ -1,0 +1,99 @@
+"""`Draft`: runs the methods of a ready-made object on top of its state, without changing or copying that."""
+
+from __future__ import annotations
+
+import copy
+import heapq
+from typing import Any
+
+from ...._core import Entry, ReadyItems
+from ..._classes._replicated import Replicated, Unattached
+from ..._collections._ready_made import List
+from ..._declarations import ready_made_base
+from ..._queues._queue import Queue
+from ._overlay import Overlay
+from ._past import Moment
+
+
+class NoSuchStateError(BaseException):
+    """A read needs a former state that this node cannot show. It is no Exception, which would be the read's result."""
+
+
+class Draft:
+    """A second object of the same class, without waiters and watchers. Use it as `with draft.at(entry) as it`."""
+
+    def __init__(self, target: Replicated) -> None:
+        self._target = target
+        schema = target._schema()
+        self._base = ready_made_base(target.__class__)
+        self._home = Unattached()
+        self._moment: Moment | None = None
+        self._object = draft = self._base()
+        own = draft._schema()
+        self._fields = list(own.fields)
+        self._tables: dict[str, Any] = {name: getattr(draft, name) for name in own.tables}
+        for name, table in self._tables.items():
+            table._attach(self._home, schema.tables[name])
+        draft._home, draft.__orig_class__ = self._home, getattr(target, "__orig_class__", target.__class__)
+        for name in "_is_remade", "_name":
+            object.__setattr__(draft, name, getattr(target, name))
+
+    def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
+        """Without a `moment` it lies on the present state, which must not change meanwhile."""
+        self._home._progress.entry, self._moment = entry, moment
+        self._home._has_mends = self._target._home._has_mends
+        return self
+
+    def begin(self) -> Any:
+        own, real, moment = self._object.__dict__, self._target.__dict__, self._moment
+        for name in self._fields:  # all are immutable
+            own[name] = real[name] if moment is None else moment.fields.get(name, real[name])
+        for name, table in self._tables.items():
+            if table._encoded is not real[name]._encoded:
+                table._set_encoded(real[name]._encoded)
+            table._utc_digest, rows = None, real[name]._rows if moment is None else moment.rows[name]
+            # The copy of a list shares its blocks with the original.
+            table._rows = copy.deepcopy(rows) if self._base is List else Overlay(rows)
+        if self._base is Queue:
+            own["_ready"] = _DraftReady(real["_ready"], moment)
+        return self._object
+
+    __enter__ = begin
+
+    def __exit__(self, *_: object) -> None:
+        """Let go of the state, which `clear` or a restore may replace."""
+        self._moment = None
+        self._object.__dict__.pop("_ready", None)
+        for table in self._tables.values():
+            table._rows = None
+
+
+class _DraftReady:
+    """What the commands of a `Queue` use of `ReadyItems`."""
+
+    def __init__(self, base: ReadyItems, moment: Moment | None) -> None:
+        self._base, self._moment = base, moment
+        self._seen = 0
+        self._heap: list[tuple[int, int]] = []
+        """The added items, and the first `_seen` ones of `base`, each as (-priority, number)."""
+        self._discarded: set[int] = set()
+
+    def __len__(self) -> int:
+        if self._moment is not None and not self._moment.is_present:
+            raise NoSuchStateError
+        return len(self._base) - self._seen + len(self._heap) - len(self._discarded)
+
+    def add(self, number: int, priority: int) -> None:
+        heapq.heappush(self._heap, (-priority, number))
+
+    def discard(self, number: int, priority: int) -> None:
+        self._discarded.add(number)
+
+    def pop(self) -> int:
+        while True:
+            if (item := self._base.nth(self._seen)) is not None:
+                self._seen += 1
+                self.add(*item)
+            if (number := heapq.heappop(self._heap)[1]) not in self._discarded:
+                return number
+            self._discarded.remove(number)

@@ -1,0 +1,194 @@
+"""`LocalBackend`: how the objects of a node use its own copy."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Literal, TypeVar, cast
+
+from ..._binding._errors import ConfigError, ReadTimeoutError
+from ..._binding._log._backend import Outgoing
+from ..._binding._log._log import Log
+from ..._binding._replica._replica import Replica
+from ..._binding._runtime._pacing import Deadline
+from .._classes._methods import Method
+from .._classes._replicated import Replicated
+from .._classes._signature import Signature
+from .._log._backend import Backend, Call, Request, pause_for_admission
+from .._log._object_log import ObjectLog
+from .._tables._listing import Listing
+from .._wire._pages import Page
+from .._wire._questions import Browse, RunQuery
+from .._wire._transactions import Ask, Read, Reading, entry_of
+from ._builds._agreement import Agreement
+from ._objects import Objects
+from ._serving._answers import Answers
+from ._serving._browsing import browse
+from ._serving._results import OWN
+from ._views import ViewSignature
+
+T = TypeVar("T")
+
+
+class LocalBackend(Backend):
+    _answers: Answers
+    """Set once its objects take calls."""
+
+    def __init__(self, replica: Replica, objects: Objects) -> None:
+        super().__init__(replica)
+        self._replica, self._objects = replica, objects
+        self.objects = objects.declared
+        self._lookup, self._progress = objects.lookup, objects._progress
+        self._agreed: Mapping[tuple[str, str], Method] = {}
+
+    def serve(self, log: Log) -> None:
+        objects = self._objects
+        objects.log = ObjectLog.of(log)
+        if objects.open_log is not None:
+            objects.open_log = objects.log
+
+    def attach(self) -> None:
+        """Call this after `Objects.attach`."""
+        self._agreed, self._answers = self._agreement.agreed, self._objects.answers
+
+    @property
+    def _agreement(self) -> Agreement:
+        if (agreement := self._objects.agreement) is None:
+            raise self._objects.refusal("a call")
+        return agreement
+
+    # The steps of `Log.send`
+
+    def prepare(self, request: Request) -> Outgoing | None:
+        if not isinstance(request, tuple):
+            verdict = self._answers.admission.check_record(request.content)
+            return entry_of(request.content), None, None if isinstance(verdict, str) else verdict, False, True
+        target, name, args, kwargs = request
+        method, budget = self._agreed.get((target._name, name)), self.route.budget
+        if method is None or budget is None:
+            return None
+        data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
+        # The usual case of `Gate.check`, inlined.
+        if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
+            return data, method, size_bytes, False, False
+        admitted_bytes = None if self.route.started_core().full else self._agreement.gate.admit_now(method, data)
+        return data, method, admitted_bytes, False, False
+
+    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
+        method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
+        return data, method, None, False, False
+
+    async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:
+        if isinstance(request, tuple):
+            return await self._agreement.gate.admit(cast(Method, version), data, deadline.seconds())
+        pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
+        while isinstance(verdict := self._answers.admission.check_record(request.content), str):
+            self.route.running_core()
+            pause_s = await pause_for_admission(request.what, verdict, pause_s, deadline)
+        return verdict
+
+    # Objects and queries
+
+    def own(self, target: Replicated) -> Replicated:
+        return self.objects[target._name]
+
+    async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
+        given, name, args, kwargs = call
+        target, lookup = self.objects[given._name], self._lookup
+        arguments = target._schema().queries[name].encode(args, kwargs)
+        replay = self._replica.replay
+        if not stale or self._progress.is_midway or (replay is not None and not replay.is_passed):
+            await self._replica.wait_until_readable(stale, seconds)
+        if (signature := lookup.own_query(target, name)) is None:
+            signature = await self._wait_for_state(target, name, seconds)
+        result = signature.function(target, *signature.decode(arguments))
+        if type(result) is Listing:
+            return result.written_by(signature.write).decoded(signature.read_answer)
+        return result if type(result) in signature.plain else signature.copy(result)
+
+    def answers_at(self, index: int) -> Answers | None:
+        core, replay = self.route.core, self._replica.replay
+        if core is None or core.stopped is not None or self.route.budget is None:
+            return None
+        is_checked = replay is None or replay.is_passed
+        return self._answers if is_checked and core.applied >= index and not self._progress.is_midway else None
+
+    async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
+        """See `Catalog.is_cut_off`."""
+        core = self.route.started_core()
+        try:
+            async with asyncio.timeout(seconds):
+                while (signature := self._lookup.own_query(target, query)) is None:
+                    self._agreement.registrar.lacking_object(target)
+                    await core.wait_applied(core.applied)
+                    await self._progress.entry_ended()
+        except TimeoutError as error:
+            raise ReadTimeoutError(
+                f"{target._name!r} has other keys or names in this build: finish the deployment"
+            ) from error
+        return signature
+
+    def as_read(self, target: Replicated, query: str, result: T) -> T:
+        signature = self._lookup.own_query(target, query)
+        return cast("T", signature.copy(result)) if isinstance(signature, ViewSignature) else result
+
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        if (orders := self._objects.orders) is None:
+            raise self._objects.refusal(kind)
+        return await orders.run(kind, name)
+
+    async def browse(self, asked: Browse) -> Page:
+        self.route.running_core()
+        await self._replica.wait_until_readable(True, None)
+        lookup = self._objects.lookup
+        return browse(lookup.target(asked.target), lookup.held(asked.target), asked)
+
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
+        await self._replica.wait_until_readable(True, None)
+        await self._wait_for_state(target, query, None)
+        return await self._objects.results.next(RunQuery(target._name, query, arguments, OWN), seen)
+
+    def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
+        return self._agreement.watches.announce(target._name)
+
+    def future(self) -> asyncio.Future[None]:
+        return self._agreement.future()
+
+    # What a `Compound` is made from
+
+    def check_transactions(self) -> None:
+        if (objects := self._objects).open_log is None:
+            raise objects.refusal("a transaction")
+
+    def generation(self, target: Replicated) -> int:
+        return self._lookup.generation(self.objects[target._name])
+
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        if self.generation(target) == sent:
+            raise error
+
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        return self._agreed.get((target._name, command))
+
+    async def agree(self, call: Call, deadline: Deadline) -> Method:
+        return (await self._agreement.negotiate_version(*call, deadline.seconds()))[0]
+
+    async def read(
+        self,
+        index: int | None,
+        reads: Collection[Read] | None,
+        asks: Sequence[Ask],
+        deadline: Deadline,
+        targets: Sequence[Replicated] = (),
+    ) -> Reading:
+        core = self.route.started_core()
+        if index is None:
+            await core.read_barrier_in_task(deadline.seconds())
+        await self._progress.entry_ended()
+        if core.stopped is not None:
+            self.route.running_core()
+        return self._answers.reader.read(index, reads, asks)
+
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        await self.route.started_core().read_barrier(deadline.seconds())
+        return self._answers.reader.was_applied(number, after)

@@ -1,0 +1,590 @@
+"""`Objects`: the state machine that a node's replicated objects form together."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+import math
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final, cast
+
+from ..._binding._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
+from ..._binding._log._route import Route
+from ..._binding._replica._checks._comparison import Digests, StateComparison
+from ..._binding._replica._checks._raised import RaisedEntries
+from ..._binding._replica._checks._replay import ReplayCheck
+from ..._binding._replica._site import CopySite
+from ..._binding._runtime import runtime
+from ..._binding._state_machine import (
+    LOCAL_ERRORS,
+    SnapshotData,
+    StateMachine,
+    _overrides,
+    check_state_machine,
+    has_batch,
+    has_snapshot,
+    is_refusal,
+)
+from ..._binding._wire._entries import OBJECT, TIME
+from ..._binding._wire._outcomes import Encoded
+from ..._core import Entry
+from .._classes._methods import Method, Methods
+from .._classes._replicated import Replicated, check_objects, check_target
+from .._codec._migrations import TypeChanged
+from .._collections._dict import Dict
+from .._log._backend import Backend
+from .._log._object_log import ObjectLog
+from .._progress import Progress
+from .._queues._queue import Queue
+from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
+from .._wire._headers import split_header
+from .._wire._levels import BEGIN_MENDS
+from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
+from ._builds._agreement import Agreement
+from ._builds._known_commands import KnownCommands
+from ._builds._logged_types import LoggedTypes
+from ._checks._defects import log_if_defect
+from ._checks._digests import ObjectDigests
+from ._contents._catalog import Catalog, has_rows
+from ._contents._fields import InitialFields, read_fields, write_fields
+from ._contents._lookup import Lookup
+from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
+from ._drafts._past import Past
+from ._journal import Journal
+from ._serving._answers import Answers
+from ._serving._client_waits import ClientWaits
+from ._serving._orders import Orders
+from ._serving._results import Results
+from ._shared_watches import restore_watches
+from ._site import ObjectSite
+from ._snapshot_codec import SnapshotCodec
+from ._staged_snapshot import StagedSnapshot
+from ._transactions._ledger import Ledger
+from ._upkeep import Upkeep
+
+_ALARM_MAX_S: Final = 9e9
+"""The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
+
+_KEYS_SWEPT_S: Final = 2.0
+"""Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""
+
+_STEP_S: Final = 0.002
+_STEP_KEYS: Final = 250
+"""A step begins no entry after this time, and pauses once it has handled this many due keys or jobs. No state depends
+on these numbers."""
+
+_WAKES_IN_STEPS: Final = Dict[object].wake, Queue[object].wake
+"""The `wake` of an application's class cannot pause."""
+
+_log = logging.getLogger("aioraft.objects")
+
+
+class Objects(StateMachine[Any]):
+    """Named replicated objects as one state machine. `Node(objects=...)` creates it by itself.
+
+    Use it where a function must return a state machine, as for a group with several objects:
+
+    ```python
+    shops = node.groups("shops", lambda: Objects({"hits": Counter(), "jobs": Queue[str]()}))
+    ```
+
+    A `state_machine` beside the objects applies the commands of `Node.propose`, one entry at a time.
+    """
+
+    _APPLIES_IN_STEPS: Final = True
+    """Lets the core call `_apply_step` instead of `apply_batch`; not in a subclass, which may override that."""
+
+    def __init__(self, objects: Mapping[str, Any], state_machine: StateMachine[Any] | None = None) -> None:
+        """Raises `ConfigError` if an object cannot be replicated, or belongs to a node already."""
+        for name, target in check_objects(objects).items():
+            check_target(name, target)
+        self.declared: dict[str, Replicated] = dict(sorted(objects.items()))
+        if state_machine is not None:
+            _check_state_machine(state_machine)
+        self.own = state_machine
+        self._progress = Progress()
+        self.agreement: Agreement | None = None
+        self.open_log: ObjectLog | None = None
+        self.unfinished: set[asyncio.Task[None]] = set()
+        self.is_frozen = False
+        """Whether changes of the state are refused. True from the node's start on, except while the node applies
+        entries or restores a snapshot."""
+        self.route: Route | None = None
+        self._backend: Backend | None = None
+        self.log: ObjectLog | None = None
+        self._is_applying = False
+        self._step: tuple[Iterator[None], list[Any]] | None = None
+        """While an entry is applied only in part: the rest of the work, and the results so far."""
+        self._alarm: float | None = None
+        self.replay: ReplayCheck | None = None
+        self._raised: RaisedEntries | None = None
+        self._due = 0.0
+        """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
+        time: `_run_due` runs before the first entry whose timestamp has reached it."""
+        self.orders: Orders | None = None
+        self.wrap_command: Wrap = lambda method, call: call
+        """For `aioraft.testing`."""
+        self._build_parts()
+        self._add_entry_kinds()
+        self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
+
+    def _build_parts(self) -> None:
+        """Each part gets the earlier ones that it uses, and a function for each event that concerns later ones."""
+        progress = self._progress
+
+        # The objects, and what happens to them between commands
+        self.targets = dict(self.declared)
+        self._journal = journal = Journal(progress, self.targets)
+        self.upkeep = Upkeep(progress, journal.note_wake, self._on_dates)
+        for name, target in self.declared.items():
+            self._adopt(name, target)
+        initial_fields = InitialFields(self.declared)
+        self.catalog = Catalog(self.declared, self.targets, initial_fields, self._adopt, self._on_catalog_change)
+
+        # Their commands, in this build and in those of the other members
+        self._methods = Methods(self.declared)
+        self.lookup = lookup = Lookup(self.catalog, self._methods, self.upkeep.hiding)
+        logged_types = LoggedTypes(self.declared, self._forget_steps)
+        self._known_commands = known = KnownCommands(
+            self._methods.versions(), initial_fields, logged_types, self.catalog
+        )
+
+        # Applying entries, and checking the outcome
+        self._digests = ObjectDigests(self.targets, self.own)
+        self.copies = StateComparison(_describe(self.targets), known.encode_report, self._find_key)
+        self._dispatcher = Dispatcher(lookup, known, journal.trails, self.copies, self._wrap)
+        self._ledger = Ledger(progress, self.catalog, journal, self._dispatcher, self.move_alarm)
+        self._snapshot_codec = SnapshotCodec(known, self._ledger, self.own)
+        self.copies.migrated = self._snapshot_codec.migrated
+
+        # Reads and waits
+        self.answers = Answers(lookup, self._ledger)
+        self.results = Results(progress, lookup, journal)
+        self.client_waits = ClientWaits(progress, self.answers, self.results)
+
+    def _add_entry_kinds(self) -> None:
+        add, ledger = self._dispatcher.add, self._ledger
+        add(DECLARE, functools.partial(self._change_catalog, self._declare), tuple[list[Registration]])
+        add(MEND_TYPES, functools.partial(self._change_catalog, self._mend_types), tuple[Mend])
+        add(RELEASE, functools.partial(self._change_catalog, self._release), tuple[str])
+        add(DROP, functools.partial(self._change_catalog, self.catalog.drop), tuple[str])
+        add(COMMIT, ledger.apply_commit, tuple[Commit])
+        add(GUARDED, ledger.apply_guarded, tuple[Guarded])
+        add(UNLIMITED, ledger.lift_limit, tuple[()])
+        add(BEGIN_MENDS, self._begin_mends, tuple[bytes, ...])
+
+    def _wrap(self, method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+        return self.wrap_command(method, call)  # looked up now, since tests replace it
+
+    def _adopt(self, name: str, target: Replicated) -> None:
+        target._adopt_by(self, name)
+        if Dict in type(target).__mro__:
+            cast("Dict[Any]", target)._caretaker = self.upkeep
+        object.__setattr__(target, "_checked", target._schema().checked)  # `__new__` lacked the type parameters
+        for table, hint in target._schema().tables.items():
+            getattr(target, table)._attach(self, hint, is_own=target._schema().is_own(table))
+
+    def attach(self, site: CopySite) -> None:
+        site = ObjectSite.of(site)
+        self._progress.core, self.open_log = site.core, self.log
+        self.agreement = Agreement(
+            site, self.lookup, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
+        )
+        self.is_frozen = True
+        self.upkeep.attach(site)
+        self.agreement.on_end += self._journal.forget_changes, lambda: self.upkeep.attach(None)
+        self.answers.attach(self.agreement, Past(self._journal, site.budget), self.upkeep.hides_keys)
+        self.orders = Orders(site, self._known_commands)
+        self.client_waits.attach(site.core, self.orders)
+        self.move_alarm()
+
+    @property
+    def entry(self) -> Entry:
+        """The entry that is being applied, or was applied last."""
+        return self._progress.entry
+
+    @property
+    def parts(self) -> list[object]:
+        """The objects, and the application's state machine if there is one."""
+        return [*self.targets.values(), *([] if self.own is None else [self.own])]
+
+    @property
+    def _has_mends(self) -> bool:
+        return self._known_commands.has_mends
+
+    def _draw_salt(self) -> str:
+        return self._known_commands.draw_salt(self._progress.entry)
+
+    def _begin_mends(self, salt: bytes = b"") -> None:
+        if not self._known_commands.has_mends:  # several nodes may have proposed it
+            self._known_commands.begin_mends(salt)
+            self._ledger.begin_job_keys()
+
+    # What the core calls
+
+    def apply(self, entry: Entry) -> Any:
+        """Apply a command of an object, or of the application's state machine."""
+        [result] = self.apply_batch([entry])
+        if isinstance(result, Exception):
+            raise result
+        return result.value if type(result) is Encoded else result
+
+    def apply_batch(self, entries: Sequence[Entry]) -> list[Any]:
+        """Apply several entries. An exception takes the place of a result."""
+        results: list[Any] = []
+        while len(results) < len(entries):
+            results += self._apply_step(entries[len(results) :])
+        return results
+
+    def _apply_step(self, entries: Sequence[Entry]) -> list[Any]:
+        """Return the results of the first entries. With none, it has paused within one: pass the same ones again."""
+        results: list[Any] = []
+        work, results = self._step or (self._work_through(entries, results), results)
+        self.open_log, self._is_applying, self.is_frozen, self._step = None, True, False, None
+        try:
+            self._progress.is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
+        finally:
+            self._is_applying, self.is_frozen = False, self.agreement is not None
+            self.open_log = self.log if self.is_frozen else None
+        if self._progress.is_midway:
+            self._step = work, results
+            return []
+        if self.agreement is not None:
+            self.upkeep.applied_at = runtime.monotonic()
+            self.agreement.gate.applied(entries[: len(results)])
+            if self.results.watched:
+                self.results.read_journal()
+        return results
+
+    def _work_through(self, entries: Sequence[Entry], results: list[Any]) -> Iterator[None]:
+        """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
+        steps, progress, upkeep, clock = self._dispatcher.steps, self._progress, self.upkeep, runtime.monotonic
+        until = clock() + _STEP_S if len(entries) > 1 else math.inf
+        for entry in entries:
+            if results and clock() > until:
+                return
+            progress.entry = entry
+            try:
+                if self._due <= entry.timestamp:
+                    yield from self._run_due(entry)
+                if entry.kind != OBJECT:
+                    results.append(self._apply_other(entry))
+                    continue
+                data = entry.data
+                try:
+                    end = data[0] + 1
+                    call, decode, plain, copy, trail = steps[data[:end]]
+                    arguments = decode(data[end:])
+                except (IndexError, KeyError, ValueError) as error:
+                    raise self._dispatcher.mismatch_error(data, error) from None
+                if trail.is_read:
+                    trail.changed_at = entry.index
+                try:
+                    result = call(*arguments)
+                except Exception as error:
+                    if (method := self._dispatcher.methods.get(data[:end])) is not None:
+                        log_if_defect(method, error)
+                    raise
+                if type(result) not in plain:
+                    result = cast("int", (yield from result)) if copy is IN_STEPS else copy(result)
+                results.append(result)
+            except Exception as error:  # the core decides which exceptions are results
+                results.append(error)
+            if upkeep.pending:
+                yield from upkeep.run()
+
+    def _is_refusal(self, entry: Entry, error: BaseException) -> bool:
+        """Whether the command or the state machine has declared `error`. The core does not log it then."""
+        if entry.kind != OBJECT:
+            return self.own is not None and is_refusal(self.own, error)
+        method = self._dispatcher.methods.get(split_header(entry.data)[0])
+        return method is not None and isinstance(error, method.signature.raises)
+
+    def query(self, question: bytes) -> Any:
+        """Pass a query to the application's state machine."""
+        if self.own is None:
+            raise ConfigError("these nodes have no state_machine that could answer: ask one of their objects")
+        return self.own.query(question)
+
+    def query_object(self, question: bytes) -> Any:
+        return self.answers.answer(question, self.agreement)
+
+    def admits_commands(self, commands: list[bytes]) -> bool:
+        return self.agreement is not None and self.answers.admission.admits_all(commands)
+
+    def snapshot(self) -> SnapshotData:
+        """Return the state of all objects, and of the application's state machine."""
+        if self.agreement is not None:
+            self._known_commands.forget_others(self.agreement.members())
+        return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
+
+    def restore(self, data: Any) -> None:
+        """Replace the state of all objects, and of the application's state machine, by that in a snapshot."""
+        for _ in self._restore_in_steps(data):
+            pass
+
+    def _restore_in_steps(self, data: Any) -> Iterator[None]:
+        """As `restore`. Other tasks may run between the steps: only the last one changes the state."""
+        if self.replay is not None:
+            self.replay.on_restoring()
+        with contextlib.closing(StagedSnapshot(self.catalog, self.copies.node)) as staged:
+            for _ in staged.read(data):
+                if self.agreement is not None:
+                    self.agreement.gate.applied(())
+                yield
+            self._replace_state(staged)
+
+    def _replace_state(self, staged: StagedSnapshot) -> None:
+        self._journal.forget_changes()
+        self.is_frozen = False
+        try:
+            is_new = self._progress.entry.index == 0
+            entry, saved = self._snapshot_codec.restore(staged, is_new=is_new)
+            self._progress.entry = entry or self._progress.entry
+            self._ledger.restore(staged.ledger)
+            self.copies.restart()
+            self.copies.migrated = self._snapshot_codec.migrated
+            self.copies.has_just_migrated = self._snapshot_codec.has_migrated
+            self._load(saved)
+            restore_watches(self.targets, staged.head, continues=is_new and not self.copies.has_just_migrated)
+            if self.agreement is not None:
+                self.agreement.gate.applied(())
+                self.agreement.registrar.share()
+        finally:
+            self.is_frozen = self.agreement is not None
+
+    def digests_for_check(self) -> tuple[Digests, bool]:
+        return self._digests.for_check(self._known_commands.initial_fields.logged_values)
+
+    # Transactions, and commands with a key or a fence
+
+    def decode_step(self, data: bytes) -> Step:
+        """Decode a command that is inside of the entry which is being applied."""
+        return self._dispatcher.decode_step(data)
+
+    def logged_target(self, name: str) -> Replicated:
+        return self._dispatcher.logged_target(name)
+
+    def before_commands(self, target: Replicated, hook: Callable[[], None]) -> None:
+        """From now on, call `hook` before each command of `target`. Other objects do not pay for it."""
+        wrap = self.wrap_command
+
+        def with_hook(method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
+            call = wrap(method, call)
+            return functools.partial(_after, hook, call) if method.target is target else call
+
+        self.wrap_command = with_hook
+        self._forget_steps()
+
+    # The catalog
+
+    def _change_catalog(self, change: Callable[[Any], None], content: object) -> None:
+        try:
+            change(content)
+        except TypeChanged as error:
+            raise ObjectsMismatch(str(error)) from None
+        self.copies.migrated = self._snapshot_codec.count_migrations(self.copies.migrated)
+        self.move_alarm()
+        if self.agreement is not None:
+            self.agreement.registrar.share()
+
+    def _mend_types(self, mend: Mend) -> None:
+        self._begin_mends(mend.salt)
+        self.catalog.mend(mend)
+        if self.agreement is not None:  # this build's shape may have waited for it
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
+
+    def _declare(self, registrations: list[Registration]) -> None:
+        if not self.catalog.is_in_use:
+            self._ledger.begin_ranges()
+        self.catalog.declare(registrations)
+        for held in self.catalog.held.values():
+            if held.kind == "Topic" and has_rows(held.target):
+                held.target.wake_at(self._progress.entry.timestamp)
+            elif held.kind == "Dict" and any(held.limits):
+                self.upkeep.request(cast("Dict[Any]", held.target))
+        if self.agreement is not None and self.catalog.own_limits:  # a note may have come since it was proposed
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
+        if self.agreement is not None and any(it.takes_rows for it in registrations):
+            site = self.agreement.site
+            site.unawaited(lambda: site.core.snapshot(None))  # so that no other build replays the entries before
+
+    def _release(self, name: str) -> None:
+        was_held = name in self.catalog.held
+        self.catalog.release(name)
+        core = self._progress.core
+        if was_held and core is not None and core.leads:  # it may have left only to convert its keys
+            self._take_back_soon()
+
+    def _take_back_soon(self) -> None:
+        if self.orders is not None and self.agreement is not None and self.catalog.unswitched:
+            take_back = functools.partial(self.orders.take_back, self.agreement.registrar.strays)
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, take_back)
+
+    def _on_catalog_change(self, name: str, has_left: bool) -> None:
+        if has_left:
+            self._ledger.forget(name)
+            self._journal.forget(name)
+            self.upkeep.find_dates(self.targets.values())
+        self._forget_steps()
+        self.lookup.forget()
+        self._known_commands.agreed.clear()
+        self.results.note_replaced([name])
+
+    # Internal methods
+
+    def _forget_steps(self) -> None:
+        self._dispatcher.forget()
+
+    def _digests_for_comparison(self) -> Digests:
+        return self._digests.for_comparison(self._known_commands.initial_fields.logged_values)
+
+    def _load(self, saved: Mapping[str, Any]) -> None:
+        """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
+        self.upkeep.find_dates(self.targets.values())
+        for name, target in self.targets.items():
+            target.load(saved[name])
+        self.results.note_replaced(self.targets)
+        self.move_alarm()
+
+    def _apply_other(self, entry: Entry) -> Any:
+        if entry.kind == TIME:
+            return self._receive(entry)
+        if self.own is None:
+            raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
+        try:
+            if not has_batch(self.own):
+                return self.own.apply(entry)
+            [result] = self.own.apply_batch([entry])
+            if isinstance(result, Exception):
+                raise result
+        except Exception:
+            self.copies.note_raised(entry)
+            raise
+        return result
+
+    def _receive(self, entry: Entry) -> None:
+        if not entry.data:
+            return
+        self.results.note_fields()  # a note can bring initial ones
+        try:
+            note = self._known_commands.receive(entry.data)
+        except TypeChanged as error:
+            raise ObjectsMismatch(str(error)) from None
+        if note.state is not None:
+            return self.copies.receive(entry, note.node, note.state, self._digests_for_comparison)
+        if self.catalog.is_in_use:
+            self.catalog.noted_at = entry.index
+        if (agreement := self.agreement) is None or self.orders is None:
+            return
+        if note.asks:
+            agreement.answer(note.node)
+        self.orders.receive(note)
+        registrar = agreement.registrar
+        if note.run == agreement.run and (not registrar.has_caught_up or registrar.has_failed_trial):
+            if not registrar.has_caught_up:
+                registrar.on_own_note()
+            if (refusal := registrar.verdict()) is not None:
+                raise ObjectsMismatch(refusal)
+            self._take_back_soon()
+        agreement.registrar.report()
+        # One entry is enough for a new log. Beside a state machine it waits for a call: a rollback may have no objects.
+        if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):
+            asyncio.get_running_loop().call_soon(self.copies.chores.add, agreement.registrar.review)
+
+    def _run_due(self, entry: Entry) -> Iterator[None]:
+        if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:
+            self.copies.compare(entry, self._digests_for_comparison)
+            self._update_due()
+        if self._alarm is not None and self._alarm <= entry.timestamp:
+            yield from self._wake(entry)
+        if self.upkeep.first_date <= (entry.wall_time or 0):
+            yield from self.upkeep.run()
+
+    def _on_dates(self) -> None:
+        self.lookup.forget()
+        self._update_due()
+
+    def _find_key(self, part: str, row: int) -> str | int | None:
+        name, _, table = part.rpartition(".")
+        key: str | int | None = getattr(self.targets[name], table)._key_of(row)
+        return key
+
+    def _update_due(self) -> None:
+        compare_at = self.copies.due_ns / 1e9
+        self._due = compare_at if self._alarm is None else min(self._alarm, compare_at)
+        if self.upkeep.first_date < math.inf:  # any entry's wall time may reach it
+            self._due = 0.0
+
+    def _wake(self, entry: Entry) -> Iterator[None]:
+        """Call `wake` of the objects whose time has come, in the same order on every node."""
+        self._ledger.receipts.expire(entry.timestamp)
+        for name, target in self.targets.items():
+            if target._alarm is not None and target._alarm <= entry.timestamp:
+                target._alarm = None
+                self._journal.note_wake(target)
+                try:
+                    if type(target).wake in _WAKES_IN_STEPS:
+                        yield from cast("Dict[object] | Queue[object]", target)._wake_in_steps()
+                    else:
+                        target.wake()
+                except LOCAL_ERRORS:
+                    raise
+                except Exception:
+                    _log.exception("%s.wake failed for %r, on every node", type(target).__name__, name)
+        self.move_alarm()
+
+    def remote_wait(self, target: Replicated) -> None:
+        """See `Home.remote_wait`."""
+
+    def refusal(self, what: str) -> RaftError:
+        """Return the error for a call of `what` that cannot be sent."""
+        if self._is_applying:
+            return ReentrantCallError(
+                f"{what} was called inside a command, which cannot wait for it: move shared code to a plain method"
+            )
+        return NodeClosedError(f"{what}: the node of this object is not started yet")
+
+    def move_alarm(self) -> None:
+        """Set the core's alarm to the earliest `wake_at` time of all objects. Called when such a time has changed."""
+        first_end = self._ledger.receipts.first_end()
+        alarm = entry_at = None if first_end is None else (first_end // _KEYS_SWEPT_S + 1) * _KEYS_SWEPT_S
+        for target in self.targets.values():
+            if (at := target._alarm) is not None:
+                alarm = at if alarm is None or at < alarm else alarm
+                at = max(at, target._quiet_until)
+                entry_at = at if entry_at is None or at < entry_at else entry_at
+        self._alarm = alarm
+        self._update_due()
+        if (core := self._progress.core) is not None:
+            # A microsecond later: `entry.timestamp` is a rounded float, and could be before the alarm otherwise.
+            core.set_alarm(None if entry_at is None else int(min(_ALARM_MAX_S, entry_at) * 1e9) + 1000)
+
+
+def _describe(targets: Mapping[str, Replicated]) -> str:
+    """Name what applies the entries, for errors."""
+    names = ", ".join(map(repr, islice(targets, 5))) + (", ..." if len(targets) > 5 else "")
+    return f"a command of {names}" if targets else "apply"
+
+
+def _after(hook: Callable[[], None], call: Callable[..., Any], *arguments: Any) -> Any:
+    hook()
+    return call(*arguments)
+
+
+def _check_state_machine(machine: StateMachine[Any]) -> None:
+    check_state_machine(machine)
+    if isinstance(machine, Objects):
+        raise ConfigError("state_machine is an Objects itself: pass all objects to one Objects")
+    if not has_snapshot(machine):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has no snapshot(), which it needs when used with objects"
+        )
+    if _overrides(machine, "durable_applied"):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} is durable by itself, and objects are not: what it has applied "
+            "would not be applied to them after a restart"
+        )

@@ -1,0 +1,224 @@
+"""`Admission`: checks an entry before a node proposes it. One that a member could not apply would stop that member.
+
+Whether it has one command or several, every serving member must know their versions and hold their values
+(`Agreement`), and every voter needs memory for them (`Gate`). A client may run another build, so its arguments are
+decoded too. Only the single commands of the node itself go to those two directly: they can wait there in their order.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any, Final
+
+from ...._binding._codec._values import decoder_of, encoder
+from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError
+from ...._binding._memory import ROW_BYTES
+from ...._binding._wire._entries import OBJECT
+from ..._classes._builds import has_unknown_fields
+from ..._classes._growth import check_decodable
+from ..._classes._methods import Method
+from ..._transactions._scopes import ready_made_methods
+from ..._wire._catalog import STAMP_MIN, split_version
+from ..._wire._headers import command_header, split_header
+from ..._wire._questions import AdmitCall, Admitted, TryCall
+from ..._wire._transactions import (
+    COMMIT,
+    GUARDED,
+    READS_MAX,
+    RECEIPTS,
+    STEPS_MAX,
+    UNLIMITED,
+    Commit,
+    Guarded,
+    own_command_error,
+    steps_of,
+)
+from .._builds._agreement import Agreement
+from .._contents._lookup import Lookup, unknown_method_error
+from .._dispatcher import Step
+from .._drafts._draft import NoSuchStateError
+from .._gate import NO_ROOM_YET
+from .._transactions._ledger import Ledger
+
+_RESULT_BYTES: Final = 1024
+"""What the result of a command counts for until it is known."""
+
+
+class Admission:
+    def __init__(self, ledger: Ledger, lookup: Lookup, agreement: Agreement) -> None:
+        self._ledger = ledger
+        self._lifting: asyncio.Future[Any] | None = None
+        self._lookup = lookup
+        self._agreement, self._gate = agreement, agreement.gate
+        self._decoders = decoder_of(tuple[Guarded]), decoder_of(tuple[Commit])
+
+    def check_record(self, record: Commit | Guarded) -> int | str:
+        """Return the bytes that an entry counts for while it is in flight, or why it has to wait. Raises
+        `MemoryLimitError`.
+        """
+        return self._check_record(record, [(self._method(data), data) for data in steps_of(record)])
+
+    def _check_record(self, record: Commit | Guarded, steps: list[tuple[Method, bytes]]) -> int | str:
+        for method, data in steps:
+            if (delay := self._agreement.delay(method, data)) is not None:
+                return delay[1]
+        for name, _, _ in record.reads if isinstance(record, Commit) else ():
+            is_everywhere = name in self._ledger.catalog.held or name == RECEIPTS
+            if not is_everywhere and (lacking := self._agreement.lacking_object(self._lookup.target(name))):
+                return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
+        what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
+        size_bytes = self._gate.check(what, steps, 0 if record.key is None else self._check_key(record))
+        return NO_ROOM_YET if size_bytes is None else size_bytes
+
+    def _check_key(self, record: Commit | Guarded) -> int:
+        """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
+        if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()):
+            self._lifting = asyncio.ensure_future(self._lift_limit())
+        if isinstance(record, Commit):
+            return 2 * ROW_BYTES + len(record.result or b"")
+        return 2 * ROW_BYTES + _RESULT_BYTES
+
+    async def _lift_limit(self) -> None:
+        with contextlib.suppress(RaftError):  # the next call with a key tries again
+            site = self._agreement.site
+            await site.core.propose(UNLIMITED + encoder()(()), site.config.propose_timeout, OBJECT)
+
+    # The entries of clients
+
+    def admits_all(self, entries: list[bytes], *, is_trial: bool = False) -> bool:
+        """Return whether every member can apply all these entries. After a trial they are not proposed."""
+        by_head = defaultdict[bytes, list[bytes]](list)
+        for data in entries:
+            by_head[data and data[: data[0] + 1]].append(data)
+        promised = list[bytes]()
+        try:
+            for head, commands in by_head.items():
+                if head in (COMMIT, GUARDED):
+                    for data in commands:
+                        if is_trial or self.admit_record(data, is_unchecked=True) is not None:
+                            return False
+                        promised.append(data)
+                elif not self._admits_calls(head, commands, is_trial=is_trial):
+                    return False
+                elif not is_trial:
+                    promised += commands
+            promised.clear()
+            return True
+        finally:
+            self._gate.budget.settle(promised)  # none is proposed, and the client asks again for each
+
+    def _admits_calls(self, head: bytes, commands: list[bytes], *, is_trial: bool) -> bool:
+        """Nearly all commands of clients come this way, so what depends on their method is checked once for all."""
+        method, agreement = self._lookup.command(head), self._agreement
+        if method is None or method.is_former or self._lookup.is_outdated(method) or agreement.lacking(method):
+            return False
+        sizes = self._gate.check_each(method, commands, is_trial=is_trial)  # first, because decoding takes memory
+        if sizes is None:
+            return False
+        check, start = method.signature.check, len(head)
+        try:
+            for data in commands:
+                arguments = check(data[start:])
+                if not method.in_catalog and (_doubt(method, data, arguments) or agreement.loss(method, data)):
+                    return False
+        except ValueError:
+            return False
+        self._gate.budget.promise(commands, sizes)
+        return True
+
+    def admit_call(self, question: AdmitCall | TryCall) -> Admitted:
+        """Choose the version of a command that `admits_all` has declined. Raises if it is invalid."""
+        agreement, known = self._agreement, known_versions(self._lookup, question)
+        if not known:
+            return 0, agreement.lacking_object(self._lookup.target(question.target))
+        lacking = [agreement.lacking(method) for method, _ in known]
+        if all(lacking):
+            agreement.note_wait(known[0][0], lacking[0])
+            return 0, lacking[0]
+        method, data = command = known[lacking.index([])]
+        size_bytes = self._gate.check(method.signature.what, [command], is_trial=isinstance(question, TryCall))
+        if size_bytes is None:
+            return 0, []  # the client asks again
+        method.signature.read_arguments(data[len(method.head) :])
+        if (delay := agreement.delay(method, data)) is not None:
+            return 0, delay[0]
+        self._gate.budget.promise([data], [size_bytes])
+        return method.version, []
+
+    def admit_record(self, data: bytes, *, is_unchecked: bool = False) -> str | None:
+        """Reserve memory for a client's entry, or return why it has to wait. Raises if it is invalid.
+
+        `is_unchecked`: the client has not compared its values with the types of the members.
+        """
+        head, body = split_header(data)
+        check_decodable(body, "a transaction")
+        record: Commit | Guarded = self._decoders[head == COMMIT](body)[0]
+        if isinstance(record, Commit) and (len(record.steps) > STEPS_MAX or len(record.reads) > READS_MAX + 1):
+            raise ProposalTooLargeError(f"a transaction has at most {STEPS_MAX} commands and {READS_MAX} reads")
+        steps = [(self._method(step), step) for step in steps_of(record)]
+        if isinstance(verdict := self._check_record(record, steps), str):
+            return verdict
+        for method, step in steps:
+            if not method.in_catalog or self._lookup.is_outdated(method):
+                self._lookup.check_generation(method.target._name, method.generation)
+            arguments = _decode(method, step, is_tried=head == COMMIT)
+            if is_unchecked and not method.in_catalog and (doubt := _doubt(method, step, arguments)):
+                return doubt
+        self._gate.budget.promise([data], [verdict])
+        return None
+
+    def check_trial(self, data: bytes) -> Step:
+        """Decode a step before it runs on a draft. Its client may have agreed on it before the last upgrade."""
+        arguments = _decode(method := self._method(data), data, is_tried=True)
+        if self._agreement.registrar.request_mends(method):
+            raise NoSuchStateError  # the transaction runs again
+        return method, arguments
+
+    def _method(self, data: bytes) -> Method:
+        head = data[: data[0] + 1]
+        if (method := self._lookup.command(head)) is None:
+            raise ConfigError(
+                f"this node does not know {head[1:].decode(errors='replace')!r} (object/command/version): use the same "
+                "classes, and upgrade nodes before their clients"
+            )
+        return method
+
+
+def _decode(method: Method, data: bytes, *, is_tried: bool) -> Sequence[Any]:
+    """Return the arguments of a step that is not in the log yet. Raises `ConfigError` or TypeError."""
+    signature, encoded = method.signature, data[len(method.head) :]
+    check_decodable(encoded, signature.what, signature.surplus)
+    arguments = signature.read_arguments(encoded)
+    if is_tried and method.command not in ready_made_methods(method.target.__class__):
+        raise own_command_error(signature.what)
+    return arguments
+
+
+def known_versions(lookup: Lookup, question: AdmitCall | TryCall) -> list[tuple[Method, bytes]]:
+    """Return a client's command in the versions that this node has; in none while its object awaits the catalog."""
+    name, command, calls = question
+    target, known = lookup.target(name), list[tuple[Method, bytes]]()
+    declared = target._schema().commands.get(command, {})
+    for version, arguments in calls:
+        generation = 0 if version in declared else split_version(version)[0]
+        lookup.check_generation(target._name, generation)
+        if declared and generation >= STAMP_MIN and lookup.is_awaited(target._name):
+            return []
+        if (method := lookup.command(command_header(target._name, command, version))) is not None:
+            known.append((method, method.head + arguments))
+    if not known:
+        raise unknown_method_error(target, command)
+    return known
+
+
+def _doubt(method: Method, data: bytes, arguments: Sequence[object]) -> str | None:
+    """Return why the client must compare its values with the members' types. Only it knows their defaults.
+
+    Values that the replicas store as they are need no such check.
+    """
+    if has_unknown_fields(method, data[len(method.head) :], arguments):
+        return "it has a field that this node does not know"
+    return None

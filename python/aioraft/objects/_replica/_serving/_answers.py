@@ -1,0 +1,113 @@
+"""`Answers` handles the read-only requests of clients about a node's objects: their *questions*."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from ...._binding._errors import MemoryLimitError, NodeClosedError
+from ...._binding._former.errors import to_client
+from ...._binding._wire._outcomes import of_error
+from ..._classes._growth import check_decodable
+from ..._classes._replicated import Replicated
+from ..._classes._signature import Signature
+from ..._tables._listing import Listing
+from ..._wire._questions import (
+    AdmitCall,
+    AdmitEntries,
+    AdmitRecord,
+    Browse,
+    Convert,
+    Introduce,
+    ListBuilds,
+    ObjectQuestion,
+    ReadTogether,
+    ReportWait,
+    RunQuery,
+    TryCall,
+    TryEntries,
+    WasApplied,
+    decode_object_question,
+)
+from ..._wire._transactions import Reading
+from .._builds._agreement import Agreement
+from .._contents._lookup import Lookup
+from .._drafts._past import Past
+from .._transactions._ledger import Ledger
+from .._transactions._reader import Reader
+from ._admission import Admission, known_versions
+from ._browsing import browse
+from ._imported import convert_exported
+
+_REASON_CHARS_MAX: Final = 1000
+
+
+class Answers:
+    """Answers a client's read-only requests: runs its queries, and passes those about commands to `Admission`."""
+
+    def __init__(self, lookup: Lookup, ledger: Ledger) -> None:
+        self._ledger = ledger
+        self.lookup = lookup
+
+    def attach(self, agreement: Agreement, past: Past, hides_keys: Callable[[], bool]) -> None:
+        self.admission = Admission(self._ledger, self.lookup, agreement)
+        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, hides_keys)
+
+    def answer(self, question: bytes, agreement: Agreement | None) -> Any:
+        """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""
+        try:
+            return self._answer(decode_object_question(question), agreement)
+        except MemoryLimitError as error:
+            raise to_client(error) from None
+
+    def _answer(self, question: ObjectQuestion, agreement: Agreement | None) -> Any:
+        match question:  # the most frequent come first
+            case RunQuery():
+                return self.run_query(*question)
+            case ReadTogether() if agreement is not None:
+                return self.read_together(question)
+            case AdmitCall() | TryCall():
+                if agreement is None:
+                    known_versions(self.lookup, question)  # for its errors
+                    return 0, list[int]()
+                return self.admission.admit_call(question)
+            case Introduce():
+                return self.lookup.introduce(question)
+            case ListBuilds(head):
+                method = self.lookup.command(head)
+                return [] if agreement is None or method is None else [*agreement.holders(method).items()]
+            case Convert(target, exported):
+                return convert_exported(self.lookup, target, exported)
+            case Browse(target):
+                return browse(self.lookup.target(target), self.lookup.held(target), question)
+            case ReportWait(head, reason):
+                if agreement is not None and (method := self.lookup.command(head)) is not None:
+                    agreement.note_wait(method, [], reason[:_REASON_CHARS_MAX])
+                return None
+            case AdmitEntries(entries) | TryEntries(entries):
+                is_trial = isinstance(question, TryEntries)
+                return agreement is not None and self.admission.admits_all(entries, is_trial=is_trial)
+            case AdmitRecord(entry) if agreement is not None:
+                return self.admission.admit_record(entry)
+            case WasApplied() if agreement is not None:
+                return self.reader.was_applied(*question)
+            case AdmitRecord() | WasApplied() | ReadTogether():
+                raise NodeClosedError("a transaction: the node of this object is not started yet")
+
+    def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
+        found, signature = self.find_query(name, query, arguments, generation)
+        result = signature.function(found, *signature.read_arguments(arguments))
+        if type(result) is Listing:
+            return result.written_by(signature.write)
+        return result if type(result) in signature.plain else signature.reply(result)
+
+    def read_together(self, question: ReadTogether) -> Reading:
+        if (reading := self.reader.read(*question)) is None:
+            return None
+        return reading[0], [it if it[2] is None else (*it[:2], of_error(it[2])) for it in reading[1]]
+
+    def find_query(self, name: str, query: str, arguments: bytes, generation: int = 0) -> tuple[Replicated, Signature]:
+        """Return the object and the query that a client names, if this node can run it with these arguments."""
+        target, signature = self.lookup.query(name, query, generation)
+        check_decodable(arguments, signature.what, signature.surplus)
+        return target, signature

@@ -1,0 +1,96 @@
+"""`ClientWaits`: answers the *waits* of a node's clients, which are queries that get an answer only when there is news.
+
+A task stands in for each, and waits exactly as a caller on this node would. `_log._remote_wait` is the client's side.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, cast
+
+from ...._binding._codec._values import decoder_of, encoder
+from ...._binding._config import check_timeout
+from ...._binding._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
+from ...._binding._former.errors import to_client
+from ...._binding._memory import check_read
+from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES, Encoded, of_error, of_result
+from ...._core import Core
+from ..._collections._dict import Dict
+from ..._progress import Progress
+from ..._queues._queue import Queue
+from ..._topics._audience import Listening
+from ..._topics._topic import Topic
+from ..._watching._waiting import Cursor
+from ..._wire._questions import RunQuery, Wait, decode_object_question
+from ._answers import Answers
+from ._orders import Orders
+from ._results import Results
+
+
+class ClientWaits:
+    """The waits of clients at the objects of one log, by their tokens."""
+
+    def __init__(self, progress: Progress, answers: Answers, results: Results) -> None:
+        self._progress = progress
+        self._answers = answers
+        self._results = results
+        self._core: Core | None = None
+        self._early: dict[int, bytes | None] = {}
+        """What has arrived before the node has started."""
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+
+    def attach(self, core: Core, orders: Orders) -> None:
+        self._core, self._orders = core, orders
+        while self._early:
+            self.handle(*self._early.popitem())
+
+    def handle(self, token: int, question: bytes | None) -> None:
+        """Begin a wait. Without a `question`, end it: the client has cancelled it, or is gone."""
+        if self._core is None:
+            self._early[token] = question
+        elif question is not None:
+            serving = asyncio.create_task(self._serve(self._core, token, question))
+            if not serving.done():  # an eager task may have ended already
+                self._tasks[token] = serving
+        elif task := self._tasks.pop(token, None):
+            task.cancel()
+
+    async def _serve(self, core: Core, token: int, question: bytes) -> None:
+        try:
+            answer = of_result(Encoded(None, await self._wait(question)))
+        except (NodeClosedError, FatalError):
+            return  # the client repeats the wait at its next node
+        except Exception as error:
+            answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
+        finally:
+            self._tasks.pop(token, None)
+        core.answer_wait(token, answer)
+
+    async def _wait(self, question: bytes) -> bytes:
+        """Wait for news, and return the encoded result of the query."""
+        wait: Wait = decoder_of(Wait)(question)
+        if wait.kind in ("drop", "switch"):
+            return encoder()(await self._orders.plan(wait.kind, *decoder_of(tuple[str])(wait.query)))
+        if not isinstance(asked := decode_object_question(wait.query), RunQuery):
+            raise ConfigError("the client waits for something that needs a newer aioraft: upgrade the nodes")
+        await self._progress.entry_ended()
+        (kind, detail, _), (_, query, arguments, _) = wait, asked
+        target, signature = self._answers.find_query(*asked)
+        if kind == "result" and isinstance(detail, bytes | None):
+            if len(result := await self._results.next(asked, detail)) > SHORT_ANSWER_BYTES:
+                check_read(2 * len(result))  # each watcher gets its own copy
+            return result
+        if kind == "changes" and isinstance(target, Dict):
+            cursor = Cursor(*signature.read_arguments(arguments))
+            found = await cast(Any, target)._changes.read(cursor)
+            return self._answers.find_query(*asked)[1].write(found)  # it may have values of a shape that is new
+        if kind == "messages" and isinstance(target, Topic):
+            listening = Listening(*signature.read_arguments(arguments))
+            await target._audience.wait(listening)
+            target, signature = self._answers.find_query(*asked)  # it may have values of a shape that is new
+            return signature.write(signature.function(target, *listening))
+        if kind == "turn" and isinstance(target, Queue) and not isinstance(detail, bytes):
+            seconds = check_timeout(detail, warns=False)  # it was written in another program
+            await target._turns_for(query, *signature.read_arguments(arguments)).wait(seconds)
+            return signature.write(True)
+        raise ConfigError(f"the client waits for {safe_repr(kind)}, which needs a newer aioraft: upgrade the nodes")

@@ -1,0 +1,159 @@
+"""`SnapshotCodec`: the format of the snapshots of replicated objects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Any
+
+from ..._binding._codec._values import encoder
+from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
+from ..._binding._state_machine import SnapshotData, StateMachine
+from ..._core import Entry
+from .._classes._replicated import Replicated, tables_of
+from .._classes._stored_types import types_of
+from .._former.snapshots import CATALOG_BARRIER, MIGRATION_BARRIER, export_barrier, originals_chunk
+from .._tables._originals import Originals
+from ._builds._known_commands import KnownCommands
+from ._contents._fields import Fields, check_fields, read_fields, write_fields
+from ._shared_watches import save_watches
+from ._snapshot_mismatch import SnapshotMismatch
+from ._staged_snapshot import StagedSnapshot
+from ._transactions._ledger import Ledger
+
+
+class SnapshotCodec:
+    """Takes snapshots and restores them, in chunks.
+
+    Fields with their initial value are left out. So a build that lacks a field or an object can restore the snapshots
+    of a build that has it, as long as no command has changed it.
+    """
+
+    def __init__(
+        self,
+        known_commands: KnownCommands,
+        ledger: Ledger,
+        own: StateMachine[Any] | None,
+    ) -> None:
+        """`own` is the application's state machine, if it has one."""
+        self._catalog = known_commands.catalog
+        self._targets = self._catalog.targets
+        self._known_commands = known_commands
+        self._ledger = ledger
+        self._own = own
+        self.migrated = self.count_migrations(None)
+        """`StateComparison.migrated` of the state that was restored last, or of a new one."""
+        self.has_migrated = False
+        """Whether the last restore has run migrations."""
+
+    def count_migrations(self, before: tuple[int, int] | None) -> tuple[int, int] | None:
+        """Return `StateComparison.migrated` after a change of the catalog, whose objects no replica migrates."""
+        count = sum(
+            types_of(it._schema()).generation for name, it in self._targets.items() if name not in self._catalog.held
+        )
+        return (count, before[1] if before else 0) if count else None
+
+    def take(self, entry: Entry, migrated: tuple[int, int] | None = None) -> SnapshotData:
+        """Return the state after `entry`, in chunks that later commands do not change."""
+        position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
+        position |= {} if migrated is None else {"migrated": migrated}
+        position["catalog"] = self._catalog.save()
+        position |= save_watches(self._targets)
+        originals = {name: found for name, it in self._targets.items() if (found := originals_of(it))}
+        position["originals"] = {
+            name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
+        }
+        parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
+        parts.append(
+            [export_barrier(name) for name, it in sorted(self._catalog.held.items()) if it.lineage.may_have_tags]
+        )
+        for name, target in self._targets.items():
+            initial = self._initial(name)
+            fields = {field: data for field, data in write_fields(target).items() if data != initial[field]}
+            if fields or target._alarm is not None:
+                check_fields(target, fields)
+                parts.append([encoder()(("object", name, target._alarm, fields))])
+            parts += [_table_chunks(name, table, it) for table, it in tables_of(target).items()]
+        parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
+        if self._catalog.is_in_use:
+            parts.append([encoder()(CATALOG_BARRIER)])
+        if self._known_commands.has_mends:  # a barrier too: later entries depend on the mends
+            parts.append([encoder()(("format 7", self._known_commands.salt))])
+        parts.append(self._ledger.save())
+        if self.count_migrations(None):
+            parts.append([encoder()(MIGRATION_BARRIER)])
+        objects = chain.from_iterable(parts)
+        if self._own is None:
+            return objects
+        snapshot: Any = self._own.snapshot()
+        if callable(snapshot) and not _is(snapshot, Iterable):
+            return lambda: chain(objects, _machine_chunks(snapshot()))
+        machine = _machine_chunks(snapshot)
+        # A generator copies the state before its first `yield`, so that part must run now, before the next entry. The
+        # first of these two chunks is only the marker from `_machine_chunks`.
+        first_chunks = list(islice(machine, 2))
+        return chain(objects, first_chunks, machine)
+
+    def restore(self, staged: StagedSnapshot, *, is_new: bool) -> tuple[Entry | None, dict[str, Any]]:
+        """Replace the state of everything. Return the entry after which the snapshot was taken, and the arguments for
+        `load`.
+
+        The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
+        """
+        self._catalog.restore(staged.head["catalog"], staged.held)
+        entry = self._restore_head(staged.head, staged.changed_fields()) if staged.has_objects else None
+        self._known_commands.has_mends, self._known_commands.salt = staged.has_mends, staged.salt
+        fields = staged.install(self._known_commands.initial_fields)
+        machine, is_single_value = staged.machine, staged.is_single_value
+        saved = {
+            name: read_fields(target, self._initial(name) | fields[id(target)])
+            for name, target in self._targets.items()
+        }
+        if self._own is not None and machine is not None:
+            self._own.restore(next(machine) if is_single_value else machine)
+        elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
+            raise SnapshotMismatch(
+                "the snapshot is from a node without the state_machine that this node has beside its objects: start "
+                "all nodes with it before you send it commands"
+            )
+        elif machine is not None:
+            raise SnapshotMismatch(
+                "the snapshot holds the state of a state_machine, which this node was not given: give it one that "
+                "can restore that state, even if it gets no more commands"
+            )
+        return entry, saved
+
+    def _initial(self, name: str) -> Fields:
+        initial, held = self._known_commands.initial_fields, self._catalog.held.get(name)
+        return initial.logged_values[name] if held is not None and held.own is None else initial.fields[name]
+
+    def _restore_head(self, head: dict[str, Any], changed: dict[str, Fields]) -> Entry:
+        self._known_commands.restore(head, changed)
+        entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
+        count, index = head.get("migrated", (0, 0))
+        self.migrated = self.count_migrations((count, index))
+        self.has_migrated = self.migrated is not None and self.migrated[0] != count
+        if self.has_migrated:
+            self.migrated = self.count_migrations((count, entry.index))
+        return entry
+
+
+def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
+    """Return chunks with the present rows of a table."""
+    return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
+
+
+def originals_of(target: Replicated) -> dict[str, Originals]:
+    return {name: found for name, it in tables_of(target).items() if (found := it._originals) and found.rows}
+
+
+def _original_chunks(name: str, table: str, originals: Originals) -> Iterator[bytes]:
+    return (originals_chunk(name, table, *part) for part in iter(originals.rows.snapshot().read, None))
+
+
+def _machine_chunks(snapshot: Any) -> Iterator[bytes]:
+    """Return the result of `StateMachine.snapshot` as chunks, after a chunk that marks their beginning."""
+    is_single_value = _is(snapshot, *_CHUNK)
+    yield encoder()(("machine", is_single_value))
+    for chunk in [snapshot] if is_single_value else _as_iterator(snapshot):
+        yield _as_bytes(chunk)

@@ -1,0 +1,259 @@
+"""`StagedSnapshot`: reads a snapshot of replicated objects in short steps, beside their present state."""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Mapping
+from itertools import chain
+from typing import Any, Final, cast
+
+from ..._binding._codec._values import decoder, encoder
+from ..._binding._errors import safe_repr
+from ..._binding._memory import is_half_used
+from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _is
+from ..._binding._runtime import runtime
+from .._classes._replicated import Replicated, tables_of
+from .._classes._stored_types import Upgrade, types_of, upgrade_of
+from .._codec._lineage import prefix_of
+from .._codec._migrations import TypeChanged
+from .._former.snapshots import read_chunks, todays_head
+from .._tables._encoded import EncodedValues
+from .._tables._table import Table
+from ._builds._logged_types import later_builds
+from ._contents._catalog import Catalog
+from ._contents._fields import Fields, InitialFields, encode_migrated
+from ._contents._held import Held
+from ._former.unswitched import keeps_originals
+from ._snapshot_mismatch import SnapshotMismatch
+from ._transactions._ledger import SavedLedger
+
+_STEP_S: Final = 0.002
+
+_ROWS_AT_ONCE: Final = 100
+_ENCODED_ROWS_AT_ONCE: Final = 500
+"""Rows between two readings of the clock. Converting a row of a changed type takes tens of microseconds."""
+
+
+class StagedSnapshot:
+    """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
+
+    def __init__(self, catalog: Catalog, node: int) -> None:
+        self._catalog = catalog
+        self._targets = catalog.targets
+        self.held: dict[str, Held] = {}
+        """The objects in the snapshot's catalog."""
+        self._node = node
+        self._tables = _all_tables(catalog.targets)
+        self._readers: dict[int, _ObjectReader] = {}
+        """By `id(object)`, since an object can have several names."""
+        self.ledger = SavedLedger()
+        self.has_mends, self.salt = False, b""
+        self.head = todays_head({"nodes": {}})
+        self.has_objects = False
+        """False if the snapshot is from a node without objects. Its `head` names no entry then."""
+        self.machine: Iterator[bytes] | None = None
+        """The unread chunks, which belong to the application's state machine."""
+        self.is_single_value = False
+        """Whether that has returned its state as one value."""
+
+    def read(self, data: Any) -> Iterator[None]:
+        """Read the objects. Whenever this yields, they have their whole former state."""
+        has_rows, may_yield = any(self._tables), True
+        until = runtime.monotonic() + _STEP_S
+        for _ in self._read(data):
+            if not may_yield or runtime.monotonic() < until:
+                continue
+            if has_rows and is_half_used():
+                # Both states may not fit. Without the former one, no other task may run until the new one is complete.
+                may_yield = False
+                for table in self._tables:
+                    table._rows.free()
+            else:
+                yield
+                until = runtime.monotonic() + _STEP_S
+
+    def changed_fields(self) -> dict[str, Fields]:
+        return {name: self._reader(name)._fields for name in self._targets}
+
+    def install(self, initial: InitialFields) -> dict[int, Fields]:
+        """Replace the tables and alarms. Return the fields that do not have their initial values, by `id(object)`."""
+        fields = {key: reader.finish(initial) for key, reader in self._readers.items()}
+        for table in self._tables:
+            table._take_staged()
+        return fields
+
+    def close(self) -> None:
+        """Drop the rows that were not installed."""
+        for table in self._tables:
+            table._staged = None
+
+    def _read(self, data: Any) -> Iterator[None]:
+        if _is(data, *_CHUNK):
+            self.machine, self.is_single_value = iter([bytes(data)]), True
+        elif (beginning := next(data, b"")).startswith(OBJECTS_MAGIC):
+            self.head, self.has_objects = todays_head(decoder(Any)(beginning[len(OBJECTS_MAGIC) :])), True
+        else:
+            self.machine = chain([beginning], data)
+        self.held = self._catalog.stage(catalog := self.head["catalog"])
+        self._targets = self._catalog.targets_with(self.held)
+        self._tables += _all_tables(self._targets)
+        described, builds = self.head["types"]["own"], self.head["types"]["nodes"]
+        # An object can have several names, and the snapshot may know only some of them.
+        names = {id(target): name for name, target in self._targets.items()}
+        names |= {id(self._targets[name]): name for name in described if name in self._targets}
+        for key, name in names.items():
+            target = self._targets[name]
+            if name in self.held:  # its values stay as they are
+                as_it_is = upgrade_of(types_of(target._schema()).described, target._schema())
+                self._readers[key] = _ObjectReader(name, target, as_it_is, self.held[name].tables)
+                continue
+            reader = self._readers[key] = _ObjectReader(
+                name, target, upgrade_of(described.get(name), target._schema()), {}
+            )
+            later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
+            reader.links = self.head["originals"].get(name, {})
+            has_catalog = "held" in catalog or catalog["is_new"]
+            reader.keeps_originals = keeps_originals(target._schema(), has_catalog=has_catalog)
+            reader.may_drop = described.get(name) not in later
+        if self.has_objects:
+            yield from self._read_objects(data)
+        for reader in self._readers.values():
+            yield from reader.prepare_load()
+
+    def _read_objects(self, chunks: Iterator[bytes]) -> Iterator[None]:
+        for content in read_chunks(chunks):
+            match content:
+                case ["object", name, alarm, changed]:
+                    self._reader(name).alarm = alarm
+                    self._reader(name).read_fields(name, changed)
+                    yield
+                case ["rows", name, table, keys, values]:
+                    at_once = _ENCODED_ROWS_AT_ONCE if name in self.held else _ROWS_AT_ONCE
+                    for start in range(0, max(len(keys), len(values)), at_once):
+                        some = slice(start, start + at_once)
+                        self._reader(name).read_rows(name, table, keys[some], values[some])
+                        yield
+                case ["originals", name, table, keys, values]:
+                    for start in range(0, len(keys), _ROWS_AT_ONCE):
+                        some = slice(start, start + _ROWS_AT_ONCE)
+                        self._reader(name).read_originals(table, keys[some], values[some])
+                        yield
+                case ["transactions", *part]:
+                    self.ledger.read(*part)
+                    yield
+                case ["unlimited keys"]:
+                    self.ledger.receipts.is_limited = False
+                case ["format 7", *salt]:
+                    self.has_mends, self.salt = True, b"".join(salt)
+                case ["machine", is_single_value]:
+                    self.machine, self.is_single_value = chunks, is_single_value
+                    return
+                case other:
+                    raise SnapshotMismatch(
+                        f"the snapshot holds {safe_repr(other)}, which a newer aioraft has written: upgrade"
+                    )
+
+    def _reader(self, name: str) -> _ObjectReader:
+        if name not in self._targets:
+            raise SnapshotMismatch(
+                f"the snapshot holds the object {safe_repr(name)}, which this node was not given: see objects="
+            )
+        return self._readers[id(self._targets[name])]
+
+
+def _all_tables(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
+    return [table for target in targets.values() for table in tables_of(target).values()]
+
+
+class _ObjectReader:
+    """Restores one object, and converts what another build has written."""
+
+    def __init__(self, name: str, target: Replicated, upgrade: Upgrade, encoded: Mapping[str, EncodedValues]) -> None:
+        self.alarm: float | None = None
+        self.may_drop = True
+        """Whether a field that this build lacks counts as removed."""
+        self.keeps_originals = False
+        self.links: Mapping[str, Any] = {}
+        """The shapes of the `Originals` of each table."""
+        self._name = name
+        self._tables = {table: it._stage(encoded.get(table)) for table, it in tables_of(target).items()}
+        self._target = target
+        self._upgrade = upgrade
+        self._fields: Fields = {}
+        self._values: dict[str, Any] = {}
+        """The fields and tables as builtin types, if the object's class has a migration to run."""
+
+    def read_fields(self, name: str, changed: Fields) -> None:
+        self._upgrade.check_version()
+        schema = self._target._schema()
+        for field, data in changed.items():
+            if field and self._upgrade.migrates_object:
+                self._values[field] = self._upgrade.builtin(field, data)
+            elif field in schema.tables and isinstance(rows := decoder(Any)(data), dict):  # it was a dict
+                found = cast("dict[Any, object]", rows)
+                self.read_rows(name, field, list(found), list(map(encoder(), found.values())))
+            else:
+                self._check_known(name, field, ("", *schema.fields))  # "" has the result of `Replicated.save`
+                self._upgrade.check_whole(field, () if self.may_drop else [data])
+                self._fields[field] = self._upgrade.field(field, data)
+
+    def read_rows(self, name: str, table: str, keys: list[Any], values: list[bytes]) -> None:
+        self._upgrade.check_version()
+        if self._upgrade.migrates_object:
+            rows = {key: self._upgrade.builtin(table, data) for key, data in zip(keys, values, strict=True)}
+            self._values.setdefault(table, {}).update(rows)
+            return
+        self._check_known(name, table, self._target._schema().tables)
+        self._upgrade.check_whole(table, () if self.may_drop else values)
+        staged, (keys, converted) = self._tables[table], self._upgrade.rows(table, keys, values)
+        if staged._deriver is not None and self._upgrade.vouches_anew(table):
+            converted = [staged._deriver.derive(it, it) for it in converted]
+        staged._restore(
+            keys,
+            converted,
+            has_new_type=not self._upgrade.keeps_rows(table),
+            is_former=self._upgrade.is_of_former_release,
+        )
+        if self.keeps_originals and (shape := self._upgrade.richer_rows(table)) is not None:
+            prefix = prefix_of((staged._with_originals(self.links.get(table, ())).number_of(shape),))
+            staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
+
+    def read_originals(self, table: str, keys: list[Any], values: list[bytes]) -> None:
+        if table in self._tables and not self._upgrade.migrates_object:
+            self._tables[table]._with_originals(self.links[table])
+            keys, _ = self._upgrade.rows(table, keys, [])
+            self._tables[table]._restore_originals(keys, values, renews_rows=not self._upgrade.keeps_rows(table))
+
+    def prepare_load(self) -> Iterator[None]:
+        return self._target._prepare_load(self._tables, has_new_types=not self._upgrade.is_same)
+
+    def finish(self, initial: InitialFields) -> Fields:
+        """Return the fields that do not have their initial values."""
+        target, upgrade, schema = self._target, self._upgrade, self._target._schema()
+        if self._values:
+            stored = initial.builtin(self._name, upgrade.version) | self._values
+            for field, value in upgrade.migrate_object(stored, types_of(schema).version).items():
+                if field in schema.fields:
+                    [self._fields[field]] = encode_migrated(target, field, [value])
+                elif field in schema.tables:
+                    if type(value) is not dict:
+                        raise TypeChanged(f"the migration of {schema.cls.__name__} must return a dict for {field}")
+                    rows = cast("dict[Any, object]", value)
+                    self._tables[field]._restore(list(rows), encode_migrated(target, field, rows.values()))
+                elif field in self._values or (field not in stored and value != {}):
+                    raise TypeChanged(
+                        f"the migration of {schema.cls.__name__} returns {field!r}, which the class does not declare: "
+                        "remove it from the dict"
+                    )
+            for _ in self.prepare_load():  # the tables were empty until now
+                pass
+        target._alarm = self.alarm
+        return self._fields
+
+    def _check_known(self, name: str, field: str, known: Container[str]) -> None:
+        if field not in known:
+            schema = self._target._schema()
+            raise TypeChanged(
+                f"the snapshot holds {name}.{field}, which this build of the program does not know: upgrade this node, "
+                "keep the field as it was, or convert the state by a function with "
+                f"@aioraft.migration({schema.cls.__name__}, version={types_of(schema).version + 1})"
+            )

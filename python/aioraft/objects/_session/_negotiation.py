@@ -1,0 +1,146 @@
+"""`Negotiation`: asks a host until it *admits* a command: its arguments are valid, every serving member knows its
+version, and the voters have memory for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final, TypeAlias
+
+from ..._binding._codec._values import builtin, decoder_of
+from ..._binding._errors import ConfigError, NotCommittedError, ReadTimeoutError
+from ..._binding._former.errors import from_node
+from ..._binding._log._route import before_sending, not_sent_error
+from ..._binding._runtime._pacing import Deadline, ignore_failure
+from ..._binding._wire._entries import OBJECT
+from ..._binding._wire._status import NO_LEADER
+from ..._core import Core
+from .._classes._builds import describe_unknown_version, why_not_held
+from .._classes._methods import Method
+from .._classes._stored_types import Described
+from .._log._backend import CHECK_AGAIN_S
+from .._wire._catalog import STAMP_MIN
+from .._wire._questions import (
+    AdmitCall,
+    AdmitEntries,
+    Admitted,
+    ListBuilds,
+    ReportWait,
+    TryCall,
+    TryEntries,
+    encode_object_question,
+)
+from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
+
+_TURNS: Final = 8
+"""How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
+
+_Builds: TypeAlias = dict[Method, list[tuple[Described, list[int]]]]
+
+
+class Negotiation:
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
+        self._turns = asyncio.Semaphore(_TURNS)
+        self._time = asyncio.get_running_loop().time
+        self._next_reports: dict[Method, float] = {}
+
+    async def choose(self, calls: dict[Method, bytes], deadline: Deadline, *, is_trial: bool) -> Method:
+        """Return the version that the host admits. `calls` maps each to its encoded arguments, newest first."""
+        newest, batcher = next(iter(calls)), self._trial if is_trial else self._admission
+        data = newest.head + calls[newest]
+        if await batcher.admits(data, deadline.seconds()):
+            return newest
+        await self.wait_until_held(calls.items(), deadline)
+        kind = TryCall if is_trial and newest.generation >= STAMP_MIN else AdmitCall
+        return await self._wait_for_admission(kind, calls, deadline)
+
+    async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
+        """Wait until every serving member can hold the arguments of these calls (rule E5). Raises TypeError if all of
+        them would drop a field. The node cannot judge that: it does not know the defaults of this client's types.
+        """
+        known: _Builds = {}
+        for method, arguments in calls:
+            await self._wait_until_held(method, arguments, known, deadline)
+
+    async def _wait_until_held(self, method: Method, arguments: bytes, known: _Builds, deadline: Deadline) -> None:
+        poll, reason = Poll(self._core, CHECK_AGAIN_S), None
+        with before_sending(method.signature.what, lambda: reason):
+            while method not in known or (reason := why_not_held(method, arguments, known[method])) is not None:
+                try:
+                    if reason is not None:
+                        self._report_wait(method, reason)
+                    _, answer = await poll.next(encode_object_question(ListBuilds(method.head)), deadline)
+                except ConfigError:  # the host lacks this object or command, which it will say at the admission
+                    known[method] = []
+                    break
+                known[method] = builtin(answer)
+
+    def _report_wait(self, method: Method, reason: str) -> None:
+        """Let the host show the wait to operators. Its answer does not matter."""
+        if self._time() >= self._next_reports.get(method, 0.0):
+            self._next_reports[method] = self._time() + CHECK_AGAIN_S
+            asked = self._core.query(
+                encode_object_question(ReportWait(method.head, reason)), OBJECT, True, CHECK_AGAIN_S
+            )
+            ignore_failure(asked)
+
+    async def _wait_for_admission(
+        self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
+    ) -> Method:
+        """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
+        version to its encoded arguments, newest first.
+        """
+        newest, by_version = next(iter(calls)), {method.version: method for method in calls}
+        candidates = [(method.version, arguments) for method, arguments in calls.items()]
+        parts = [candidates] if sum(map(len, calls.values())) <= QUESTION_BYTES_MAX else [[call] for call in candidates]
+        # Poll on a timer, too, because the answer can change without a new log entry. In a group of `Node.groups`, a
+        # voter that has never reported which commands it knows stops counting once it is disconnected.
+        polls = [
+            (Poll(self._core, CHECK_AGAIN_S), encode_object_question(kind(newest.target._name, newest.command, part)))
+            for part in parts
+        ]
+        lacking: list[int] = []
+        while True:
+            refused: list[ConfigError] = []
+            missing: list[list[int]] = []
+            for poll, question in polls:
+                try:
+                    _, encoded = await poll.next(question, deadline)
+                except ConfigError as error:  # the nodes may know an earlier version
+                    refused.append(error)
+                    continue
+                except NotCommittedError as error:
+                    raise from_node(error) from None
+                except TimeoutError as error:
+                    # In a busy cluster the question is repeated all the time, so one is often open at the deadline.
+                    if isinstance(error, ReadTimeoutError) and not lacking:
+                        raise
+                    raise not_sent_error(newest.signature.what, self._explain_wait(newest.version, lacking)) from error
+                version, nodes = decoder_of(Admitted)(encoded)
+                if version:
+                    return by_version[version]
+                missing.append(nodes)
+            if not missing:
+                raise refused[0]
+            lacking = missing[0]
+            if not lacking and not has_turn:
+                break
+        with before_sending(newest.signature.what, lambda: self._explain_wait(0, [])):
+            async with asyncio.timeout(deadline.seconds()):
+                await self._turns.acquire()
+        try:
+            return await self._wait_for_admission(kind, calls, deadline, has_turn=True)
+        finally:
+            self._turns.release()
+
+    def _explain_wait(self, version: int, lacking: list[int]) -> str:
+        if self._core.leadership[2] is None:
+            return NO_LEADER
+        return (
+            describe_unknown_version(version, lacking)
+            if lacking
+            else "the node that this client uses was still starting, or earlier commands took its memory: try again"
+        )

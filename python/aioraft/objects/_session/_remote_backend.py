@@ -1,0 +1,461 @@
+"""`RemoteBackend`: how objects use the copy of another node, the *host*, through a session.
+
+A command takes one request: the host checks its arguments and version, and proposes it. If the host declines it, this
+back end asks until the host admits it in some version, or says why not.
+
+If the host runs in this process, a read sends only its barrier, and takes the answer from the host's copy directly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import typing
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from typing import Any, Final, Literal, Never
+
+from ..._binding._codec._hints import parameters
+from ..._binding._codec._values import decoder_of, encoder
+from ..._binding._errors import (
+    AppliedWithoutResultError,
+    ApplyError,
+    ConfigError,
+    MemoryLimitError,
+    NodeClosedError,
+    NotCommittedError,
+    ProposalTooLargeError,
+    RaftError,
+    RemoteError,
+    UnreadableValueError,
+)
+from ..._binding._former.errors import from_node
+from ..._binding._log._backend import Outgoing
+from ..._binding._log._log import Log
+from ..._binding._log._route import before_sending
+from ..._binding._runtime._pacing import Deadline
+from ..._binding._session._session import Session, refusal_in
+from ..._binding._wire._declared_errors import revive
+from ..._binding._wire._entries import OBJECT
+from ..._binding._wire._outcomes import await_query, encode_result
+from ..._core import Core
+from .._classes._hidden import hide_state
+from .._classes._methods import Method
+from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
+from .._log._backend import Answering, Backend, Call, Compound, Request, pause_for_admission
+from .._log._object_log import ObjectLog
+from .._log._remote_wait import RemoteWait
+from .._progress import Progress
+from .._tables._listing import Listing
+from .._wire._catalog import Plan
+from .._wire._headers import split_header
+from .._wire._pages import Page
+from .._wire._questions import (
+    AdmitRecord,
+    Browse,
+    Convert,
+    Converted,
+    Exported,
+    Introduce,
+    ObjectQuestion,
+    ReadTogether,
+    Wait,
+    WasApplied,
+    encode_object_question,
+    encode_query,
+    encode_reads,
+)
+from .._wire._transactions import Ask, Commit, Decision, Read, Reading, Receipt, entry_of, steps_of
+from ._generations import Generations
+from ._negotiation import Negotiation
+
+_DECISION: Final[Any] = Decision | bool
+_RECEIPT: Final[Any] = Receipt | str
+
+# `decoder_of` would hash these long types at each call.
+_decision_decoder: Final = functools.cache(lambda: decoder_of(_DECISION))
+_reading_decoder: Final[Callable[[], Callable[[bytes], Reading]]] = functools.cache(lambda: decoder_of(Reading))
+
+
+class _SessionHome:
+    """The `Home` of objects whose state is on the nodes."""
+
+    is_frozen = False
+    """Always false: `hide_state` refuses every use of a field."""
+    _has_mends = True
+
+    def __init__(self, backend: RemoteBackend, session: Session) -> None:
+        self._backend, self.route = backend, session
+        self.log = ObjectLog.of(session.log)
+        self.open_log: ObjectLog | None = None
+        self.unfinished = backend.unfinished
+        self._progress = Progress()
+
+    def remote_wait(self, target: Replicated) -> RemoteWait:
+        return self._backend.wait(target)
+
+    def _draw_salt(self) -> str:
+        """No command runs here."""
+        return ""
+
+    def move_alarm(self) -> None:
+        """Do nothing: an object's `wake` runs only on nodes."""
+
+    def refusal(self, what: str) -> RaftError:
+        return NodeClosedError(f"{what}: the client of this object is not connected yet")
+
+
+class RemoteBackend(Backend):
+    def __init__(self, session: Session, objects: Mapping[str, Replicated]) -> None:
+        """Raises `ConfigError` for objects that cannot be replicated, or that belong to a node."""
+        super().__init__(session)
+        self._session, self.config = session, session.config
+        self.unfinished: set[asyncio.Task[None]] = set()
+        self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
+        """The results of `_look_up`, by `id(object)` and the name of the command."""
+        self._generations = Generations(self._introduce, self._forget_methods)
+        self._agreed: dict[tuple[int, str], Method] = {}
+        """The commands whose newest version was admitted before, by `id(object)` and their names."""
+        self._given = frozenset(check_objects(objects))
+        self._found: dict[tuple[str, Any], Replicated] = {}
+        """The objects that `find` has made, by their names and classes."""
+        self._home_of_given, self._home_of_found = _SessionHome(self, session), _SessionHome(self, session)
+        for name, target in objects.items():
+            self._adopt(name, target, self._home_of_given)
+
+    # The life of the session
+
+    def use(self, core: Core) -> None:
+        self._time = asyncio.get_running_loop().time
+        self._negotiation = Negotiation(core)
+
+    def attach(self) -> None:
+        self._home_of_given.open_log = self._home_of_found.open_log = ObjectLog.of(self._session.log)
+
+    def serve(self, log: Log) -> None:
+        """Let the given objects call `log`. The others stay with this session: a copy would not have their types."""
+        self._home_of_given.log = self._home_of_given.open_log = ObjectLog.of(log)
+
+    # Its objects
+
+    def declares(self, name: str) -> bool:
+        return name in self._given
+
+    def find(self, kind: type[Replicated], name: str) -> Replicated:
+        """Return the object called `name`. If there is none with the type parameters of `kind`, create it."""
+        cls: Any = typing.get_origin(kind) or kind
+        first = self.objects.get(name)
+        if first is not None:
+            declared = parameters(getattr(first, "__orig_class__", None) or type(first))
+            asked = parameters(kind).items()
+            is_vague = name in self._given and all(hint is Any for _, hint in asked)
+            if (
+                cls not in type(first).__mro__
+                or kind is cls
+                or is_vague
+                or all(declared.get(it) == to for it, to in asked)
+            ):
+                return first
+        if (name, kind) not in self._found:
+            try:
+                target = kind()
+            except TypeError as error:
+                if first is not None:
+                    return first
+                raise ConfigError(
+                    f"{kind.__name__} cannot be made without arguments: make one, and connect(objects={{{name!r}: it}})"
+                ) from error
+            self._adopt(name, target, self._home_of_found)
+            self._found[name, kind] = target
+        return self._found[name, kind]
+
+    def inherit(self, former: RemoteBackend) -> None:
+        """Take over all objects of a client that has ended, or has never started."""
+        self.objects, self._given, self._found = former.objects, former._given, former._found
+        for target in (*self.objects.values(), *self._found.values()):
+            target._adopt_by(self._home_of_given, target._name)
+
+    def _adopt(self, name: str, target: Replicated, home: _SessionHome) -> None:
+        former = getattr(target, "_home", None)
+        if isinstance(former, _SessionHome) and former.route.has_ended:
+            check_object_name(name)
+        else:
+            check_target(name, target)
+            hide_state(target)
+        target._adopt_by(home, name)
+        self.objects.setdefault(name, target)
+
+    # The steps of `Log.send`
+
+    def prepare(self, request: Request) -> Outgoing | None:
+        if isinstance(request, tuple):
+            target, name, args, kwargs = request
+            method, _ = self._methods.get((id(target), name)) or self._look_up(self.own(target), name)
+            arguments = method.signature.encode(args, kwargs)
+            if len(arguments) > self.config.max_entry_bytes:
+                self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
+            if self._generations.must_wait(method.target):
+                return None
+            return method.head + arguments, method, 0, True, False
+        return entry_of(request.content), None, 0, True, True
+
+    async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
+        if isinstance(request, Compound):
+            return await self._admit_record(request, deadline), None, 0, False, True
+        arguments = None if declined is None else split_header(declined)[1]
+        call = self.own(request[0]), *request[1:]
+        if declined is None and self._generations.queued.is_holding:
+            signature = self._look_up(*call[:2])[0].signature
+            arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
+            await self._wait_for_introductions(signature.what, deadline)
+            method, _ = self._look_up(*call[:2])  # the introduction may have changed its generation
+            return method.head + arguments, method, 0, True, False
+        method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
+        return method.head + arguments, method, 0, False, False
+
+    async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
+        with before_sending(what, lambda: "no node has answered in time"):
+            async with asyncio.timeout(deadline.seconds()):
+                await self._generations.queued.wait()
+
+    async def _choose(
+        self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
+    ) -> tuple[Method, bytes]:
+        while True:
+            calls = self._in_all_versions(call, arguments)
+            self._check_size({it: it.head + data for it, data in calls.items()})
+            newest, arguments = next(iter(calls)), None
+            with before_sending(newest.signature.what):
+                try:
+                    method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
+                    return method, calls[method]
+                except ConfigError as error:
+                    await self.follow_generation(call[0], newest.generation, error, deadline)
+
+    def _in_all_versions(self, call: Call, arguments: bytes | None) -> dict[Method, bytes]:
+        """Return the arguments for each version, newest first. Those of the newest may be encoded already."""
+        target, name, args, kwargs = call
+        method, earlier = self._look_up(target, name)
+        calls = {method: arguments or method.signature.encode(args, kwargs)}
+        for other in earlier:
+            with contextlib.suppress(TypeError):  # this version takes other arguments
+                calls[other] = other.signature.encode(args, kwargs)
+        return calls
+
+    def _look_up(self, target: Replicated, name: str) -> tuple[Method, list[Method]]:
+        """Return the newest version of a command, and the earlier ones."""
+        if (known := self._methods.get((id(target), name))) is not None:
+            return known
+        versions = target._schema().commands[name].items()
+        generation = self.generation(target)
+        newest, *earlier = (Method(target, name, version, signature, generation) for version, signature in versions)
+        return self._methods.setdefault((id(target), name), (newest, earlier))
+
+    def _check_size(self, calls: dict[Method, bytes]) -> None:
+        """Raise `ProposalTooLargeError` if the arguments are too long in every version of the command."""
+        smallest, limit = min(map(len, calls.values())), self.config.max_entry_bytes
+        if smallest > limit:
+            raise ProposalTooLargeError(
+                f"the arguments of {next(iter(calls)).signature.what} take {smallest} bytes, more than "
+                f"Config.max_entry_bytes = {limit}: split them, or raise the limit on every node and here"
+            )
+
+    async def _admit_record(self, record: Compound, deadline: Deadline) -> bytes:
+        self._agreed.clear()
+        arguments = [split_header(step)[1] for step in steps_of(record.content)]
+        await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
+        question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
+        with before_sending(record.what):
+            while (reason := await self._ask(question, str | None, deadline.seconds(), stale=False)) is not None:
+                pause_s = await pause_for_admission(record.what, reason, pause_s, deadline)
+        return question.entry
+
+    def decode(self, request: Request, version: Method | None, result: Any) -> Any:
+        if version is not None:
+            try:
+                return version.signature.read(result[1])
+            except ValueError as error:
+                message = f"{version.signature.what} returned a type that this client's class does not declare"
+                raise ApplyError(f"{message}, and was applied", result[0]) from error
+        is_transaction = isinstance(request, Compound) and isinstance(request.content, Commit)
+        return (_decision_decoder() if is_transaction else decoder_of(_RECEIPT))(result[1])
+
+    def cause_of(self, error: ApplyError, version: Method | None) -> BaseException | None:
+        return error.__cause__ and revive(error.__cause__, () if version is None else version.signature.raises)
+
+    # Queries
+
+    def _ask(
+        self, question: ObjectQuestion, hint: Any, seconds: float | None, *, stale: bool
+    ) -> Coroutine[Any, Any, Any]:
+        return self._session.ask_encoded(encode_object_question(question), hint, seconds, stale=stale)
+
+    def own(self, target: Replicated) -> Replicated:
+        return target if target._home._backend is self else self.objects[target._name]
+
+    async def query(self, call: Call, stale: bool, seconds: float | None) -> Any:
+        target, name, args, kwargs = call
+        signature = target._schema().queries[name]
+        core, arguments, began, left = self.route.started_core(), signature.encode(args, kwargs), self._time(), seconds
+        if self._session.log_here is not None and not stale:
+            answers = self._answers_here(core, await core.read_barrier_in_task(seconds))
+            try:
+                if answers is not None:
+                    result = answers.run_query(target._name, name, arguments, self._generations.of(target))
+                    if type(result) is Listing:
+                        return result.decoded(signature.read_answer)
+                    return signature.read(encode_result(result))
+            except Exception:  # noqa: S110 - asked again below, so that all workers get the same error
+                pass
+            left = Deadline(seconds, began).seconds()
+        while True:
+            generation = self._generations.of(target)
+            if self._generations.unjudged:
+                await self._generations.show_defaults(target, left)
+                generation, left = self._generations.of(target), Deadline(seconds, began).seconds()
+            question = encode_query(target._name, name, arguments, generation)
+            try:
+                _, encoded = await core.query_in_task(question, OBJECT, stale, left)
+            except ApplyError as error:
+                if not isinstance(cause := error.__cause__ or error, ConfigError):
+                    raise revive(cause, signature.raises) from None
+                await self.follow_generation(target, generation, cause, Deadline(seconds, began))
+                left = Deadline(seconds, began).seconds()
+            else:
+                break
+        try:
+            return signature.read_answer(encoded)
+        except MemoryLimitError as error:
+            del encoded  # the caller may keep the error, and with it these frames
+            raise error.with_traceback(None) from None
+
+    def _answers_here(self, core: Core, index: int) -> Answering | None:
+        """Only the host's copy will do: after a read of another one, a stale read at the host could go back."""
+        log = self._session.log_here
+        if log is None or log.route.backend is None or not core.has_local_host:
+            return None
+        here: Any = log.route.backend
+        answers: Answering | None = here.answers_at(index)
+        if answers is not None:
+            self._session.seen_here = log.route.started_core().applied
+        return answers
+
+    async def run_query(
+        self, target: Replicated, name: str, arguments: bytes, send: Callable[[bytes], Awaitable[tuple[int, bytes]]]
+    ) -> tuple[int, Any]:
+        """As `query`, for a wait, which has no deadline. Also return the index that the node had applied."""
+        signature = target._schema().queries[name]
+        while True:
+            generation = self.generation(target)
+            await self._generations.show_defaults(target, None)
+            try:
+                index, encoded = await send(encode_query(target._name, name, arguments, generation))
+            except RemoteError as error:
+                raise revive(error, signature.raises) from None
+            except NotCommittedError as error:
+                raise from_node(error) from None
+            except ConfigError as error:
+                await self.follow_generation(target, generation, error, Deadline(None))
+            else:
+                return index, signature.read_answer(encoded)
+
+    async def browse(self, asked: Browse) -> Page:
+        page: Page = await self._ask(asked, Any, self.config.read_timeout, stale=True)
+        return page
+
+    def wait(self, target: Replicated) -> RemoteWait:
+        return RemoteWait(self.route.started_core, functools.partial(self.run_query, target))
+
+    async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
+        wait = self.wait(target)
+        with contextlib.suppress(UnreadableValueError):  # the caller decodes it again
+            await wait.ask("result", seen, query, arguments)
+        return wait.answer
+
+    async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
+        core = self.route.running_core()
+        number, answer = core.wait(encoder()(Wait(kind, None, encoder()((name,)))))
+        try:
+            plan: Plan = decoder_of(Plan)((await await_query(answer))[1])
+        except asyncio.CancelledError:
+            core.cancel_wait(number)
+            raise
+        for entry in plan.entries:
+            with contextlib.suppress(AppliedWithoutResultError):
+                await core.propose(entry, self.config.propose_timeout, OBJECT)
+        return plan.names
+
+    def future(self) -> Never:
+        """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
+        raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
+
+    # What a `Compound` is made from
+
+    def check_transactions(self) -> None:
+        self.route.started_core()
+
+    def generation(self, target: Replicated) -> int:
+        return self._generations.of(target)
+
+    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
+        await self._generations.follow(target, sent, error, deadline)
+
+    def _introduce(self, question: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
+        return self._ask(question, int, seconds, stale=True)
+
+    def _forget_methods(self) -> None:
+        self._methods.clear()
+        self._agreed.clear()
+
+    def agreed(self, target: Replicated, command: str) -> Method | None:
+        return self._agreed.get((id(self.own(target)), command))
+
+    async def agree(self, call: Call, deadline: Deadline) -> Method:
+        target, command = self.own(call[0]), call[1]
+        newest, _ = self._look_up(target, command)
+        if self._generations.must_wait(target):
+            await self._wait_for_introductions(newest.signature.what, deadline)
+        method, _ = await self._choose((target, *call[1:]), None, deadline, is_trial=True)
+        if method.declared_version == max(target._schema().commands[command]):
+            self._agreed[id(target), command] = method
+        return method
+
+    async def read(
+        self,
+        index: int | None,
+        reads: Collection[Read] | None,
+        asks: Sequence[Ask],
+        deadline: Deadline,
+        targets: Sequence[Replicated] = (),
+    ) -> Reading:
+        core, listed = self.route.started_core(), None if reads is None else [*reads]
+        if self._session.log_here is not None:
+            self.route.running_core()
+            least = await core.read_barrier_in_task(deadline.seconds()) if index is None else index
+            if (answers := self._answers_here(core, least)) is not None:
+                return answers.read_together(ReadTogether(index, listed, [*asks]))
+        for target in targets if self._generations.unjudged else ():
+            await self._generations.show_defaults(target, deadline.seconds())
+        question = encode_reads(index, listed, asks)
+        try:
+            _, answer = await core.query_in_task(question, OBJECT, index is not None, deadline.seconds())
+        except ApplyError as error:
+            raise refusal_in(error) from None
+        return _reading_decoder()(answer)
+
+    async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
+        verdict: bool | None = await self._ask(WasApplied(number, after), bool | None, deadline.seconds(), stale=False)
+        return verdict
+
+    # For `aioraft import`
+
+    async def check_command(self, target: Replicated, name: str, kwargs: dict[str, Any]) -> None:
+        """Raise what a command would raise before it is proposed, and propose nothing."""
+        await self.agree((target, name, (), kwargs), Deadline(self.config.propose_timeout))
+
+    async def convert_exported(self, target: Replicated, exported: Exported) -> Converted:
+        """Have the node convert values to its types."""
+        converted: Converted = await self._ask(
+            Convert(target._name, exported), Converted, self.config.read_timeout, stale=True
+        )
+        return converted

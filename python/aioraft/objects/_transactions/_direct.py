@@ -1,0 +1,184 @@
+"""`DirectCalls`: the calls that a transaction's function makes without `t.on` (rules X6 and X7)."""
+
+from __future__ import annotations
+
+import functools
+import operator
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from ..._binding._config import Timeout, resolve_timeout
+from ..._binding._errors import ReadTimeoutError, ReentrantCallError
+from ..._binding._runtime._pacing import Deadline, pause_after_failures
+from ..._binding._usage import warn_of_usage
+from .._classes._replicated import Replicated
+from .._declarations import ready_made_base
+from .._log._backend import Call
+from .._log._object_log import ObjectLog
+from .._wire._transactions import READS_MAX, WHOLE, Read
+from ._attempt import Attempt, Conflict, subject_of
+from ._scopes import may_change, ready_made_methods
+
+_Write: TypeAlias = tuple[Replicated, str, Any]
+"""An object, its command, and the first argument."""
+
+_PAIRS_MAX: Final = 20_000
+"""With more pairs of a read and a written key, all reads of a written object count: comparing would block the loop."""
+
+
+class _Seen(NamedTuple):
+    """A direct read shows the state after the entry `since`, or a later one."""
+
+    since: int
+    subject: Any
+
+
+class DirectCalls:
+    """Those of one attempt. Once its function has ended, its tasks are like any others."""
+
+    def __init__(self, attempt: Attempt, earlier: DirectCalls | None) -> None:
+        self.attempt = attempt
+        self.outer: DirectCalls | None = attempt.outer if isinstance(attempt.outer, DirectCalls) else None
+        self.writes: list[_Write] = []
+        self.reads: dict[Read, _Seen] = {}
+        self._warned: set[str] = set() if earlier is None else earlier._warned
+        self._spoiled: list[tuple[Read, Any]] = [] if earlier is None else earlier._spoiled_now()
+        """The reads that direct writes of earlier attempts may have changed."""
+        attempt.direct_writes = 0 if earlier is None else earlier.attempt.direct_writes
+
+    def _running(self) -> list[DirectCalls]:
+        """Return itself and those around it, as far as their functions still run."""
+        outer = [] if self.outer is None else self.outer._running()
+        return outer if self.attempt.has_ended else [self, *outer]
+
+    def _running_in(self, log: ObjectLog | None) -> list[DirectCalls]:
+        return [it for it in self._running() if log is not None and it.attempt.log.id == log.id]
+
+    # Warnings
+
+    def warn(self, log: ObjectLog | None, message: str) -> None:
+        """Warn once for all attempts."""
+        if (running := self._running_in(log)) and message not in running[0]._warned:
+            warn_of_usage(message)
+            running[0]._warned.add(message)
+
+    def warn_of_write(self, target: Replicated, command: str) -> None:
+        cure = "a command of your own cannot be part of one, so call it before or after"
+        if command in ready_made_methods(target.__class__):
+            cure = f"write t.on(...).{command}(...), and pass `t` to helpers"
+        self.warn(
+            target._home.log,
+            f"{type(target).__name__}.{command} is called for {target._name!r} without t.on inside a transaction. It "
+            f"takes effect in each run of the function, also if the transaction fails: {cure}",
+        )
+
+    # Writes
+
+    def before_command(self, call: Call, *, is_nested: bool = False) -> None:
+        """Refuse a write that would make an attempt conflict: each further attempt would repeat it (rule X6)."""
+        if not (running := self._running()):
+            return
+        target, command, args, kwargs = call
+        signature = next(iter(target._schema().commands[command].values()))
+        write = target, command, subject_of(signature, args, kwargs)
+        in_log = self._running_in(target._home.log)
+        reads = [read for it in in_log for read in it.attempt.reads_so_far()]
+        if _changed_by(write, reads) or any(_changed_by(write, it._spoiled) for it in running):
+            raise ReentrantCallError(
+                f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
+                f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
+                "pass `t` to helpers instead of calling transact again"
+            )
+        if not is_nested and not _is_internal(target, command):
+            self.warn_of_write(target, command)
+        for it in running:
+            it.writes.append(write)
+            it.attempt.direct_writes += 1
+        for it in in_log:
+            it.attempt.forget_fetched()  # it would lack this write
+            for read, _ in _changed_by(write, ((read, seen.subject) for read, seen in it.reads.items())):
+                del it.reads[read]  # each attempt would conflict with its own write
+
+    def _spoiled_now(self) -> list[tuple[Read, Any]]:
+        """Do not repeat a write that may have caused the conflict: one through another client, or beside a read."""
+        attempt = self.attempt
+        in_group = [it for it in self.writes if (log := it[0]._home.log) and log.id.group == attempt.log.id.group]
+        return self._spoiled + [read for write in in_group for read in _changed_by(write, attempt.reads.items())]
+
+    # Reads
+
+    def before_query(
+        self, log: ObjectLog, target: Replicated, query: str
+    ) -> Callable[[Call, Timeout, bool], Coroutine[Any, Any, Any]]:
+        """Return what to call in the place of `log.query`."""
+        query = "scan" if query == "_scan_page" else query
+        if not self._running_in(log) or _is_internal(target, query):
+            return log.query
+        self.warn(
+            log,
+            f"{type(target).__name__}.{query} is called for {target._name!r} without t.on inside a transaction, so it "
+            f"shows another state: write t.on(...).{query}(...), and pass `t` to helpers. If that is meant, add "
+            "stale=True",
+        )
+        can_be_written = ready_made_base(target.__class__) is not None
+        return functools.partial(self._query, log) if can_be_written else log.query
+
+    async def _query(self, log: ObjectLog, call: Call, timeout: Timeout, stale: bool) -> Any:
+        """The answer to a query names neither its index nor what it depends on. So a transaction asks first."""
+        target, query, args, kwargs = call
+        deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
+        probe = Attempt(log, deadline, [])
+        try:
+            await probe.call(target, query, args, kwargs, wants_result=True)
+            reads: dict[Read, Any] = probe.reads
+        except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
+            if isinstance(error.__cause__, ReadTimeoutError):
+                await pause_after_failures()
+                raise error.__cause__ from None
+            reads = {(target._name, WHOLE, None): None}
+        self._note(log, probe.index or log.base.core().applied, reads)
+        return await log.query(call, deadline.seconds(), stale)
+
+    def note_nested(self, inner: Attempt) -> None:
+        """What a transaction inside of the function has only read is a direct read too."""
+        written = _written_by(inner, inner.reads)
+        self._note(inner.log, inner.index or 0, {it: key for it, key in inner.reads.items() if it not in written})
+
+    def _note(self, log: ObjectLog, index: int, reads: dict[Read, Any]) -> None:
+        for it in self._running_in(log):
+            for read, subject in reads.items():
+                if read not in it.reads or index < it.reads[read].since:
+                    it.reads[read] = _Seen(index, subject)
+
+    def forget_unwritten(self) -> None:
+        """Keep only the reads that the steps so far may change."""
+        if self.reads:
+            written = _written_by(self.attempt, {read: seen.subject for read, seen in self.reads.items()})
+            self.reads = {read: seen for read, seen in self.reads.items() if read in written}
+
+    async def protect_reads(self) -> None:
+        """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`."""
+        self.forget_unwritten()
+        has_room = len(self.attempt.reads) + len(self.reads) <= READS_MAX
+        reads = [(read if has_room else (read[0], WHOLE, None), at, key) for read, (at, key) in self.reads.items()]
+        await self.attempt.add_reads(reads)
+
+
+def _is_internal(target: Replicated, method: str) -> bool:
+    return method[0] == "_" and hasattr(ready_made_base(target.__class__), method)
+
+
+def _changed_by(write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
+    return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
+
+
+def _written_by(attempt: Attempt, reads: dict[Read, Any]) -> set[Read]:
+    written: set[Read] = set()
+    for name, steps in attempt.steps_of.items():
+        own = [it for it in reads.items() if it[0][0] == name]
+        writes = [(steps.target, *it) for it in zip(steps.commands, steps.subjects, strict=True)]
+        key_count = sum(operator.length_hint(keys, 1) if command == "update" else 1 for _, command, keys in writes)
+        if len(own) * key_count <= _PAIRS_MAX:
+            own = [it for write in writes for it in _changed_by(write, own)]
+        written.update(read for read, _ in own)
+    return written

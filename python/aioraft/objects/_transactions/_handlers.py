@@ -1,0 +1,76 @@
+"""`transactional`: a handler of `Queue.consume` whose writes and the end of its job are one entry (rule J1)."""
+
+from __future__ import annotations
+
+import functools
+import inspect
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar, TypeVarTuple, cast
+
+from ..._binding._background._supervisor import HandlerError, takes_arguments
+from ..._binding._errors import ConfigError, NotCommittedError, describe_type
+from .._log._inside import DIRECT_CALLS
+from .._queues._queue import Queue
+from .._queues._running_job import HeldJob, held_job, log_of
+from ._run import Run, transact
+from ._transaction import Transaction
+
+Args = TypeVarTuple("Args")
+R = TypeVar("R")
+
+
+def transactional(
+    function: Callable[[Transaction, *Args], Awaitable[R]], /
+) -> Callable[[*Args], Coroutine[Any, Any, R]]:
+    """Make a handler for `Queue.consume` of the function of a transaction.
+
+    ```python
+    @aioraft.transactional
+    async def credit(t: aioraft.Transaction, payment: Payment) -> None:
+        await t.on(balances).increment(payment.account, payment.amount)
+
+
+    await payments.consume(credit)
+    ```
+
+    The transaction also ends the job, with the function's result. So its writes happen exactly once, and never for a
+    job that was cancelled. As in `Node.transact`, the function may run several times, and can use the objects of one
+    group: that of the queue. A handler may also call it as its last step, after work that a conflict should not repeat.
+    """
+
+    async def handler(*args: *Args) -> R:
+        async def work_and_finish(t: Transaction) -> R:
+            if not inspect.isawaitable(running := function(t, *args)):
+                raise HandlerError("aioraft.transactional takes an `async def`; see aioraft.sync.transactional")
+            await finish_in(t, job, result := await running)
+            return result
+
+        job = held_job("a transactional function")
+        result: R = await transact(begin_for_job(job, function, len(args)), work_and_finish, ())
+        job.is_finished = True
+        return result
+
+    return handler
+
+
+def begin_for_job(job: HeldJob, function: Callable[..., Any], count: int) -> Run:
+    """Raises `ConfigError`. The transaction has no deadline, so that an outage uses up no attempt."""
+    if job.is_finished:
+        raise ConfigError("an earlier transactional function has ended this job: call only one, as the last step")
+    if not _takes(function, 1 + count):
+        raise HandlerError(f"transactional({describe_type(function)}): it must take the transaction, and the item")
+    if count > 1 and inspect.isfunction(function) and function.__code__.co_varnames[:1] in (("self",), ("cls",)):
+        raise HandlerError("transactional cannot decorate a method: pass the bound method, transactional(self.f)")
+    return Run(log_of(job.queue), function, None, None, None)
+
+
+_takes = functools.lru_cache(256)(takes_arguments)
+
+
+async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
+    if (direct := DIRECT_CALLS.get()) is not None:
+        direct.forget_unwritten()  # the end of the job depends on no read of its queue
+    if job.in_catalog:  # this reads nothing, and fails the transaction if the lease is over
+        await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
+    elif not await t.on(cast("Queue[Any]", job.queue)).done(job.lease):
+        raise NotCommittedError(f"the lease of the job has ended; {t._attempt.denial()}")

@@ -1,0 +1,57 @@
+"""The keys of a `Map` or `Set` in reads and histories, when builds declare different types for them (rule X2).
+
+A type is *plain* if it has no record, no migration, and no number that an `int` may be widened to.
+Only a build with a plain type reads single keys. A later build converts those keys as it converts the commands.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+from ..._binding._codec._shapes import Shape, shape_of
+from ..._binding._codec._values import decoder, encoder
+from .._classes._replicated import Schema
+from .._classes._stored_types import types_of
+from .._codec._conversion import Conversion, first_version_of
+from .._codec._migrations import TypeChanged
+from .._collections._ready_made import Map, Set
+from .._tables._history import shortened
+
+
+def plain_key(target: Map[Any, Any] | Set[Any], key: Any) -> Any:
+    """Return the key of the table for a read; None if another build might not understand it."""
+    if _shape_unless_plain(target._schema()) is not None:
+        return None
+    stored = target._encode_key(key) if isinstance(target, Map) else key
+    return stored if shortened(stored) == stored else None
+
+
+def converter_of(target: Any) -> Callable[[Any], Any] | None:
+    """Return the function from a plain key to the key in this build's history; None if they are the same."""
+    schema = target._schema()
+    if (shape := _shape_unless_plain(schema)) is None:
+        return None
+    conversion = Conversion(first_version_of(shape), shape, "a key", types_of(schema).named)
+    is_map = issubclass(schema.cls, Map)
+    read = decoder(shape.hint if is_map else Any)
+
+    def convert(key: Any) -> Any:
+        try:
+            value = read(conversion.convert(str(key).encode("latin-1") if is_map else encoder()(key)))
+            return shortened(target._encode_key(value) if is_map else value)
+        except (TypeChanged, TypeError, ValueError, OverflowError):  # no command of this build can change such a key
+            return f"\0{key}"
+
+    return convert
+
+
+@functools.cache
+def _shape_unless_plain(schema: Schema) -> Shape | None:
+    bases = schema.cls.__mro__
+    if Map not in bases and Set not in bases:
+        return None
+    shape = shape_of(schema.tables["_items"].__args__[0] if Map in bases else schema.keys["elements"])
+    is_plain = not any(part.is_record or part.version > 1 or part.kind in ("float", "Decimal") for part in shape.walk())
+    return None if is_plain else shape

@@ -1,0 +1,69 @@
+"""`using` gives the commands of an object an idempotency key or a fence."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any, TypeVar, cast
+
+from ..._binding._errors import ConfigError, describe_type
+from ..._binding._log._fences import Holding
+from .._classes._commands import Command
+from .._classes._guarded import Guards
+from .._classes._methods import Method
+from .._classes._replicated import GUARDS, Replicated, members_of
+from .._log._backend import Call
+from ._marks import digest_fingerprint, mark_of_command
+
+T = TypeVar("T", bound=Replicated)
+
+
+def using(
+    target: T, *, key: str | None = None, holding: Holding | None = None, fingerprint: str | bytes | None = None
+) -> T:
+    """Return the commands of an object, with an idempotency key or a fence for each call.
+
+    ```python
+    total = await aioraft.using(hits, key=request_id).add(1)
+    ```
+
+    `key`: of all calls of one command of this object with the same key, on any node or client, only the first is
+    applied. The others return its result, or raise `AppliedWithoutResultError` if that takes more than 64 KiB. Their
+    arguments may differ, but a call for another key of the object raises `KeyReusedError`. The cluster remembers a key
+    for `Config.key_lifetime`. If a ready-made command raises, it has changed nothing, and its key stays unused. A
+    command of your own class raises `ApplyError` each time.
+
+    `fingerprint`: what a repeat must have too, such as the request's body. Otherwise it raises `KeyReusedError`.
+
+    `holding`: as for `Node.propose`. Commands also take `holding=` themselves, unless they have such an argument.
+
+    It takes the objects of `aioraft.sync` as well. Queries and other methods raise `ConfigError`.
+    """
+    return cast(
+        T, _Using(target, Guards(key, holding, None if key is None else digest_fingerprint(fingerprint), _mark))
+    )
+
+
+class _Using:
+    def __init__(self, target: object, guards: Guards) -> None:
+        self.__target = target
+        self.__guards = guards
+
+    def __getattr__(self, name: str) -> Any:
+        method = getattr(self.__target, name)
+        if not (_is_command(method) or _is_command(members_of(type(self.__target)).get(name))):  # it may be a mock
+            raise ConfigError(
+                f"using({describe_type(self.__target)}).{name}: only commands take a key or a fence: call this method "
+                "on the object itself"
+            )
+        return functools.partial(method, **{GUARDS: self.__guards})
+
+
+def _is_command(method: object) -> bool:
+    return isinstance(getattr(method, "made_by", None), Command)
+
+
+def _mark(call: Call, fingerprint: bytes | None) -> bytes:
+    target, command, args, kwargs = call
+    version, signature = next(iter(target._schema().commands[command].items()))
+    method = Method(target, command, version, signature, 0)
+    return mark_of_command(method, lambda: signature.encode(args, kwargs), fingerprint)
