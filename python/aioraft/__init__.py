@@ -16,25 +16,17 @@
 | `aioraft._cli` | the command `aioraft`, also `python -m aioraft` |
 | `aioraft._web`, `aioraft._patroni` | the dashboard and other HTTP pages; a store for Patroni (PostgreSQL failover) |
 
-Start reading at `_cluster/_node` and `_log/_log`. `Node` passes most of its work to the core: the class `Core` of the
-extension module `_core`. A folder imports only those below it, and its `__init__.py` lists its modules.
+The code has two floors, and the rest stands beside them:
 
-| folder or module | what |
-|---|---|
-| `_cluster` | nodes, clients, groups and workers: how they start, find their members, and close |
-| `_replica`, `_session` | the two routes to a log: this node's copy, and a session on a node that has one |
-| `_transactions` | the caller's side of transactions |
-| `objects`, `coordination` | what users declare and hold |
-| `_log` | `Log`, through which all of these propose, query, wait and claim |
-| `_background`, `_memory` | loops that run handlers; the memory of the process and of the voters |
-| `_wire` | what passes between Python and the core, and between Python peers |
-| `_former`, `_codec` | what only former releases need; the encoding of values |
-| `_runtime`, `_system` | clocks, randomness, threads and the event loop; what differs between systems |
-| `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
-| `_field_docs`, `_usage` | the docstrings of fields in `help`; warnings at the line of the application |
+| floor | folder | what |
+|---|---|---|
+| below | `_binding` | nodes, clients, workers, groups, proposals, commits, state machines, locks, settings and errors |
+| above | `objects` | replicated objects, transactions and stored types, built on the binding |
+| beside | all others | the web, the plug-ins, `sync`, `testing`, `raw` and the command line |
 
-Importing this package loads only the extension module and `_importing`, which loads `_public` when the first public
-name is used. `_public` has all public names.
+`coordination` and `_public` only list public names. `_importing` loads those at their first use, `_field_docs` shows
+the docstrings of their fields in `help`, and `_moved_modules` keeps their pickles readable. So importing this package
+loads little more than the extension module, and a program that uses no object never loads the upper floor.
 """
 
 import sys as _sys
@@ -52,4 +44,4 @@ if TYPE_CHECKING:
     from ._public import *  # noqa: F403
     from ._public import __all__ as __all__
 else:  # hidden from type checkers, which accept any name in a module that has `__getattr__`
-    __getattr__, __dir__ = _lazy_exports(__name__, "._public")
+    __getattr__, __dir__ = _lazy_exports(__name__, "._public", later=".objects._top_level")

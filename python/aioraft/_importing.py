@@ -20,32 +20,56 @@ if os.path.basename((getattr(sys, "argv", None) or [""])[0]) == "aioraft" or sys
         signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 
-def lazy_exports(package: str, *modules: str) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
+def lazy_exports(
+    package: str, *modules: str, later: str | None = None
+) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
     """Return the `__getattr__` and `__dir__` of a package whose public names are those in `__all__` of these modules.
 
     The first use of a name loads all the modules. So a running node never waits for an import, and never mixes two
-    versions after an upgrade.
+    versions after an upgrade. They may list names that they lack: the first use of such a name, or of the subpackage
+    that has the module `later`, loads that module.
     """
 
-    def load() -> dict[str, object]:
+    def load(*wanted: str) -> dict[str, object]:
         import importlib
 
-        found: dict[str, object] = {}
-        for module in [importlib.import_module(module, package) for module in modules]:
-            found |= {name: getattr(module, name) for name in module.__all__}
+        loaded = [importlib.import_module(module, package) for module in wanted]
+        found = {name: vars(module)[name] for module in loaded for name in module.__all__ if name in vars(module)}
+        listed = list(dict.fromkeys(name for module in loaded for name in module.__all__))
         names = vars(sys.modules[package])
-        for name, value in {"__all__": [*found], **found}.items():
+        for name, value in {"__all__": listed, **found}.items():
             names.setdefault(name, value)  # a name that a test has patched keeps its value
         return names
 
     def get(name: str) -> object:
         if name == "__all__" or not name.startswith("_"):
-            names = load()
+            names = load(*modules)
+            is_listed = name in sys.modules[package].__all__
+            if name not in names and later is not None and (is_listed or later.startswith(f".{name}.")):
+                load(later)
             if name in names:
                 return names[name]
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
-    return get, lambda: sorted(load())
+    return get, lambda: sorted({*load(*modules), *sys.modules[package].__all__})
+
+
+def check_same_release() -> None:
+    """Raise ImportError if aioraft's files have been replaced by another release since this process has imported it.
+
+    The objects are loaded after the binding, perhaps much later. Those of another release would not fit it.
+    """
+    package = sys.modules["aioraft"]
+    try:
+        with open(str(package.__file__), encoding="utf-8") as file:
+            source = file.read()
+    except (OSError, ValueError):  # a frozen program, or an archive, whose files are not replaced one by one
+        return
+    if f'__version__ = "{package.__version__}"' not in source:
+        raise ImportError(
+            f"this process runs aioraft {package.__version__}, and another release has been installed since, whose "
+            "replicated objects it cannot load: start the process again"
+        )
 
 
 def publish_errors(module: str, values: Iterable[object]) -> None:

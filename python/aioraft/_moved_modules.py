@@ -1,14 +1,21 @@
-"""The modules that have moved. Pickles of former releases name them."""
+"""The former names of modules that have moved. Pickles and errors on the wire use them, also those that we write."""
 
 import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from importlib.machinery import ModuleSpec
     from types import ModuleType
 
 
-_MOVED = {
+# Before the package had two floors, these were its folders and modules. Their files have kept their names.
+_OF_BINDING = ("_background", "_cluster", "_config", "_errors", "_memory", "_runtime", "_state_machine", "_system")
+_OF_OBJECTS = ("_transactions",)
+_OF_BOTH = ("_codec", "_former", "_log", "_replica", "_session", "_wire")
+
+# Yet earlier names, each with the one that it had before the floors.
+_EARLIER = {
     "_admin": "_wire._admin",
     "_calls": "_cluster._calls",
     "_changes": "_cluster._changes",
@@ -44,15 +51,76 @@ _MOVED = {
 }
 
 
+def former_name(module: str) -> str:
+    """Return the name that a module had before the package had two floors."""
+    match module.split("."):
+        case ["aioraft", "_binding", "_coordination", *rest]:
+            return ".".join(["aioraft", "coordination", *rest])
+        case ["aioraft", "_binding", *rest]:
+            return ".".join(["aioraft", *rest])
+        case ["aioraft", "objects", folder, *rest] if folder in _OF_BOTH + _OF_OBJECTS:
+            return ".".join(["aioraft", folder, *rest])
+        case _:
+            return module
+
+
+def keep_former_modules(values: "Iterable[object]") -> None:
+    """Let the public classes of values, such as `Status`, name their former modules, so that their pickles stay equal.
+
+    A program may store such a pickle, and read it beside the former release or after a rollback.
+    """
+    for kind in [value for value in values if isinstance(value, type)]:
+        if _is_class_of_values(kind):
+            former, line = former_name(kind.__module__), vars(kind).get("__firstlineno__")
+            # `pickle`, `typing` and `inspect` look the module up by its name.
+            sys.modules.setdefault(former, sys.modules[kind.__module__])
+            kind.__module__ = former
+            if line is not None:  # since Python 3.13 `inspect` needs it, and that assignment has deleted it
+                type.__setattr__(kind, "__firstlineno__", line)
+
+
+def _is_class_of_values(kind: type) -> bool:
+    import dataclasses
+    import enum
+
+    return dataclasses.is_dataclass(kind) or issubclass(kind, (tuple, enum.Enum))
+
+
+def _present_names(former: str) -> list[str]:
+    """Return where a former module may be now. The names lack "aioraft."."""
+    name = _EARLIER.get(former, former)
+    folder = name.partition(".")[0]
+    if name.startswith("coordination._"):
+        return [f"_binding._{name}"]
+    if folder == "objects":
+        return [name] if name != former else []
+    below = [f"_binding.{name}"] if folder in _OF_BINDING + _OF_BOTH else []
+    return below + ([f"objects.{name}"] if folder in _OF_OBJECTS + _OF_BOTH else [])
+
+
+def _find_present(former: str) -> "ModuleSpec | None":
+    from importlib.util import find_spec
+
+    for name in _present_names(former.removeprefix("aioraft.")):
+        try:
+            if (spec := find_spec(f"aioraft.{name}")) is not None:
+                return spec
+        except ModuleNotFoundError:  # this floor lacks its folder
+            continue
+    return None
+
+
 class MovedModules:
-    """A finder for the end of `sys.meta_path`."""
+    """A finder for the end of `sys.meta_path`, and the loader of what it finds."""
 
     def find_spec(self, name: str, *_: object) -> "ModuleSpec | None":
-        if not name.startswith("aioraft.") or name.removeprefix("aioraft.") not in _MOVED:
+        if not name.startswith("aioraft.") or (present := _find_present(name)) is None:
             return None
         from importlib.machinery import ModuleSpec
 
-        return ModuleSpec(name, self)  # type: ignore[arg-type]
+        # A former folder is a package without files. With those of today's, Python would load each a second time.
+        is_folder = present.submodule_search_locations is not None
+        return ModuleSpec(name, self, loader_state=present.name, is_package=is_folder)  # type: ignore[arg-type]
 
     def create_module(self, _: object) -> None:
         pass
@@ -60,4 +128,5 @@ class MovedModules:
     def exec_module(self, former: "ModuleType") -> None:
         import importlib
 
-        sys.modules[former.__name__] = importlib.import_module(f"aioraft.{_MOVED[former.__name__.partition('.')[2]]}")
+        if (spec := former.__spec__) is not None and spec.submodule_search_locations is None:
+            sys.modules[spec.name] = importlib.import_module(spec.loader_state)

@@ -1,5 +1,7 @@
 """All public names of `aioraft`. `aioraft.__getattr__` loads this module when the first of them is used."""
 
+from typing import TYPE_CHECKING
+
 from ._binding._cluster._calls import Calls
 from ._binding._cluster._changes import AddLearner, Change, Demote, MembershipChange, Promote, Remove, UpdateMember
 from ._binding._cluster._client import Client, connect
@@ -78,11 +80,24 @@ from ._binding._wire._status import (
 )
 from ._core import Entry
 from ._field_docs import explain_fields
+from ._moved_modules import keep_former_modules
 from .coordination import Shard
-from .objects import Replicated, added, command, deterministic, migration, query, removed, rename, retire_migrations
-from .objects._transactions._handlers import transactional
-from .objects._transactions._transaction import Transaction
-from .objects._transactions._using import using
+
+if TYPE_CHECKING:  # `aioraft.__getattr__` loads the objects only for a program that uses one of these
+    from .objects._top_level import (
+        Replicated,
+        Transaction,
+        added,
+        command,
+        deterministic,
+        migration,
+        query,
+        removed,
+        rename,
+        retire_migrations,
+        transactional,
+        using,
+    )
 
 __all__ = [
     "DEFAULT_TIMEOUT",
@@ -189,4 +204,6 @@ __all__ = [
     "using",
 ]
 
-explain_fields(globals()[name] for name in __all__)
+_LOADED = [globals()[name] for name in __all__ if name in globals()]
+explain_fields(_LOADED)
+keep_former_modules(_LOADED)

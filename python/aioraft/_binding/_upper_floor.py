@@ -1,8 +1,8 @@
 """The one place where the binding loads the objects, and the only names that it uses of them.
 
-They are loaded whole, at the first use of one of these names. That is when a node or a client that may need them is
-made: a client, and a node with `objects=` or without a state machine. So no import runs on our threads later, where a
-fork of the application could interrupt it.
+They are loaded whole, at the first use of one of these names. That is when something that may need them is made: a
+client, a node with `objects=` or without a state machine, or a kind of groups whose class is no state machine. So no
+import runs on our threads later, where a fork of the application could interrupt it.
 
 A node with only a state machine never loads them, unless it meets a snapshot of a build that had objects.
 """
@@ -14,6 +14,11 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 _FLOOR: Final = "aioraft.objects._for_binding"
+
+
+def load() -> None:
+    floor = importlib.import_module(_FLOOR)
+    globals().update({name: getattr(floor, name) for name in floor.__all__})
 
 
 def is_loaded() -> bool:
@@ -36,8 +41,7 @@ else:
 
     def __getattr__(name: str) -> object:
         if not name.startswith("_"):  # tools ask every module for names such as `__path__`
-            floor = importlib.import_module(_FLOOR)
-            globals().update({exported: getattr(floor, exported) for exported in floor.__all__})
-            if name in floor.__all__:
+            load()
+            if name in globals():
                 return globals()[name]
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

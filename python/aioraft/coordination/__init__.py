@@ -1,11 +1,7 @@
 """Locks, elections and timers: what `Node.lock`, `semaphore`, `election`, `every` and `cron` return.
 
 `DistributedLock` and `LeaderElection` are classes for frameworks that take locks and elections as plug-ins.
-
-Inside, `_calls` has those methods of `Node`, `_lock` has locks, semaphores and elections, `_timer` and `_schedules` the
-timers, and `_drop_in` the plug-in classes. All are built on `Log.claim`. So are `_presence` and `_shards`, for
-`Node.present` and `Node.share`. `_joining` admits a process to a share, `_last_ticks` says how long a timer's tick is
-kept, and `_holder` holds a lock for another event loop.
+The code is in `aioraft._binding._coordination`.
 """
 
 from .._binding._coordination._drop_in import DistributedLock, LeaderElection, LeadershipChecker, LeaderTask
@@ -14,6 +10,7 @@ from .._binding._coordination._presence import Attendance, Presence, PresenceCha
 from .._binding._coordination._shards import Owner, Shard
 from .._binding._coordination._timer import Missed, Tick, Timer
 from .._binding._log._claims import LockHolder
+from .._moved_modules import keep_former_modules as _keep_former_modules
 
 __all__ = [
     "Attendance",
@@ -36,3 +33,5 @@ __all__ = [
     "Tick",
     "Timer",
 ]
+
+_keep_former_modules(globals()[name] for name in __all__)

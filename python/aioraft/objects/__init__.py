@@ -8,17 +8,29 @@ async with aioraft.Node(..., objects={"stock": stock}):
 
 docs/guide/data.md has the guarantees, and docs/guide/deploying.md the rules of changes.
 
-| module | what |
+This package is the upper floor of aioraft: it is built on `aioraft._binding`, which knows nothing of it. Importing it
+loads all of it. A folder imports only those below it in this table, and its `__init__.py` lists its modules.
+
+| folder or module | what |
 |---|---|
-| `_classes` | what a class declares, and how its calls reach a log |
-| `_tables`, `_watching` | rows on a replica; waiting for their changes |
-| `_collections`, `_queues`, `_topics` | the ready-made objects |
+| `_for_binding`, `_top_level` | what the binding uses of this floor; its names that `aioraft` has too |
+| `_replica`, `_session` | the objects on a node, where their entries are applied; on a client |
+| `_transactions` | the caller's side of transactions |
 | `_declarations` | which objects replicas can hold without the application's code |
+| `_queues`, `_topics`, `_collections` | the ready-made objects |
+| `_watching`, `_classes`, `_tables` | waiting for changes; what a class declares; rows on a replica |
+| `_log`, `_progress` | how calls reach a log of the binding; how far a replica has applied it |
+| `_wire`, `_former` | entries and questions; their forms in former releases |
+| `_codec` | stored types, and how their values are converted between builds |
 """
 
-import importlib as _importlib
-import typing as _typing
+from .. import _importing
 
+_importing.check_same_release()  # before any further file is read
+
+# ruff: noqa: E402
+from . import _for_binding as _for_binding
+from . import _top_level as _top_level
 from ._classes._commands import Command, Query, QueryCall, command, query
 from ._classes._replicated import Local, Replicated
 from ._codec._determinism import deterministic
@@ -29,25 +41,14 @@ from ._collections._ready_made import Counter, List, Map, Set
 from ._queues._jobs import FailedJob, Job, JobCounts, JobStatus
 from ._queues._queue import Queue
 from ._queues._running_job import RunningJob, current_job
+from ._replica._dispatcher import ObjectsMismatch
+from ._replica._objects import Objects
 from ._tables._table import Table
 from ._topics._messages import Message
 from ._topics._subscription import Subscription
 from ._topics._topic import Topic
 from ._watching._query_watch import wait_until, watch_query
 from ._watching._waiting import Update, Waiters, Watch
-
-if _typing.TYPE_CHECKING:
-    from ._replica._dispatcher import ObjectsMismatch
-    from ._replica._objects import Objects
-else:
-
-    def __getattr__(name: str) -> object:
-        """The replica is built on this package, so its public classes are loaded when they are used."""
-        if name not in ("Objects", "ObjectsMismatch"):
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        _importlib.import_module("aioraft.objects._for_binding")
-        return getattr(_importlib.import_module("aioraft.objects._replica._objects"), name)
-
 
 __all__ = [
     "Command",

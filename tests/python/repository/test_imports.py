@@ -32,7 +32,6 @@ def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() ->
         "aioraft",
         "aioraft._core",
         "aioraft._core._raw",
-        "aioraft._binding._former",
         "aioraft._moved_modules",
         "aioraft._importing",
         "atexit",

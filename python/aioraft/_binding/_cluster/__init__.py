@@ -5,7 +5,7 @@
 | `_node`, `_client`, `_groups` | `Node`; `Client`; groups, which are further logs on the same nodes |
 | `_workers` | `Node.from_env`: one node for all processes of an application on a machine |
 | `_notice` | what that node publishes in its data directory, for other workers and the command line |
-| `_inventory`, `_series` | list the objects, timers and builds of a node; sum them up for Prometheus |
+| `_inventory` | lists the timers of a node, and what its appliers describe, for operators |
 | `_settings` | the environment variables of `Node.from_env` and `aioraft serve` |
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_start`, `_one_cluster` | how a node binds its address, gets its id, and avoids a second cluster |

@@ -1,16 +1,12 @@
-"""Encodes values by their declared types, and converts them between builds. Begin with `_values`.
+"""Encodes values by their declared types, as MessagePack. Begin with `_values`.
 
-`_hints` reads annotations, `_shapes` describes the types in them. Where msgspec does not do, `_lowering` prepares
-values for it, `_validation` checks arguments, `_mirrors` and `_composite` decode, and `_records` makes the instances.
-`_keys` has the keys of a `Map` or `Set`, as replicas see them.
-`_scalars` and `_offsets` have single types, and `_weights` the memory of models. When types change, `_conversion`
-refuses the values or runs their `_migrations`. `_losses` says what another build cannot hold, by its `_traits`.
-`_derived` updates the fields that a hook computes, if `_determinism` accepts the hook. For operators,
-`_json` converts values, and `_masking` hides their secrets. `_round_trip` says how a value would come back changed.
+The binding needs this for the results and exceptions that a node sends to a client, and for `result=`.
 
-Ready-made objects store each value with the shape that wrote it: begin with `_lineage`. `_descent` identifies fields
-through the shapes, `_translation` shows a value in another one, `_migrating` adds a reader's functions, and `_merging`
-keeps what a writer does not know. `_defaults` finds the fields that need `aioraft.added`.
-They share `_pairing` with `_conversion`. `_stored_fields` shows a migration
-what today's types lack, and `_results` keeps the shapes of results for the same translation.
+| module | what |
+|---|---|
+| `_values` | the functions that encode and decode a type |
+| `_hints`, `_shapes` | read annotations; describe the types in them |
+| `_lowering`, `_validation` | prepare values that msgspec cannot encode; check arguments |
+| `_mirrors`, `_composite`, `_records` | decode what msgspec cannot, and make the instances |
+| `_scalars`, `_offsets` | single types, such as paths; times with an offset from UTC |
 """

@@ -37,7 +37,7 @@ def hints_of(what: Any, name: str) -> dict[str, Any]:
     resolved.
     """
     try:
-        if inspect.isfunction(what) and str(what.__module__).startswith("aioraft.objects."):
+        if inspect.isfunction(what) and str(what.__module__).startswith("aioraft."):
             return _own_hints(what).copy()
         return typing.get_type_hints(what, include_extras=True)
     except NameError as error:
@@ -49,7 +49,7 @@ def hints_of(what: Any, name: str) -> dict[str, Any]:
 
 @functools.lru_cache(1024)
 def _own_hints(function: Any) -> dict[str, Any]:
-    """Each type of values needs those of all methods of its ready-made class."""
+    """Our own functions never change, and those of a generic class are needed again for each of its type parameters."""
     return typing.get_type_hints(function, include_extras=True)
 
 

@@ -1,6 +1,6 @@
 """Datetimes with an offset from UTC. A timestamp of MessagePack has none, so they are stored as text (RFC 3339).
 
-The digests of a state, and the keys of a `Map`, are computed from timestamps all the same: see `_former.digests`.
+`in_utc` turns them into timestamps, for digests and keys, in which one moment must have one form.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
-"""The codec of replicated objects. It encodes arguments, results and state as MessagePack, for the log and for
-snapshots, by the types that a class declares. msgspec does the work, with help from `_lowering` and `_mirrors`.
+"""Encodes values as MessagePack by their declared types, and decodes them. msgspec does the work, with help from
+`_lowering` and `_mirrors`.
 
 `writer` also limits how deeply values are nested. msgspec recurses until the stack is full, and `apply` has less stack
 left than the code that proposes a command. So that code could encode a value that `apply` cannot. Such a value would

@@ -1,11 +1,7 @@
-"""What only former releases need. Their data is translated here, so that other modules know today's forms only.
-
-Release c65567d6 has format 5, and a25c7c7c format 6. What needs a replica's classes is in `_replica._former`.
+"""Forms that former releases use. They are translated here, so that other modules know today's forms only.
 
 | module | what |
 |---|---|
-| `modules`, `errors` | the names of their modules; the forms of their errors |
-| `snapshots`, `notes` | completes their snapshots, and keeps them from misreading ours; what their notes lack |
-| `classes` | completes the types that they describe; the shorter arguments of their queries |
-| `digests` | keeps the digests of a state comparable with theirs |
+| `errors` | errors, as released nodes send them and released clients read them |
+| `checks` | keeps the check of a replay readable after a rollback |
 """

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ..._moved_modules import former_name
 from .._errors import MemoryLimitError, NotCommittedError, RaftError
 
 NEVER_FITS: Final = "; it would not fit into an empty store either"
@@ -22,7 +23,8 @@ _MODULES: Final = {
 
 def module_on_wire(kind: type) -> str:
     """Return the module under which messages and receipts name an exception: the one that released clients know."""
-    return _MODULES.get(kind.__module__, kind.__module__)
+    module = former_name(kind.__module__)
+    return _MODULES.get(module, module)
 
 
 def to_client(error: MemoryLimitError) -> NotCommittedError:

@@ -4,12 +4,12 @@
 |---|---|
 | `_log` | `Log`: sends, reads, waits and claims, and repeats what a replaced core has ended |
 | `_route` | what a log needs of a copy or a session |
+| `_backend` | what it asks of the floor above, for a request that is not bytes |
 | `_moving` | the log of a group, which changes between these two |
 | `_room` | waits while too much is pending |
 | `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
 | `_commits`, `_leadership` | the iterators of these names |
 | `_starts` | where an iteration "from now on" begins, and the writes that wait for that |
-| `_remote_wait`, `_holder_waits` | a wait at a host; the waits for the holders of a lock |
+| `_holder_waits` | the waits for the holders of a lock |
 | `_typed_results` | gives the result of a state machine the type that its caller names |
-| `_lines` | orders the transactions of this process on a hot key |
 """

@@ -1,4 +1,4 @@
-"""Keeps the state of ready-made objects within the memory of every voter (rule B1 in docs/internals.md).
+"""Measures the memory of this process, and exchanges that with the other voters (rule B1 in docs/internals.md).
 
 | module | what |
 |---|---|
@@ -7,7 +7,7 @@
 | `_budget` | a node's `Budget`: exchanges these figures with its peers, and admits commands |
 | `_failed_jobs` | a count for the status, which goes along with the reports of the `Budget` |
 
-`Growth` estimates what a command needs. `_replica._gate` connects a log's objects with the `Budget`.
+Every node reports its memory. Only the floor above has commands that ask the `Budget` for some.
 """
 
 from ._budget import ROW_BYTES, Budget, Need, Size

@@ -12,7 +12,6 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | `_reaching` | the asynchronous node behind a blocking one |
 | `_code_digest` | whether two processes, or two runs, have the same replicated code |
 | `_tracing` | where spans begin |
-| `_inside` | whether a call comes from the function of a transaction |
 | `_pacing`, `_chores` | keep calls from blocking the event loop; spread the proposals of many groups over time |
 """
 

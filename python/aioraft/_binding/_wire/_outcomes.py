@@ -41,8 +41,8 @@ ANSWER_BYTES_MAX: Final = (128 << 20) - (256 << 10) - 32
 SHORT_ANSWER_BYTES: Final = 16 << 10
 """Such a result of a read is never refused for lack of memory."""
 
-_SHARED_ERROR_MODULES: Final = {module.__name__: module for module in (builtins, _errors)}
-"""Modules whose exceptions every client has."""
+_SHARED_ERROR_MODULES: Final = {"builtins": builtins, module_on_wire(ConfigError): _errors}
+"""Modules whose exceptions every client has, by their names on the wire."""
 
 _ERROR_BYTES_MAX: Final = 64 * 1024 * 1024
 _TRUNCATED_CHARS: Final = 10_000

@@ -376,11 +376,14 @@ def migrate_type(showing: Showing, own: Shape, version: int, checked: set[Step],
     return migrate(showing, own.name, own.migrations, version, checked, is_secret=own.has_secrets, is_last=is_last)
 
 
+def _is_of_codec(file: Path) -> bool:
+    """Each floor has a part of the codec."""
+    return file.parent.name == "_codec" and Path(__file__).parents[2] in file.parents
+
+
 def _failure(error: Exception) -> str:
     """The message ends up in logs, so it has the place of the error, and not its text: that may quote the value."""
-    frames = [
-        it for it in traceback.extract_tb(error.__traceback__) if Path(it.filename).parent != Path(__file__).parent
-    ]
+    frames = [it for it in traceback.extract_tb(error.__traceback__) if not _is_of_codec(Path(it.filename))]
     if not frames:
         return safe_repr(error) if isinstance(error, ConfigError | TypeError) else type(error).__name__
     return f"{type(error).__name__} in line {frames[0].lineno} of {Path(frames[0].filename).name}"

@@ -105,7 +105,7 @@ class Objects(StateMachine[Any]):
         if state_machine is not None:
             _check_state_machine(state_machine)
         self.own = state_machine
-        self._progress = Progress()
+        self._progress = progress = Progress()
         self.agreement: Agreement | None = None
         self.open_log: ObjectLog | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
@@ -127,15 +127,9 @@ class Objects(StateMachine[Any]):
         self.orders: Orders | None = None
         self.wrap_command: Wrap = lambda method, call: call
         """For `aioraft.testing`."""
-        self._build_parts()
-        self._add_entry_kinds()
-        self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
-    def _build_parts(self) -> None:
-        """Each part gets the earlier ones that it uses, and a function for each event that concerns later ones."""
-        progress = self._progress
-
-        # The objects, and what happens to them between commands
+        # Each part gets the earlier ones that it uses, and a function for each event that concerns later ones.
+        # First the objects, and what happens to them between commands
         self.targets = dict(self.declared)
         self._journal = journal = Journal(progress, self.targets)
         self.upkeep = Upkeep(progress, journal.note_wake, self._on_dates)
@@ -164,6 +158,9 @@ class Objects(StateMachine[Any]):
         self.answers = Answers(lookup, self._ledger)
         self.results = Results(progress, lookup, journal)
         self.client_waits = ClientWaits(progress, self.answers, self.results)
+
+        self._add_entry_kinds()
+        self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
 
     def _add_entry_kinds(self) -> None:
         add, ledger = self._dispatcher.add, self._ledger

@@ -2,7 +2,7 @@
 
 Every process is a `Worker`, which is a client, also in the process that runs the node. So no call, lock or watch ever
 changes its path, and a takeover is to each of them what the restart of a node is to any client. On the node's loop,
-a read sends only its barrier through the socket (`RemoteRoute.log_here`).
+a read sends only its barrier through the socket (`Session.log_here`).
 
 | module | what |
 |---|---|

@@ -2,10 +2,8 @@
 
 | module | what |
 |---|---|
-| `_digests` | of the objects' state |
 | `_comparison`, `_doubt`, `_quiet` | compare the copies; ask for that after a migration, and after the last command |
 | `_raised` | compares for which entries a state machine's `apply` has raised |
 | `_replay` | checks that a replay gives the same state |
 | `_snapshot_check` | in tests, checks that a restore gives the state of its snapshot |
-| `_defects` | logs what our commands must not raise |
 """

@@ -449,7 +449,7 @@ def _canonical_text(value: Any, budget: list[int]) -> str | None:
 
 
 # A report is sent in a *note*: the MessagePack entry in which a node lists the commands of its replicated objects (see
-# `_wire._notes`). A node without objects sends an empty list. It builds the note from the bytes below, because
+# `Note` of the objects). A node without objects sends an empty list. It builds the note from the bytes below, because
 # every release recognises it by exactly these.
 
 _NOTE_PREFIX: Final = b"\x85\xa4node\xcf"

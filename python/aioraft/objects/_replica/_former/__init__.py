@@ -1,4 +1,4 @@
-"""What only former releases need of a replica. The rest is in `aioraft._binding._former`.
+"""What only former releases need of a replica. The rest is in `aioraft.objects._former`.
 
 | module | what |
 |---|---|

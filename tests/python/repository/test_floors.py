@@ -1,0 +1,219 @@
+"""The binding runs without the objects, and what moved to a floor keeps its former name for pickles and on the wire."""
+
+import dataclasses
+import inspect
+import json
+import pickle
+import shutil
+import subprocess
+import sys
+import textwrap
+import typing
+from pathlib import Path
+
+import pytest
+
+import aioraft
+import aioraft.coordination
+import aioraft.objects
+from aioraft._binding._wire._moved import CopyMovedError
+from aioraft._binding._wire._outcomes import error_of, of_error
+from aioraft.objects._codec._migrations import TypeChanged
+from aioraft.objects._replica._contents._lookup import ObjectGoneError
+
+PRELUDE = """
+import asyncio, dataclasses, sys
+import aioraft
+
+def upper_floor():
+    return [name for name in sys.modules if name.startswith("aioraft.objects")]
+
+@dataclasses.dataclass
+class Total:
+    value: int
+
+class Adder(aioraft.StateMachine):
+    def __init__(self):
+        self.total, self.restores = 0, 0
+    def apply(self, entry):
+        self.total += int(entry.data)
+        return Total(self.total)
+    def query(self, question):
+        return self.total
+    def snapshot(self):
+        return b"%d" % self.total
+    def restore(self, data):
+        self.total, self.restores = int(data), self.restores + 1
+
+def node(**more):
+    return aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir="data", state_machine=Adder(), **more)
+"""
+
+
+def run(folder, body, **options):
+    """Run the body of a coroutine in a new interpreter."""
+    program = f"{PRELUDE}\nasync def main():\n{textwrap.indent(textwrap.dedent(body), '    ')}\nasyncio.run(main())"
+    done = subprocess.run([sys.executable, "-c", program], cwd=folder, capture_output=True, text=True, **options)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_plain_node_never_loads_the_objects(tmp_path):
+    run(
+        tmp_path,
+        """
+        async with node() as first:
+            commits = first.commits()
+            assert await first.propose(b"2", key="a", result=Total) == Total(2)
+            assert (await anext(commits)).data == b"2"
+            async with first.lock("l") as grant:
+                assert isinstance(grant, aioraft.coordination.Grant)
+                await first.propose(b"3", holding=grant)
+            group = await first.groups("g", Adder).open("a")
+            assert await group.propose(b"1") == Total(1)
+            assert first.objects == {} and first.status().role == "leader" and first.metrics()
+            for call in first.transact(None), first.drop_object("a"):
+                [error] = await asyncio.gather(call, return_exceptions=True)
+                assert isinstance(error, aioraft.ConfigError) and "objects=" in str(error)
+            await first.snapshot()
+        async with node() as second:
+            assert (await second.query(b""), second.state_machine.restores) == (5, 1)
+        assert not upper_floor(), upper_floor()
+        """,
+    )
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        "node(objects={})",
+        'aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None)',
+        'aioraft.connect("127.0.0.1:1")',
+        "aioraft.Node.from_env(state_machine=Adder)",
+        'node().groups("g", lambda: aioraft.objects.Counter())',
+        "aioraft.Replicated",
+        "aioraft.objects.Dict",
+    ],
+)
+def test_the_objects_are_loaded_whole_before_anything_starts(tmp_path, use):
+    run(
+        tmp_path,
+        f"""
+        import pathlib
+        {use}
+        package = pathlib.Path(aioraft.__file__).parent
+        files = [it.relative_to(package).with_suffix("") for it in (package / "objects").rglob("*.py")]
+        names = {{".".join(("aioraft", *it.parts)).removesuffix(".__init__") for it in files}}
+        assert not names - set(upper_floor()), names - set(upper_floor())
+        """,
+    )
+
+
+def test_a_plain_node_loads_the_objects_for_a_snapshot_of_a_build_that_had_some(tmp_path):
+    run(
+        tmp_path,
+        """
+        async with node(objects={}) as first:
+            await first.propose(b"4")
+            await first.snapshot()
+        """,
+    )
+    run(
+        tmp_path,
+        """
+        second = node()
+        assert not upper_floor()
+        async with second:
+            assert await second.query(b"") == 4
+        """,
+    )
+
+
+def test_the_objects_of_another_release_are_not_loaded_beside_this_binding(tmp_path):
+    shutil.copytree(Path(aioraft.__file__).parent, tmp_path / "aioraft")  # `python -c` prefers its folder
+    run(
+        tmp_path,
+        """
+        import pathlib
+        aioraft.Node
+        file = pathlib.Path(aioraft.__file__).resolve()
+        assert file.is_relative_to(pathlib.Path.cwd().resolve())
+        file.write_text(file.read_text().replace(aioraft.__version__, "99.0"))
+        try:
+            node(objects={})
+        except ImportError as error:
+            assert "start the process again" in str(error)
+        else:
+            raise AssertionError("they were loaded")
+        """,
+    )
+
+
+def test_a_type_that_the_binding_has_used_refuses_a_later_migration(tmp_path):
+    """Its shape is cached, so objects would not see the migration."""
+    run(
+        tmp_path,
+        """
+        async with node() as first:
+            await first.propose(b"1", result=Total)
+        try:
+            aioraft.migration(Total, version=2)(lambda old: old)
+        except aioraft.ConfigError as error:
+            assert "right after the type" in str(error)
+        else:
+            raise AssertionError("it was accepted")
+        """,
+    )
+
+
+@pytest.mark.parametrize(
+    ("kind", "module"),
+    [
+        (aioraft.Config, "aioraft._config"),
+        (aioraft.Status, "aioraft._wire._status"),
+        (aioraft.MemberInfo, "aioraft._wire._members"),
+        (aioraft.Remove, "aioraft._cluster._changes"),
+        (aioraft.Outcome, "aioraft._errors"),
+        (aioraft.coordination.LockHolder, "aioraft._log._claims"),
+        (aioraft.coordination.Leader, "aioraft.coordination._lock"),
+        (aioraft.objects.Job, "aioraft.objects._queues._jobs"),
+    ],
+)
+def test_a_pickle_names_the_module_of_the_last_release(kind, module):
+    assert pickle.dumps(kind, 0).startswith(f"c{module}\n{kind.__name__}\n".encode())
+    assert f"class {kind.__name__}" in inspect.getsource(kind)
+    if dataclasses.is_dataclass(kind):
+        assert typing.get_type_hints(kind)
+
+
+@pytest.mark.parametrize(
+    ("former", "public"),
+    [
+        ("_wire._status.Status", "Status"),
+        ("_status.Status", "Status"),
+        ("_cluster._node.Node", "Node"),
+        ("_errors.ConfigError", "ConfigError"),
+        ("_replica._objects.Objects", "objects.Objects"),
+        ("_transactions._transaction.Transaction", "Transaction"),
+        ("coordination._timer.Tick", "coordination.Tick"),
+        ("coordination._holders.LockHolder", "coordination.LockHolder"),
+    ],
+)
+def test_a_former_pickle_is_read_before_anything_else_is_imported(tmp_path, former, public):
+    module, _, name = former.rpartition(".")
+    run_first = f"import pickle; found = pickle.loads(b'caioraft.{module}\\n{name}\\n.'); import aioraft"
+    subprocess.run([sys.executable, "-c", f"{run_first}; assert found is aioraft.{public}"], check=True)
+
+
+@pytest.mark.parametrize(
+    ("error", "module"),
+    [
+        (aioraft.ConfigError("text"), "aioraft._errors"),
+        (CopyMovedError("text"), "aioraft._wire._moved"),
+        (TypeChanged("text"), "aioraft._codec._migrations"),
+        (ObjectGoneError("name"), "aioraft._replica._lookup"),
+    ],
+)
+def test_an_error_on_the_wire_names_the_module_of_the_last_release(error, module):
+    assert json.loads(of_error(error)[1:])[0] == module
+    is_public = module == "aioraft._errors"
+    assert type(error_of(of_error(error))) is (type(error) if is_public else aioraft.RemoteError)
