@@ -1,14 +1,9 @@
-//! What only old data, or the nodes and clients of former releases, need. It stays: what users have stored opens in
-//! every later release, and nodes of two releases run together. [`level`] says what a release can read.
+//! What only old data, or the clients and tools of earlier releases, need. It stays: what users have stored opens in
+//! every later release, and a client or tool states no release. [`level`] says what a release can read.
 
-use crate::engine::command::CommandKind;
 use crate::engine::epoch::INDEX_BITS;
-use crate::engine::group_table::TableAction;
-use crate::engine::level::{self, Level};
-use crate::engine::{Failure, NodeId, ReplicatedState, RetryAdvice};
-use crate::messages::client::{ClientRead, ClientRequest};
+use crate::engine::{level, ReplicatedState};
 use crate::messages::wire::Fields;
-use crate::messages::Hello;
 
 // The former formats of the replicated state in a snapshot
 
@@ -46,7 +41,7 @@ pub fn undated_offset(recoveries: u64) -> u64 {
     recoveries << INDEX_BITS
 }
 
-// The nodes of former releases
+// The handshakes of earlier releases
 
 /// Reads a field that a release has added to a Hello. The Hello of an earlier release ends before it.
 pub(crate) fn added<'a, T: Default>(fields: &mut Fields<'a>, read: fn(&mut Fields<'a>) -> Option<T>) -> Option<T> {
@@ -56,64 +51,8 @@ pub(crate) fn added<'a, T: Default>(fields: &mut Fields<'a>, read: fn(&mut Field
     }
 }
 
-/// The level of a node whose Hello states none.
-pub(crate) fn level_of(hello: &Hello) -> Level {
-    match hello.serves_groups {
-        true => level::GROUPS,
-        false => level::FIRST,
-    }
-}
+/// A flag in a node's Hello. Without it, a client of f1f607db or an earlier release opens no group at that node.
+pub(crate) const SERVES_GROUPS: u8 = 1;
 
-/// What to propose before a group with this many replicas is created while the voters `down` are, if a member cannot
-/// read [`TableAction::CreateAvoiding`]. Marking them as absent also moves their other replicas early, so it is done
-/// only if the new group could otherwise lack a majority.
-pub(crate) fn before_placing(replicas: u64, down: &[NodeId]) -> Vec<TableAction> {
-    let marked = if 2 * down.len() as u64 >= replicas { down } else { &[] };
-    marked.iter().map(|node| TableAction::Absent { node: *node, is_absent: true }).collect()
-}
-
-/// The longest command that a peer accepts as the leader. A former release reports 0, and refuses it later.
-pub(crate) fn entry_limit(reported: u64) -> u64 {
-    match reported {
-        0 => u64::MAX,
-        limit => limit,
-    }
-}
-
-/// The advice of a leader that sends no [`RetryAdvice`]. Only its reason shows that it has refused a command as too
-/// long.
-pub(crate) fn retry_advice(reason: &str) -> Option<RetryAdvice> {
-    let too_long = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes";
-    (reason == too_long).then_some(RetryAdvice::Never)
-}
-
-/// The failure of a call that lists the holders of locks, if the host's version lacks that request. The call is not
-/// sent, because such a host would close the connection.
-pub(crate) fn locks_unsupported(host: NodeId) -> Failure {
-    let reason = format!("node {host} runs a version that cannot list the holders of locks: upgrade it");
-    Failure::Refused { reason }
-}
-
-/// The failure of a command with a fence at a host that would close the connection on it.
-pub(crate) fn fences_unsupported(host: NodeId) -> Failure {
-    let reason = format!("this call needs a newer release of aioraft than node {host} runs: upgrade every member");
-    Failure::Refused { reason }
-}
-
-/// With a proposal's number, the call number of [`ask_for_admission`].
-pub(crate) const ADMISSION_CALL: u64 = 1 << 62;
-
-/// Asks a host that takes no unchecked commands whether it admits one that an earlier host may have proposed. The
-/// application asks for other commands, but this one must keep its number (rule S1).
-pub(crate) fn ask_for_admission(number: u64, command: &[u8], put: impl FnOnce(&ClientRequest<'_>)) {
-    // MessagePack for `["entries", [command]]`.
-    let payload = &[b"\x92\xa7entries\x91\xc6", &(command.len() as u32).to_be_bytes()[..], command].concat();
-    let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: true, payload };
-    put(&ClientRequest::Ask { call: ADMISSION_CALL | number, timeout_ms: u64::MAX, ask });
-}
-
-/// Reads the answer to [`ask_for_admission`]. It admits the command if it is the result `true`.
-pub(crate) fn read_admission(host: NodeId, answer: &[u8]) -> Result<(), Failure> {
-    let reason = || format!("the connection to its first node was lost, and node {host} does not admit it");
-    (answer == b"\0\xc3").then_some(()).ok_or_else(|| Failure::Unknown { reason: reason() })
-}
+/// The two flags that end a node's Hello. Without them, such a client would share no connection, and would poll.
+pub(crate) const HAS_CHANNELS_AND_CHECKS: [u8; 2] = [1, 1];

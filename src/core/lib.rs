@@ -12,7 +12,7 @@
 //! | [`messages`] | what nodes, clients and operators' tools send each other |
 //! | [`port`] | a *port* is the set of queues between the application and its node or client; also the status |
 //! | [`storage`] | the traits and names of the log and of the snapshot files |
-//! | [`former`] | what only old data, or the nodes and clients of former releases, need |
+//! | [`former`] | what only old data, or the clients and tools of earlier releases, need |
 //! | [`ids`] | ids that all of these share |
 //! | [`backoff`] | the pauses between attempts to connect |
 //! | [`log_limiter`] | limits how often the same message is logged |

@@ -11,7 +11,6 @@ use super::session::{Client, HEARTBEAT};
 use super::sessionless::SESSIONLESS;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::{epoch, NodeId};
-use crate::former::{self, locks_unsupported};
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
 use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply};
@@ -64,12 +63,10 @@ impl<C: Connection> Client<C> {
             Reply::Open { session: session @ 1.., .. } if host.is_waking => self.on_woken(host, session),
             Reply::Open { session, applied, payload_bytes_max } => {
                 let is_requested = host.session == self.session.id && (host.session == 0 || host.session == session);
-                let is_attached = self.rest.is_resting && host.has_channels;
-                if !is_requested || (session == 0) != is_attached || host.is_open {
+                if !is_requested || (session == 0) != self.rest.is_resting || host.is_open {
                     return Err("it opened a session that this client has not requested".to_owned());
                 }
                 host.is_resumed = self.session.id != 0;
-                self.rest.is_resting = is_attached;
                 (self.session.id, host.session, host.is_heartbeat_pending) = (session, session, false);
                 host.is_nudged = false;
                 (host.is_open, host.payload_bytes_max, host.floor) = (true, payload_bytes_max, 0);
@@ -121,13 +118,6 @@ impl<C: Connection> Client<C> {
             }
             Reply::Declined { number } => self.fail_declined_proposal(number),
             Reply::Checking => host.health.is_checking = true,
-            Reply::Answered { call, answer, .. } if call & former::ADMISSION_CALL != 0 => {
-                let number = call & !former::ADMISSION_CALL;
-                match former::read_admission(host.id, answer) {
-                    Ok(()) => host.admitted.push(number),
-                    Err(failure) => self.fail_refused_proposal(number, false, failure),
-                }
-            }
             Reply::Answered { call: CATCH_UP, .. } => host.is_catching_up = false,
             Reply::Failed { call: CATCH_UP, reason, .. } => return Err(printable(reason)),
             Reply::Answered { call: HEARTBEAT, answer, .. } => {
@@ -331,13 +321,7 @@ impl<C: Connection> Client<C> {
 
     fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
         let Ok(status) = Status::decode(answer) else { return };
-        host.lists_locks = Some(status.lists_locks);
         host.knows_no_leader &= status.leader == 0;
-        if !status.lists_locks {
-            for (_, call) in self.calls.take_where(|call| matches!(call.question, Question::Locks { .. })) {
-                self.fail(call.token, locks_unsupported(host.id));
-            }
-        }
         self.check_application(host, &status);
         self.check_leader(host, &status);
         host.unsettled_at = (status.leader == 0 || host.health.stuck_at.is_some()).then_some(self.now);

@@ -107,11 +107,8 @@ pub struct Calls {
     queues: [Queue; 3],
     /// The numbers of the waits, by their tokens.
     waits: BTreeMap<Token, u64>,
-    /// The same for the watches of holders, which hosts of all releases serve.
+    /// The same for the watches of holders.
     holder_watches: BTreeMap<Token, u64>,
-    /// Calls that were skipped, because they ask for a list of locks. Older hosts do not support that, so these calls
-    /// are sent only once the host reports that it does.
-    held_back: Vec<u64>,
     /// Whether the host is behind a local socket. Otherwise a [`Question::LocalQuery`] waits for the next host.
     pub has_local_host: bool,
     /// No deadline is earlier than this.
@@ -126,7 +123,6 @@ impl Default for Calls {
             queues: Default::default(),
             waits: BTreeMap::new(),
             holder_watches: BTreeMap::new(),
-            held_back: Vec::new(),
             has_local_host: false,
             next_deadline_ns: u64::MAX,
         }
@@ -163,34 +159,19 @@ impl Calls {
         self.pending.remove(&number)?.is_sent.then_some(number)
     }
 
-    /// Removes all waits, and returns their tokens.
-    pub fn take_waits(&mut self) -> Vec<Token> {
-        self.waits.values().for_each(|number| drop(self.pending.remove(number)));
-        std::mem::take(&mut self.waits).into_keys().collect()
-    }
-
-    /// Passes unsent calls to `put`, as far as their budgets allow, and until it returns false. Calls that list the
-    /// holders of locks are held back until the host is known to support them (`lists_locks`). Removes and returns
+    /// Passes unsent calls to `put`, as far as their budgets allow, and until it returns false. Removes and returns
     /// calls that are longer than `bytes_max`, with their length.
     pub fn send(
         &mut self,
         now_ns: u64,
         bytes_max: usize,
-        lists_locks: bool,
         mut put: impl FnMut(&ClientRequest<'_>) -> bool,
     ) -> Vec<(usize, PendingCall)> {
         let mut too_long = Vec::new();
-        if lists_locks {
-            self.queues[Lane::NeedsHost as usize].unsent.extend(self.held_back.drain(..));
-        }
         for Queue { unsent, in_flight } in &mut self.queues {
             while let Some(number) = unsent.front().copied().filter(|_| in_flight.has_room(now_ns)) {
                 unsent.pop_front();
                 let Some(call) = self.pending.get_mut(&number) else { continue };
-                if !lists_locks && matches!(call.question, Question::Locks { .. }) {
-                    self.held_back.push(number);
-                    continue;
-                }
                 if !self.has_local_host && matches!(call.question, Question::LocalQuery { .. }) {
                     continue;
                 }
@@ -242,7 +223,6 @@ impl Calls {
 
     /// Marks all calls as not sent, because there is a new connection.
     pub fn mark_all_unsent(&mut self) {
-        self.held_back.clear();
         self.queues = Default::default();
         for (number, call) in &mut self.pending {
             (call.is_sent, call.counted_bytes) = (false, 0);
@@ -305,44 +285,5 @@ impl Calls {
     /// for them.
     pub fn expects_answers(&self) -> bool {
         self.pending.len() > self.waits.len() && self.pending.values().rev().any(|call| !call.question.is_watch())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lock_queries_go_only_to_hosts_that_support_them() {
-        let mut calls = Calls::default();
-        let locks = Question::Locks { most: 5, name: String::new() };
-        for (token, question) in [(1, locks), (2, Question::Barrier)] {
-            calls.push(token, question, u64::MAX, 0);
-        }
-        let mut sent = |lists_locks| {
-            let mut numbers = Vec::new();
-            let too_long = calls.send(0, usize::MAX, lists_locks, |request| match request {
-                ClientRequest::Ask { call, .. } => {
-                    numbers.push(*call);
-                    true
-                }
-                other => panic!("{other:?}"),
-            });
-            assert!(too_long.is_empty());
-            numbers
-        };
-        assert_eq!(sent(false), [2], "an older build treats a lock query as a protocol error");
-        assert_eq!(sent(false), [0; 0]);
-        assert_eq!(sent(true), [1]);
-        assert_eq!(sent(true), [0; 0]);
-        calls.mark_all_unsent();
-        let mut again = 0;
-        assert!(calls
-            .send(0, usize::MAX, true, |_| {
-                again += 1;
-                true
-            })
-            .is_empty());
-        assert_eq!(again, 2);
     }
 }

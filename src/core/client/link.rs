@@ -67,12 +67,6 @@ pub struct ReachedNode {
     pub host: NodeId,
     /// The node's socket address; a placeholder for a Unix socket.
     pub endpoint: SocketAddr,
-    /// Whether the node lets clients use other Raft groups besides the cluster's own (the first group).
-    pub serves_groups: bool,
-    /// See [`Hello::has_channels`].
-    pub has_channels: bool,
-    /// See [`Hello::checks_and_waits`].
-    pub checks_and_waits: bool,
     /// Identifies the node's current run.
     pub nonce: u64,
     /// How often the node's cluster was recovered.
@@ -89,9 +83,6 @@ impl ReachedNode {
         Self {
             host: hello.from,
             endpoint: endpoint.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()),
-            serves_groups: hello.serves_groups,
-            has_channels: hello.has_channels,
-            checks_and_waits: hello.checks_and_waits,
             nonce: hello.nonce,
             lineage: hello.lineage,
             // A node that has just started may not have applied its recovery yet. Its term shows that at once.
@@ -152,12 +143,6 @@ pub struct Host {
     pub is_catching_up: bool,
     /// Whether that session existed before.
     pub is_resumed: bool,
-    /// See [`Hello::has_channels`].
-    pub has_channels: bool,
-    /// See [`Hello::checks_and_waits`].
-    pub checks_and_waits: bool,
-    /// The proposals that a host of a former release has admitted, and that are sent next.
-    pub admitted: Vec<u64>,
     /// Whether the attached client has requested a session.
     pub is_waking: bool,
     /// When the host's last status became outdated, or showed work or no leader. `None` while neither is the case.
@@ -181,8 +166,6 @@ pub struct Host {
     pub hang_timeout: Duration,
     /// See [`ReachedNode::keepalive_interval`].
     pub keepalive_interval: Duration,
-    /// Whether the host can list the holders of locks; `None` until it has reported that.
-    pub lists_locks: Option<bool>,
     /// See [`super::sessionless`].
     pub sessionless: Sessionless,
     /// Whether the host has last reported that it knows no leader.
@@ -256,7 +239,7 @@ impl<C: Connection> Link<C> {
         silence_timeout: Duration,
         now: Duration,
     ) -> Self {
-        let ReachedNode { host: id, endpoint, keepalive_interval, has_channels, checks_and_waits, .. } = reached;
+        let ReachedNode { host: id, endpoint, keepalive_interval, .. } = reached;
         let hang_timeout = match keepalive_interval.is_zero() {
             true => silence_timeout,
             false => silence_timeout.min(HANG_KEEPALIVE_INTERVALS * keepalive_interval),
@@ -270,9 +253,6 @@ impl<C: Connection> Link<C> {
             is_on_trial: false,
             is_catching_up: false,
             is_resumed: false,
-            has_channels,
-            checks_and_waits,
-            admitted: Vec::new(),
             is_waking: false,
             unsettled_at: Some(now),
             health: HostHealth::default(),
@@ -285,7 +265,6 @@ impl<C: Connection> Link<C> {
             quiet_since: None,
             hang_timeout,
             keepalive_interval,
-            lists_locks: None,
             sessionless: Sessionless::default(),
             knows_no_leader: false,
             is_nudged: false,

@@ -32,11 +32,11 @@ pub struct PendingProposal {
 }
 
 impl PendingProposal {
-    /// The request that proposes it, after the host's check if `needs_check`.
-    pub fn request(&self, number: u64, needs_check: bool) -> ClientRequest<'_> {
+    /// The request that proposes it, after the host's check if it is unchecked.
+    pub fn request(&self, number: u64) -> ClientRequest<'_> {
         let (payload, kind) = (self.command.body(), CommandKind::of(self.command.as_bytes()));
         let kind = kind.unwrap_or(CommandKind::Application);
-        match needs_check {
+        match self.is_unchecked {
             true => ClientRequest::ProposeUnchecked { number, kind, is_repeated: self.attempts > 1, payload },
             false => ClientRequest::Propose { number, kind, payload },
         }
@@ -103,10 +103,6 @@ impl Proposals {
     /// All proposals below this number have an outcome.
     pub fn floor(&self) -> u64 {
         self.first
-    }
-
-    pub fn get(&self, number: u64) -> Option<&PendingProposal> {
-        self.pending.get(usize::try_from(number.checked_sub(self.first)?).ok()?)?.as_ref()
     }
 
     /// Removes and returns a proposal, because it has an outcome.

@@ -3,7 +3,7 @@
 //! It closes its session, which would need renewals in the group's log, and opens a new one for its next command. Reads
 //! and watches need none. It stays attached to its host, and sends no heartbeats while it awaits no answer: the host
 //! reports when the group changes, moves or is removed, and the connection, which all groups share, shows that the host
-//! runs. A host of a former release knows none of this, so its clients keep their sessions.
+//! runs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl<C: Connection> Client<C> {
         // Rule L1: closing the session frees its locks. No lease outlasts the session's time to live after its last
         // renewal, which is a command.
         let unused = if self.rest.claims.is_empty() { UNUSED_MAX.min(ttl / UNUSED_DIVISOR) } else { ttl };
-        let may_rest = host.is_open && host.has_channels && self.links.next_host.is_none();
+        let may_rest = host.is_open && self.links.next_host.is_none();
         may_rest.then(|| since.saturating_add(unused))
     }
 
@@ -97,7 +97,7 @@ impl<C: Connection> Client<C> {
     /// When to send the next heartbeat to a host; `None` if its answer would bring no news.
     pub(super) fn heartbeat_at(&self, host: &Host) -> Option<Duration> {
         let at = host.is_open.then(|| host.heartbeat_at())?;
-        if self.settings.group.is_none() || !host.has_channels || self.awaits_answers() {
+        if self.settings.group.is_none() || self.awaits_answers() {
             return Some(at);
         }
         // The loss of a node unsettles thousands of groups. Their elections must not compete with their heartbeats.

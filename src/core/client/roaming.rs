@@ -167,16 +167,14 @@ impl<C: Connection> Client<C> {
             return Some(NOT_ADMITTED);
         }
         let terms = self.roamer.terms().filter(|_| !address.is_local())?;
-        if reached.lineage != terms.lineage || reached.recoveries < self.session.recoveries {
-            return Some("it is not in the cluster of this worker's node");
-        }
-        (!reached.has_channels).then_some("it runs a former release of aioraft")
+        let is_foreign = reached.lineage != terms.lineage || reached.recoveries < self.session.recoveries;
+        is_foreign.then_some("it is not in the cluster of this worker's node")
     }
 
     /// Begins the trial of a new connection, or requests the session if it needs none.
     pub(super) fn greet(&mut self, link: &mut Link<C>) {
         let is_served = self.links.host.as_ref().is_some_and(|it| it.host.is_open);
-        let needs_trial = link.host.has_channels && (is_served || !link.host.address.is_local());
+        let needs_trial = is_served || !link.host.address.is_local();
         let Some(terms) = self.roamer.terms().filter(|_| needs_trial) else { return self.request_session(link) };
         let ask = ClientRead::Query { kind: CommandKind::Object, is_stale: false, payload: &terms.question };
         let timeout_ms = u64::try_from(self.settings.silence_timeout.as_millis()).unwrap_or(u64::MAX);
@@ -197,7 +195,7 @@ impl<C: Connection> Client<C> {
     }
 }
 
-/// Whether the reason of a [`Reply::NoGroup`] lasts, unlike that of a node that hangs, starts or closes. Former releases
+/// Whether the reason of a [`Reply::NoGroup`] lasts, unlike that of a node that hangs, starts or closes. Hosts
 /// show that only by these words.
 pub(super) fn says_no_copy(reason: &str) -> bool {
     ["has no copy", "has moved", "has stopped, because"].iter().any(|words| reason.contains(words))

@@ -14,7 +14,6 @@ use super::roaming::{Roamer, NOT_ADMITTED};
 use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::NodeId;
-use crate::former::{self, locks_unsupported};
 use crate::log_limiter::LogLimiter;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::messages::Address;
@@ -204,11 +203,6 @@ impl<C: Connection> Client<C> {
             Request::ReadApplied { token, after, max_bytes } => (token, None, Question::Range { after, max_bytes }),
             Request::WatchClaim { token, claim, until } => (token, None, Question::WatchClaim { claim, until }),
             Request::Locks { token, most, name } => {
-                let host = self.links.host.as_ref().map(|link| &link.host);
-                if let Some(host) = host.filter(|host| host.lists_locks == Some(false)) {
-                    let failure = locks_unsupported(host.id);
-                    return self.fail(token, failure);
-                }
                 (token, None, Question::Locks { most: most as u64, name: name.unwrap_or_default() })
             }
             Request::WatchHolders { token, name, seen } => (token, None, Question::WatchHolders { name, seen }),
@@ -489,10 +483,6 @@ impl<C: Connection> Client<C> {
             Ok((reached, _)) if Some(reached.host) == hung_host => {
                 self.handle_dial_failure(&address, "it is the node whose application hangs", now);
             }
-            Ok((reached, _)) if self.settings.group.is_some() && !reached.serves_groups => {
-                let reason = format!("clients of node {} cannot use groups: upgrade it", reached.host);
-                self.handle_dial_failure(&address, &reason, now);
-            }
             Ok((reached, connection)) => {
                 self.hosts.add_addresses([address.clone()]);
                 self.check_recoveries(reached.recoveries, reached.lineage);
@@ -526,7 +516,7 @@ impl<C: Connection> Client<C> {
     /// Requests the client's session, or a new one if it has none and does not rest.
     pub(super) fn request_session(&mut self, link: &mut Link<C>) {
         (link.host.session, link.host.since) = (self.session.id, self.now);
-        link.put(&match self.settings.group.filter(|_| self.rest.is_resting && link.host.has_channels) {
+        link.put(&match self.settings.group.filter(|_| self.rest.is_resting) {
             Some(group) => ClientRequest::Attach { group, seen: self.deliveries.through() },
             None => self.open_request(),
         });
@@ -618,7 +608,6 @@ impl<C: Connection> Client<C> {
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
         let (id, limit) = (link.host.id, link.host.payload_bytes_max);
-        let (mut declined, mut declined_waits) = (Vec::new(), Vec::new());
         let request_bytes_max = request_bytes_max(link.host.payload_bytes_max);
         self.calls.has_local_host = link.host.address.is_local();
         if link.host.is_open {
@@ -626,11 +615,6 @@ impl<C: Connection> Client<C> {
             // To save a frame, the floor is sent only together with other requests.
             if link.connection.unsent_bytes() > 0 {
                 link.put_floor(floor);
-            }
-            for number in std::mem::take(&mut link.host.admitted) {
-                if let Some(proposal) = self.proposals.get(number) {
-                    link.put(&proposal.request(number, false));
-                }
             }
             let may_propose = !self.rest.is_resting && !link.host.knows_no_leader;
             if !may_propose && !self.rest.is_resting && self.settings.group.is_some() && self.proposals.len() > 0 {
@@ -645,38 +629,26 @@ impl<C: Connection> Client<C> {
                         "the command has {bytes} bytes, and node {id} accepts at most {limit} (max_entry_bytes)"
                     );
                     refused.push((number, Failure::TooLong { reason }));
-                } else if !link.host.checks_and_waits && proposal.command.header().kind.is_fenced() {
-                    refused.push((number, former::fences_unsupported(id)));
-                } else if !proposal.is_unchecked || link.host.checks_and_waits {
-                    link.put_floor(floor);
-                    link.put(&proposal.request(number, proposal.is_unchecked));
-                } else if proposal.attempts > 1 {
-                    former::ask_for_admission(number, proposal.command.payload(), |request| link.put(request));
                 } else {
-                    declined.push(number);
+                    link.put_floor(floor);
+                    link.put(&proposal.request(number));
                 }
             }
-            if !link.host.checks_and_waits {
-                declined_waits = self.calls.take_waits();
-            }
-            let lists_locks = link.host.lists_locks == Some(true);
             if !link.host.is_catching_up {
-                too_long = self.calls.send(now_ns, request_bytes_max, lists_locks, |request| {
-                    is_free(link).then(|| link.put(request)).is_some()
-                });
+                too_long = self
+                    .calls
+                    .send(now_ns, request_bytes_max, |request| is_free(link).then(|| link.put(request)).is_some());
             }
             let is_awaited = self.proposals.len() > 0 || self.calls.in_flight().any(|it| it.is_awaited());
             link.host.quiet_since = is_awaited.then(|| link.host.quiet_since.unwrap_or(self.now));
         }
         let (is_cut_short, flushed) = (!is_free(link), link.connection.flush());
         // A refused proposal has used the budget until now.
-        self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty() || !declined.is_empty();
+        self.has_more = is_cut_short && matches!(flushed, Ok(true)) || !refused.is_empty();
         if let Some(link) = self.links.next_host.as_mut() {
             // An error is handled when the environment writes the rest.
             let _ = link.connection.flush();
         }
-        declined.into_iter().for_each(|number| self.fail_declined_proposal(number));
-        declined_waits.into_iter().for_each(|token| self.fail(token, Failure::Declined));
         for (number, failure) in refused {
             self.fail_refused_proposal(number, true, failure);
         }

@@ -43,7 +43,7 @@ use super::calls::{Calls, Waiter};
 use super::carried_time::CarriedTime;
 use super::command::{Command, CommandKind};
 use super::leader_state::LeaderState;
-use super::level::{self, KnownLevels};
+use super::level::{self, KnownLevels, Level};
 use super::log_view::LogView;
 use super::persist::{PersistQueue, PersistRequest};
 use super::replay::ReplayRecord;
@@ -51,7 +51,6 @@ use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
 use super::{epoch, AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId};
-use crate::former;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
@@ -118,6 +117,8 @@ struct Peers {
     pub exited: Vec<Origin>,
     /// What each peer can read (rule R1).
     pub levels: KnownLevels,
+    /// The lowest level that the node admits in a handshake.
+    pub oldest_level: Level,
 }
 
 /// One node's part in one Raft group.
@@ -463,7 +464,7 @@ impl Engine {
 
     /// This peer has reported the longest command that it accepts as the leader.
     pub fn handle_entry_limit(&mut self, peer: NodeId, max_entry_bytes: u64) {
-        self.peers.entry_limits.insert(peer, former::entry_limit(max_entry_bytes));
+        self.peers.entry_limits.insert(peer, max_entry_bytes);
     }
 
     /// This peer has connected, perhaps again.

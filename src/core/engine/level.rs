@@ -24,8 +24,9 @@ pub const EPOCHS: Level = 3;
 pub const PLACING: Level = 4;
 /// Adds commands with a fence, and transactions.
 pub const FENCES: Level = 5;
-/// A leader takes the votes that closing members lend. No entry needs this level.
-pub const LENT_VOTES: Level = 7;
+/// The level of the release before this one, f1f607db. Running nodes reach back one release: a peer or a host with a
+/// lower level is refused in the handshake, so no entry up to this level needs a check of the members.
+pub const OLDEST_PEER: Level = 7;
 /// The level of this build. The engine has no entry that needs more than [`FENCES`]; objects tell releases apart by it.
 pub const OWN: Level = 7;
 

@@ -228,7 +228,7 @@ pub struct Rejection {
 /// When to send a refused command again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RetryAdvice {
-    /// After a pause. Older builds send no advice, which means this.
+    /// After a pause. A [`Rejection`] without advice means this.
     #[default]
     Later,
     /// When the leader has room again, and sends [`RetryAdvice::Now`].

@@ -543,7 +543,7 @@ crate::counter_table!(message_with_counters {
         /// The other members.
         #[prost(message, repeated, tag = "25")]
         pub peers: Vec<ListedPeer>,
-        /// Whether the node lists the holders of locks for clients. Older builds do not.
+        /// Always true. Without it, a client of f1f607db or an earlier release does not ask for the holders of locks.
         #[prost(bool, tag = "26")]
         pub lists_locks: bool,
     }

@@ -84,14 +84,14 @@ pub enum ClientRequest<'a> {
         group: GroupId,
     },
     /// As [`Self::Open`], for a client that rests: it reads without a session. The answer is [`Reply::Open`] with the
-    /// session 0. Only for hosts that [have channels](crate::messages::Hello::has_channels).
+    /// session 0.
     Attach {
         /// The group.
         group: GroupId,
         /// The highest qualified index that the client has seen. The host answers once it has applied as much.
         seen: u64,
     },
-    /// Closes the session, and leaves the client as after [`Self::Attach`]. Only for the same hosts.
+    /// Closes the session, and leaves the client as after [`Self::Attach`].
     Rest,
     /// The client has an outcome for every proposal below this number.
     AnsweredBelow(u64),
@@ -105,7 +105,6 @@ pub enum ClientRequest<'a> {
         payload: &'a [u8],
     },
     /// As [`Self::Propose`], if the host's application admits the command. Otherwise the answer is [`Reply::Declined`].
-    /// Only for hosts that [know it](crate::messages::Hello::checks_and_waits).
     ProposeUnchecked {
         /// The proposal's number.
         number: u64,
@@ -180,8 +179,7 @@ pub enum ClientRead<'a> {
         /// The query.
         payload: &'a [u8],
     },
-    /// A stale query of a replicated object, which the application answers only once it has news. Only for hosts that
-    /// [know it](crate::messages::Hello::checks_and_waits).
+    /// A stale query of a replicated object, which the application answers only once it has news.
     Wait {
         /// The query.
         payload: &'a [u8],

@@ -11,7 +11,7 @@ use super::wire::{
     frame, printable, put_each, put_string, put_words, truncate_reason, Fields, FrameKind, WireError,
     HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
-use crate::engine::level::{KnownLevels, Level};
+use crate::engine::level::{self, KnownLevels, Level};
 use crate::engine::NodeId;
 use crate::former;
 use crate::storage::snapshot::SnapshotName;
@@ -80,32 +80,43 @@ pub struct Hello {
     pub formation: Vec<u8>,
     /// What the sender's disk contained when it started (rule S2).
     pub durable_state: DurableState,
-    /// The sender sends at least one frame in each interval of this length (`transport::peer::idle`). Older builds send
-    /// 0 here, and send no keepalive frames.
+    /// The sender sends at least one frame in each interval of this length (`transport::peer::idle`). With 0 it
+    /// sends no keepalive frames.
     pub keepalive_interval_ms: u32,
-    /// The longest command that the sender accepts while it is the leader; 0 if unknown.
+    /// The longest command that the sender accepts while it is the leader.
     pub max_entry_bytes: u64,
-    /// Whether the sender's clients can use Raft groups other than the first group (the one that every cluster has).
-    pub serves_groups: bool,
     /// For this run of the sender and its earlier runs, the latest first: the number of the last batch (one atomic
-    /// write) that the run found in its log. Peers use it to detect a log that was rolled back (rule S2). Empty in
-    /// older builds.
+    /// write) that the run found in its log. Peers use it to detect a log that was rolled back (rule S2).
     pub found_batches: Vec<u64>,
     /// Identifies the sender's process (rule L3). `None` if the sender's locks must not be released when the process
     /// exits, or if its system cannot create a [`ProcessMark`].
     pub process: Option<ProcessMark>,
-    /// What the sender can read, and what it knows of the other nodes (rule R1). Empty in older builds.
+    /// What the sender can read, and what it knows of the other nodes (rule R1). Empty if it is not a node.
     pub levels: KnownLevels,
-    /// Whether the sender's clients can share a connection ([`super::client::channels`]), and rest without a session.
-    pub has_channels: bool,
-    /// Whether the sender checks its clients' commands before it proposes them, answers waits, and knows fences.
-    pub checks_and_waits: bool,
 }
 
 impl Hello {
-    /// The level of the node that has sent this.
+    /// The level of the node that has sent this. The first two releases state none, and get the lowest.
     pub fn level(&self) -> Level {
-        self.levels.of(self.from).unwrap_or_else(|| former::level_of(self))
+        self.levels.of(self.from).unwrap_or(level::FIRST)
+    }
+
+    /// Checks that the node that has sent this runs the former release or a later one (rule R1). This is not for the
+    /// Hello of a client, a tool or a joining node: those state no release.
+    ///
+    /// # Errors
+    /// Its release is older.
+    pub fn check_release(&self) -> Result<(), Refusal> {
+        if self.level() >= level::OLDEST_PEER {
+            return Ok(());
+        }
+        let reason = format!(
+            "node {} runs a release of aioraft before f1f607db (format {}), which this release cannot run beside: \
+             upgrade every member to f1f607db first, or stop the whole cluster and start it with this release",
+            self.from,
+            level::OLDEST_PEER
+        );
+        Err(Refusal::new(RefusalCode::Version, reason))
     }
 
     /// The Hello of a client or tool. It is not a node, and accepts any node.
@@ -327,7 +338,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         put_words(buffer, &hello.earlier_nonces);
         buffer.extend_from_slice(&hello.keepalive_interval_ms.to_le_bytes());
         buffer.extend_from_slice(&hello.max_entry_bytes.to_le_bytes());
-        buffer.push(u8::from(hello.serves_groups));
+        buffer.push(former::SERVES_GROUPS);
         put_words(buffer, &hello.found_batches);
         buffer.push(u8::from(hello.process.is_some()));
         if let Some(ProcessMark { id, descriptor, nonce }) = hello.process {
@@ -336,8 +347,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
             buffer.extend_from_slice(&nonce.to_le_bytes());
         }
         put_words(buffer, &hello.levels.to_words());
-        buffer.push(u8::from(hello.has_channels));
-        buffer.push(u8::from(hello.checks_and_waits));
+        buffer.extend_from_slice(&former::HAS_CHANNELS_AND_CHECKS);
     })
 }
 
@@ -347,7 +357,7 @@ pub fn encode_confirm() -> Vec<u8> {
     frame(HANDSHAKE_FORMAT, FrameKind::Confirm, 0, 0, |_| {}).unwrap_or_default()
 }
 
-/// Reads the body of a Hello or Welcome frame. Ignores bytes after the known fields, which are from newer builds.
+/// Reads the body of a Hello or Welcome frame. Ignores bytes after the fields that this build uses.
 ///
 /// # Errors
 /// Fields are missing or damaged.
@@ -373,15 +383,15 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
             earlier_nonces: former::added(&mut fields, Fields::words)?,
             keepalive_interval_ms: former::added(&mut fields, Fields::u32)?,
             max_entry_bytes: former::added(&mut fields, Fields::u64)?,
-            serves_groups: former::added(&mut fields, Fields::u8)? != 0,
-            found_batches: former::added(&mut fields, Fields::words)?,
+            found_batches: {
+                let _serves_groups = former::added(&mut fields, Fields::u8)?;
+                former::added(&mut fields, Fields::words)?
+            },
             process: match former::added(&mut fields, Fields::u8)? != 0 {
                 true => Some(ProcessMark { id: fields.u32()?, descriptor: fields.u32()?, nonce: fields.u128()? }),
                 false => None,
             },
             levels: KnownLevels::from_words(&former::added(&mut fields, Fields::words)?),
-            has_channels: former::added(&mut fields, Fields::u8)? != 0,
-            checks_and_waits: former::added(&mut fields, Fields::u8)? != 0,
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -504,7 +514,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::engine::level;
     use crate::messages::wire::{Header, HEADER_LEN};
 
     fn hello() -> impl Strategy<Value = Hello> {
@@ -541,9 +550,6 @@ mod tests {
                 durable_state: DurableState { term, vote, last_index },
                 keepalive_interval_ms,
                 max_entry_bytes,
-                serves_groups: keepalive_interval_ms % 2 == 1,
-                has_channels: keepalive_interval_ms % 3 == 1,
-                checks_and_waits: keepalive_interval_ms % 5 == 1,
                 found_batches: vec![term, vote],
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
                 levels: KnownLevels::from_words(&[from, boot, level::OWN]),
@@ -567,9 +573,6 @@ mod tests {
             let hello = Hello {
                 keepalive_interval_ms: 0,
                 max_entry_bytes: 0,
-                serves_groups: false,
-                has_channels: false,
-                checks_and_waits: false,
                 found_batches: Vec::new(),
                 process: None,
                 levels: KnownLevels::default(),
@@ -598,6 +601,13 @@ mod tests {
     fn peer_hello(from: NodeId, to: NodeId) -> Hello {
         let (cluster, identity) = ("test".into(), u128::from(from));
         Hello { cluster, from, to, identity, boot: 1, nonce: from, role: Role::Peer, ..Hello::default() }
+    }
+
+    #[test]
+    fn a_hello_has_the_flags_that_clients_of_earlier_releases_look_for() {
+        let frame = encode_offer(FrameKind::Welcome, &HandshakeOffer::new(peer_hello(1, 0))).unwrap();
+        // Groups; no batches, no process and no levels; channels, and checks.
+        assert!(frame.ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
     }
 
     #[test]

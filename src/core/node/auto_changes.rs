@@ -11,7 +11,7 @@ use super::gate::Members;
 use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Member, Membership, Metadata};
 use crate::engine::policy::{self, Departure, DEPARTURE_KEY, DRAIN_KEY, LENDS_VOTE_KEY};
-use crate::engine::{level, Engine, NodeId};
+use crate::engine::{Engine, NodeId};
 use crate::mutants::{self, Mutant};
 
 /// The key of a member's name in its metadata.
@@ -104,8 +104,7 @@ impl AutoChanges<'_> {
         own.wanted_voters().is_none() && (is_owed || offers && (votes() || own.auto_promote))
     }
 
-    /// The application's metadata, or the `known` ones if it has set only a policy or nothing; and this run's policy, once
-    /// all members can follow it (rule R1).
+    /// The application's metadata, or the `known` ones if it has set only a policy or nothing; and this run's policy.
     fn own_metadata(&self, known: &Member) -> Metadata {
         let given = self.metadata.filter(|it| it.is_empty() || !it.keys().all(|key| policy::is_key(key)));
         let mut metadata = given.unwrap_or(&known.metadata).clone();
@@ -118,11 +117,7 @@ impl AutoChanges<'_> {
         let ending = ending.into_iter().filter_map(|(key, value)| value.map(|it| (key.to_owned(), it.to_owned())));
         // The drain with which this node has started may be cancelled by now.
         let settings = self.metadata.into_iter().flat_map(policy::part_of).filter(|(key, _)| key != DRAIN_KEY);
-        let mut own = settings.chain(ending).peekable();
-        let is_certain = || self.engine.knows_members() || self.engine.membership().has_policy();
-        if own.peek().is_some() && is_certain() && self.engine.members_below(level::FENCES).is_empty() {
-            metadata.extend(own);
-        }
+        metadata.extend(settings.chain(ending));
         metadata
     }
 

@@ -26,8 +26,7 @@ pub struct Members {
     pub record: NodeRecord,
     /// The address at which peers are to dial this node.
     pub advertise: String,
-    /// The largest payload that this node accepts as the leader, which peers learn in the handshake; 0 if the
-    /// handshake states no limit.
+    /// The largest payload that this node accepts as the leader, which peers learn in the handshake.
     pub max_entry_bytes: u64,
     /// [`Tuning::keepalive_interval`](super::Tuning::keepalive_interval), which peers and clients learn in the handshake.
     pub keepalive_interval: std::time::Duration,
@@ -70,7 +69,7 @@ impl Members {
             formation: Formation::new(record.id, record.identity, members, record.stage.clone()),
             record,
             advertise,
-            max_entry_bytes: 0,
+            max_entry_bytes: u64::MAX,
             keepalive_interval: std::time::Duration::ZERO,
             groups: BTreeSet::new(),
             level_in_use: level::FIRST,
@@ -335,9 +334,6 @@ impl messages::Gate for Gate {
             durable_state: members.durable_state,
             keepalive_interval_ms: u32::try_from(members.keepalive_interval.as_millis()).unwrap_or(u32::MAX),
             max_entry_bytes: members.max_entry_bytes,
-            serves_groups: true,
-            has_channels: true,
-            checks_and_waits: true,
             process: None,
             found_batches: record.found_batches.clone(),
             levels,
@@ -360,6 +356,8 @@ impl messages::Gate for Gate {
             );
             return Err(Refusal::new(RefusalCode::Cluster, reason));
         }
+        // This comes before anything that the Hello says is believed or recorded.
+        hello.check_release()?;
         let Some(report) = FormationReport::decode(&hello.formation) else {
             let reason =
                 "the handshake's cluster formation report is damaged or from a newer version: upgrade this node";
@@ -466,14 +464,36 @@ mod tests {
     fn r1_levels_are_passed_on_and_a_release_that_cannot_read_the_log_is_refused() {
         let new = |id| gate(id, 1, id, FormationStage::Unformed);
         let (one, two, three) = (new(1), new(2), new(3));
-        let older = Hello { levels: level::KnownLevels::default(), ..three.hello(2) };
-        two.admit(&older).unwrap();
+        let next = level::OWN + 1;
+        let newer = Hello { levels: level::KnownLevels::from_words(&[3, 1, next]), ..three.hello(2) };
+        two.admit(&newer).unwrap();
         one.admit(&two.hello(1)).unwrap();
         let stored = NodeRecord::read(&one.members.borrow().record.encode()).unwrap();
-        assert_eq!([2, 3].map(|id| stored.levels.of(id)), [Some(level::OWN), Some(level::GROUPS)]);
-        two.members.borrow_mut().level_in_use = level::EPOCHS;
-        assert_eq!(two.admit(&older).map_err(|refusal| refusal.code), Err(RefusalCode::Version));
-        assert_eq!(two.admit(&three.hello(2)), Ok(()));
+        assert_eq!([2, 3].map(|id| stored.levels.of(id)), [Some(level::OWN), Some(next)]);
+        two.members.borrow_mut().level_in_use = next;
+        assert_eq!(refused(&two, &three.hello(2)).0, RefusalCode::Version);
+        assert_eq!(two.admit(&newer), Ok(()));
+    }
+
+    /// Both sides of a connection ask their gate, so this holds whichever node has dialled.
+    #[test]
+    fn r1_a_peer_before_the_former_release_is_refused_and_not_recorded() {
+        let gate = formed();
+        let with_levels = |words: &[u64]| Hello { levels: level::KnownLevels::from_words(words), ..hello(1, 1) };
+        for older in [with_levels(&[]), with_levels(&[2, 1, level::OLDEST_PEER - 1, 3, 1, level::OWN])] {
+            let (code, reason) = refused(&gate, &older);
+            assert_eq!(code, RefusalCode::Version);
+            assert!(reason.contains("f1f607db first") && reason.contains("whole cluster"), "{reason}");
+        }
+        assert!(!gate.members.borrow().is_changed() && gate.members.borrow().record.peers.is_empty());
+        assert_eq!(gate.admit(&with_levels(&[2, 1, level::OLDEST_PEER])), Ok(()));
+    }
+
+    #[test]
+    fn r1_clients_tools_and_joining_nodes_state_no_release_and_are_admitted() {
+        for role in [Role::Client, Role::Admin, Role::Join] {
+            assert_eq!(formed().admit_non_node(&Hello::for_non_node("shop", role), true), Ok(()));
+        }
     }
 
     /// Returns the gate of a node whose identity is its id times 10.

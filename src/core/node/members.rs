@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Node, Output, Packet, Routes};
 use crate::engine::membership::{Change, Membership};
-use crate::engine::{level, CallEnd, NodeId, Token};
+use crate::engine::{CallEnd, NodeId, Token};
 pub(super) use crate::ids::OWN_TOKEN as OWN;
 use crate::messages::Source;
 use crate::node::auto_changes::AutoChanges;
@@ -192,7 +192,7 @@ impl Node {
             return;
         }
         let engine = &self.replica.engine;
-        let for_earlier_claims = engine.command_for_earlier_claims(|| engine.members_below(level::EPOCHS).is_empty());
+        let for_earlier_claims = engine.command_for_earlier_claims();
         if let Some(command) = for_earlier_claims.filter(|_| engine.leader().0.is_some()) {
             self.replica.internal_calls.begin(now);
             return self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());

@@ -95,7 +95,7 @@ use self::snapshot_files::SnapshotFiles;
 use self::ticks::Ticks;
 pub use self::tuning::{AdminFrom, Tuning};
 use crate::engine::membership::Metadata;
-use crate::engine::{Engine, Fault, GroupId, NodeId, Now, Rejection};
+use crate::engine::{level, Engine, Fault, GroupId, NodeId, Now, Rejection};
 use crate::log_limiter::LogLimiter;
 use crate::mutants::{self, Mutant};
 use crate::port::{ClientCommandMetrics, Completion, Cursor, Exclusion};
@@ -243,6 +243,7 @@ impl Node {
         now: ClockReading,
     ) -> Self {
         replica.application = Application::Open(cursor);
+        replica.engine.set_oldest_peer_level(level::OLDEST_PEER);
         replica.engine.handle_levels(members.borrow().record.levels.clone());
         replica.engine.protect_locks_through(members.borrow().record.lingering_boot);
         let mut node = Self {

@@ -195,9 +195,6 @@ mod tests {
             durable_state,
             keepalive_interval_ms: 0,
             max_entry_bytes: 0,
-            serves_groups: false,
-            has_channels: false,
-            checks_and_waits: false,
             levels: Default::default(),
             process: None,
         }

@@ -14,17 +14,12 @@ impl Node {
         let is_past_deadline = self.group(group).is_some_and(|it| now.boottime_ns >= it.engine.next_deadline_ns());
         let obstacle = is_past_deadline.then(|| self.obstacle(routes));
         let spare_disk_bytes = self.spare_disk_bytes();
-        let holds_commands = !is_first && self.group(group).is_some_and(|it| it.engine.holds_commands());
-        let too_old = holds_commands.then(|| self.replica.engine.members_without_fences()).flatten();
         let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(()) };
         replica.sync_applied_index();
         replica.engine.set_spare_disk_bytes(spare_disk_bytes);
         self.closing.fail_hopeless_calls(&mut replica.engine);
         if let Some(obstacle) = obstacle {
             replica.engine.set_no_leader_reason(obstacle);
-        }
-        if let Some(too_old) = too_old {
-            replica.engine.release_fenced(&too_old);
         }
         let effects = replica.engine.poll(now)?;
         effects.iter().for_each(|effect| replica.spans.follow(group, effect));

@@ -538,7 +538,7 @@ impl Core {
     }
 
     /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
-    /// number for `cancel_wait`, and the future. That fails with `DeclinedError` at a host of a former release.
+    /// number for `cancel_wait`, and the future.
     #[pyo3(signature = (question: "bytes"))]
     fn wait<'py>(&self, py: Python<'py>, question: Vec<u8>) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
         let (port, mut number) = (self.port_for_call(py)?, 0);

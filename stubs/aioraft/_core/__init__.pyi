@@ -624,7 +624,7 @@ class Core:
     def wait(self, /, question: "bytes") -> tuple[int, Future[Any]]:
         """
         For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
-        number for `cancel_wait`, and the future. That fails with `DeclinedError` at a host of a former release.
+        number for `cancel_wait`, and the future.
         """
     def wait_applied(self, /, beyond: "int") -> Future[None]:
         """

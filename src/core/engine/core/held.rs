@@ -26,6 +26,12 @@ impl Engine {
         self.peers.levels = levels;
     }
 
+    /// Records that the node admits no peer below this level. A member that last ran an older release cannot return
+    /// with it, so it holds up no entry of this level.
+    pub fn set_oldest_peer_level(&mut self, level: Level) {
+        self.peers.oldest_level = level;
+    }
+
     /// The level that a node needs for the table of groups and for the members.
     pub fn level_in_use(&self) -> Level {
         self.groups().level().max(self.membership().level())
@@ -34,7 +40,7 @@ impl Engine {
     /// The members that cannot read entries of this level, or are not known to. A member that has never connected is
     /// left out, like a node that joins later: its handshake is refused if its release is too old by then.
     pub fn members_below(&self, level: Level) -> Vec<NodeId> {
-        if level <= self.level_in_use() {
+        if level <= self.level_in_use().max(self.peers.oldest_level) {
             return Vec::new();
         }
         let others = self.membership().members.iter().filter(|(id, _)| **id != self.id);
@@ -61,15 +67,12 @@ impl Engine {
     }
 
     /// The command that the node should propose about the claims of its earlier run, if any. Any command frees them, and
-    /// one is due unless their work may go on. Then they are disowned, but only if a call waits for that and
-    /// `may_disown`. Otherwise the call waits until they have expired.
-    pub fn command_for_earlier_claims(&self, may_disown: impl FnOnce() -> bool) -> Option<Command> {
+    /// one is due unless their work may go on. Then they are disowned, but only if a call waits for that.
+    pub fn command_for_earlier_claims(&self) -> Option<Command> {
         self.coordination().boot_of(self.id).filter(|boot| *boot < self.settings.boot)?;
         let action = match self.earlier_runs {
             None => CoordinationAction::Renew,
-            Some(_) if self.holds_protected_locks() && !self.calls.held.is_empty() && may_disown() => {
-                CoordinationAction::Disown
-            }
+            Some(_) if self.holds_protected_locks() && !self.calls.held.is_empty() => CoordinationAction::Disown,
             Some(_) => return None,
         };
         Some(Command::of(CommandKind::Coordination, &action.encode()))
@@ -81,45 +84,18 @@ impl Engine {
             && self.coordination().holds_any(self.id)
     }
 
-    /// The members of the cluster that cannot read fences; `None` while that is uncertain. Ask the first group.
-    pub fn members_without_fences(&self) -> Option<Vec<NodeId>> {
-        Some(self.members_below(level::FENCES)).filter(|below| below.is_empty() || self.knows_members())
-    }
-
-    /// Whether commands are held back.
-    pub fn holds_commands(&self) -> bool {
-        !self.calls.held.is_empty()
-    }
-
-    /// Proposes the held commands that have a fence, or refuses them if there are [`Self::members_without_fences`]. All
-    /// members count, because any of them may get a copy of this group later.
-    pub fn release_fenced(&mut self, too_old: &[NodeId]) {
-        for (caller, command) in self.calls.held.take_all() {
-            match command.header().kind.is_fenced() {
-                true => self.propose_fenced(caller, command, too_old),
-                false => self.calls.held.push(caller, command),
-            }
+    fn propose_fenced(&mut self, caller: Waiter, command: Command) {
+        if mutants::on(Mutant::FenceCheckedEarly) && self.applier.has_lost_lock(&command) {
+            let failure = Failure::Refused { reason: LOCK_LOST_REASON.into() };
+            return self.effects.push(Effect::Ended(caller.token, CallEnd::Failed(failure)));
         }
-    }
-
-    fn propose_fenced(&mut self, caller: Waiter, command: Command, too_old: &[NodeId]) {
-        let reason = if !too_old.is_empty() {
-            upgrade_reason(too_old)
-        } else if mutants::on(Mutant::FenceCheckedEarly) && self.applier.has_lost_lock(&command) {
-            LOCK_LOST_REASON.into()
-        } else {
-            return self.calls.proposals.add(caller.token, command, caller.deadline_ns);
-        };
-        self.effects.push(Effect::Ended(caller.token, CallEnd::Failed(Failure::Refused { reason })));
+        self.calls.proposals.add(caller.token, command, caller.deadline_ns);
     }
 
     /// Proposes a command about locks or groups, or one with a fence; or holds it back, or refuses it.
     pub(super) fn propose_or_hold(&mut self, caller: Waiter, command: Command) {
         if command.header().kind.is_fenced() {
-            return match (self.group() == FIRST_GROUP).then(|| self.members_without_fences()).flatten() {
-                Some(too_old) => self.propose_fenced(caller, command, &too_old),
-                None => self.calls.held.push(caller, command),
-            };
+            return self.propose_fenced(caller, command);
         }
         if CommandKind::Coordination.is_kind_of(command.as_bytes()) {
             let is_of_application = caller.token & DRIVER_TOKEN == 0;
@@ -128,12 +104,12 @@ impl Engine {
                 false => self.calls.proposals.add(caller.token, command, caller.deadline_ns),
             };
         }
-        let entry = self.entry_for(&command);
+        let entry = entry_for(&command);
         // Another group has only seals. The table has marked it for removal, so all members can read them.
         let is_first = self.group() == FIRST_GROUP;
         let below = if is_first { self.members_below(level::needed_for(entry.as_bytes())) } else { Vec::new() };
         if below.is_empty() {
-            match self.avoid_lost_voters(entry, caller.deadline_ns) {
+            match self.avoid_lost_voters(entry) {
                 Some(entry) => self.calls.proposals.add(caller.token, entry, caller.deadline_ns),
                 None => self.calls.held.push(caller, command),
             }
@@ -143,22 +119,6 @@ impl Engine {
         } else {
             self.calls.held.push(caller, command);
         }
-    }
-
-    /// The command to propose for a request about groups.
-    fn entry_for(&self, request: &Command) -> Command {
-        let action = match TableAction::decode(request.payload()) {
-            Some(TableAction::RemoveNamed { kind, name }) => TableAction::BeginRemoval { kind, name },
-            // A group that has lost its majority keeps its other members in the cluster. So it must be removable even
-            // if one of these is gone for good, and can never be upgraded.
-            Some(TableAction::ForceRemoval { kind, name })
-                if self.knows_members() && !self.members_below(level::EPOCHS).is_empty() =>
-            {
-                TableAction::RemoveNamed { kind, name }
-            }
-            _ => return request.clone(),
-        };
-        request.with_payload(&action.encode())
     }
 
     /// Proposes or refuses the held commands that need not wait any more.
@@ -174,6 +134,16 @@ impl Engine {
                 self.propose_or_hold(caller, command);
             }
         }
+    }
+}
+
+/// The command to propose for a request about groups.
+fn entry_for(request: &Command) -> Command {
+    match TableAction::decode(request.payload()) {
+        Some(TableAction::RemoveNamed { kind, name }) => {
+            request.with_payload(&TableAction::BeginRemoval { kind, name }.encode())
+        }
+        _ => request.clone(),
     }
 }
 

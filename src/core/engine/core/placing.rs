@@ -4,16 +4,14 @@
 //! Connections are not replicated state. So the node that proposes a group names these voters in the command.
 
 use super::Engine;
-use crate::engine::command::{Command, CommandKind};
+use crate::engine::command::Command;
 use crate::engine::group_table::TableAction;
-use crate::engine::{level, NodeId};
-use crate::former;
-use crate::ids::DRIVER_TOKEN;
+use crate::engine::NodeId;
 
 impl Engine {
     /// The command to propose in place of one that may create a group; `None` if it must wait until the members are
-    /// known. It stays as it is, and older releases can read it, unless a voter that is down makes a difference.
-    pub(super) fn avoid_lost_voters(&mut self, command: Command, deadline_ns: u64) -> Option<Command> {
+    /// known. It stays as it is unless a voter that is down makes a difference.
+    pub(super) fn avoid_lost_voters(&self, command: Command) -> Option<Command> {
         let Some(TableAction::Create { kind, name, replicas: replicas @ 1.. }) = TableAction::decode(command.payload())
         else {
             return Some(command);
@@ -28,18 +26,7 @@ impl Engine {
         if exists || !(has_choice || would_be_short) {
             return Some(command);
         }
-        if !self.knows_members() {
-            return None;
-        }
-        if self.members_below(level::PLACING).is_empty() {
-            return Some(command.with_payload(&TableAction::CreateAvoiding { kind, name, replicas, avoided }.encode()));
-        }
-        if has_choice {
-            for action in former::before_placing(replicas, &avoided) {
-                // No caller has this token.
-                self.calls.proposals.add(DRIVER_TOKEN, Command::of(CommandKind::Group, &action.encode()), deadline_ns);
-            }
-        }
-        Some(command)
+        let action = TableAction::CreateAvoiding { kind, name, replicas, avoided };
+        self.knows_members().then(|| command.with_payload(&action.encode()))
     }
 }

@@ -13,7 +13,6 @@ use crate::engine::leader_state::LeaderState;
 use crate::engine::log_view::LogView;
 use crate::engine::time::Now;
 use crate::engine::{Effect, Fault, NodeId, Rejection, RetryAdvice, Token, FORWARDED_BYTES_MAX};
-use crate::former;
 use crate::mutants::{self, Mutant};
 
 impl Engine {
@@ -69,7 +68,7 @@ impl Engine {
     /// `from` did not append commands that this node forwarded to it.
     pub fn handle_rejection(&mut self, from: NodeId, rejection: &Rejection) {
         let Rejection { boot, numbers, reason, advice } = rejection;
-        let advice = match former::retry_advice(reason).unwrap_or(*advice) {
+        let advice = match *advice {
             RetryAdvice::Never if mutants::on(Mutant::RepeatRefused) => RetryAdvice::Later,
             advice => advice,
         };

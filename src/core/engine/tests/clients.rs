@@ -173,7 +173,6 @@ fn c2_sessions_of_clients_travel_in_snapshots() {
 #[test]
 fn l5_a_fence_is_decided_at_its_entry_and_a_second_copy_has_the_outcome_of_the_first() {
     let mut world = TestCluster::led_by(1, 3);
-    world.share_levels();
     let client = world.open(2);
     let command =
         |number, kind, payload: &[u8]| Command::for_client(ClientHeader { client, number, floor: 1 }, kind, payload);

@@ -11,14 +11,6 @@ fn set_levels(world: &mut TestCluster, two: Level, three: Level) {
     world.machine(1).engine.handle_levels(KnownLevels::from_words(&[2, 1, two, 3, 1, three]));
 }
 
-impl TestCluster {
-    /// Each of three nodes learns that all run this release.
-    pub(super) fn share_levels(&mut self) {
-        let words = [1, 2, 3].map(|id| [id, 1, level::OWN]);
-        (1..=3).for_each(|id| self.machine(id).engine.handle_levels(KnownLevels::from_words(words.as_flattened())));
-    }
-}
-
 /// Node 1 requests a change of the table. Returns why it is refused, if it is.
 fn refusal(world: &mut TestCluster, action: &TableAction) -> Option<String> {
     let before = world.machine(1).state.last_index;
@@ -50,29 +42,28 @@ fn r1_a_call_is_refused_with_the_members_that_cannot_read_it() {
 }
 
 #[test]
-fn r1_beside_an_older_release_a_group_is_removed_by_force_as_that_release_does_it() {
+fn r1_a_member_that_last_ran_a_release_that_is_refused_holds_up_only_later_levels() {
     let mut world = TestCluster::led_by(1, 3);
-    set_levels(&mut world, level::OWN, level::GROUPS);
+    set_levels(&mut world, level::OWN + 1, level::FIRST);
+    world.machine(1).engine.set_oldest_peer_level(level::OLDEST_PEER);
     assert_eq!(refusal(&mut world, &create()), None);
     assert_eq!(refusal(&mut world, &TableAction::ForceRemoval { kind: "rooms".into(), name: "a".into() }), None);
-    assert_eq!(world.machine(3).engine.groups().level(), level::FIRST, "it is empty, and any release can read it");
+    assert_eq!(world.machine(1).engine.members_below(level::OWN + 1), [3]);
 }
 
 #[test]
-fn r1_a_new_group_avoids_a_voter_that_is_down_in_a_way_that_all_members_can_read() {
-    for (of_node_2, absent) in [(level::OWN, 0), (level::GROUPS, 1)] {
-        let mut world = TestCluster::led_by(1, 3);
-        set_levels(&mut world, of_node_2, level::OWN);
-        let create = |name: &str, replicas| TableAction::Create { kind: "rooms".into(), name: name.into(), replicas };
-        assert_eq!(refusal(&mut world, &create("before", 2)), None);
-        world.machine(1).engine.handle_disconnected(3);
-        assert_eq!([create("before", 2), create("on all", 3)].map(|it| refusal(&mut world, &it)), [None, None]);
-        assert_eq!(world.machine(1).engine.groups().level(), level::GROUPS, "there was nothing to choose");
-        assert_eq!(refusal(&mut world, &create("new", 2)), None);
-        let table = world.machine(1).engine.groups();
-        assert_eq!(table.iter().last().unwrap().1.founders, [1, 2]);
-        assert_eq!((table.level(), table.absent.len()), (of_node_2.min(level::EPOCHS), absent));
-    }
+fn a_new_group_avoids_a_voter_that_is_down() {
+    let mut world = TestCluster::led_by(1, 3);
+    set_levels(&mut world, level::OWN, level::OWN);
+    let create = |name: &str, replicas| TableAction::Create { kind: "rooms".into(), name: name.into(), replicas };
+    assert_eq!(refusal(&mut world, &create("before", 2)), None);
+    world.machine(1).engine.handle_disconnected(3);
+    assert_eq!([create("before", 2), create("on all", 3)].map(|it| refusal(&mut world, &it)), [None, None]);
+    assert_eq!(world.machine(1).engine.groups().level(), level::GROUPS, "there was nothing to choose");
+    assert_eq!(refusal(&mut world, &create("new", 2)), None);
+    let table = world.machine(1).engine.groups();
+    assert_eq!(table.iter().last().unwrap().1.founders, [1, 2]);
+    assert_eq!((table.level(), table.absent.len()), (level::EPOCHS, 0));
 }
 
 #[test]
@@ -88,7 +79,7 @@ fn r1_a_call_waits_while_the_members_are_not_known() {
 }
 
 #[test]
-fn r1_l4_beside_an_older_release_a_new_run_waits_for_the_locks_of_the_earlier_one() {
+fn l4_a_new_run_that_has_not_disowned_the_locks_of_the_earlier_one_waits_for_them() {
     let acquire = |name: &str| {
         let (name, ttl_ns, note) = (name.to_owned(), 40 * TICK_NS, String::new());
         let action = CoordinationAction::Acquire { claim: 1, name, permits: 1, ttl_ns, note };
@@ -102,21 +93,8 @@ fn r1_l4_beside_an_older_release_a_new_run_waits_for_the_locks_of_the_earlier_on
     world.machine(2).engine.handle_proposal(21, acquire("another"), u64::MAX);
     world.tick(30);
     assert_eq!(world.machine(1).engine.coordination().holders("job").len(), 1);
-    assert!(world.machine(2).engine.command_for_earlier_claims(|| false).is_none());
+    assert!(world.machine(2).engine.command_for_earlier_claims().is_some());
     assert!(world.machine(2).answered.is_empty());
     world.tick(20);
     assert!(matches!(world.machine(2).answered.as_slice(), [(21, ClaimAnswer::Holds(_))]));
-}
-
-#[test]
-fn r1_a_command_with_a_fence_is_refused_beside_an_older_release() {
-    let mut world = TestCluster::led_by(1, 3);
-    let no_lock = super::coordination::Holder { owner: 0, claim: 0, token: 0 };
-    for (token, level) in [(1, level::PLACING), (2, level::FENCES)] {
-        set_levels(&mut world, level::OWN, level);
-        world.machine(1).engine.handle_proposal(token, Command::new(b"x").with_fence(no_lock).unwrap(), u64::MAX);
-        world.settle();
-    }
-    assert!(matches!(&world.machine(1).failed[..], [(1, Failure::Refused { reason })] if reason.contains("node 3")));
-    assert_eq!(world.machine(3).applied.len(), 1);
 }

@@ -150,19 +150,6 @@ fn a_command_too_long_for_the_leader_fails_at_once_and_others_continue() {
 }
 
 #[test]
-fn an_older_builds_refusal_of_a_long_command_is_permanent() {
-    let mut world = TestCluster::led_by(1, 3);
-    world.propose(3, 7, b"x");
-    world.poll(3);
-    world.network.clear();
-    let reason = "the leader's Config.max_entry_bytes is smaller: set it to the same value on all nodes".to_owned();
-    let rejection = Rejection { boot: 1, numbers: vec![1], reason: reason.clone(), advice: RetryAdvice::Later };
-    world.machine(3).engine.handle_rejection(1, &rejection);
-    world.poll(3);
-    assert_eq!(world.machine(3).failed, [(7, Failure::TooLong { reason })]);
-}
-
-#[test]
 fn a_leader_without_room_is_sent_a_command_again_when_it_reports_room() {
     let mut world = TestCluster::led_by(1, 3);
     for id in [2, 3] {

@@ -15,8 +15,7 @@ use crate::messages::wire::{FrameKind, WireError};
 /// The id of a channel. The client chooses it, and uses it only once on a connection.
 pub type ChannelId = u64;
 
-/// Stands for the whole connection. A client uses it as its only channel, without credit, unless both sides
-/// [have channels](crate::messages::Hello::has_channels).
+/// Stands for the whole connection. A client of a release without channels uses it as its only one, without credit.
 pub const NO_CHANNEL: ChannelId = 0;
 
 /// A client sends no further frame on a channel while the node has not credited this many bytes of its bodies.

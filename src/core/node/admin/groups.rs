@@ -3,7 +3,7 @@
 use super::{refused, Purpose, ToolRequest};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
-use crate::engine::{level, Engine, GroupId, NodeId, Reader, Token, FIRST_GROUP};
+use crate::engine::{Engine, GroupId, NodeId, Reader, Token, FIRST_GROUP};
 use crate::messages::admin::groups::{GroupOperation, InGroup, RemoveGroup};
 use crate::messages::admin::{Answer, ListLocks, Problem, ProblemKind, Release, Repair};
 use crate::node::{Node, Replica, Routes};
@@ -50,10 +50,7 @@ impl Node {
 
     /// Has `node` replace the state of a group's application by that of node `source` (rule E3).
     fn repair(&mut self, request: ToolRequest, group: GroupId, node: NodeId, source: NodeId) -> Result<(), Problem> {
-        let (me, too_old) = (self.id, self.replica.engine.members_below(level::EPOCHS));
-        if let Some(id) = [source, node].into_iter().find(|id| too_old.contains(id)) {
-            return Err(refused(format!("node {id} runs a release of aioraft without repairs: upgrade it")));
-        }
+        let me = self.id;
         tracing::warn!(node = me, group, peer = node, "an operator has node {node} take the state of node {source}");
         self.call_engine(request, group, |engine, token| {
             engine.handle_repair(Reader { token, deadline_ns: request.deadline_ns }, Some(node), source);

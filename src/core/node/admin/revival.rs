@@ -105,7 +105,7 @@ impl Node {
         for peer in members.keys().copied().filter(|id| routes.is_connected(*id)) {
             match self.groups.survey.log_end_on(peer) {
                 Some(log) => logs.push((peer, log)),
-                None => return Ok(Progress::WaitsFor(format!("node {peer}, which may run an older release"))),
+                None => return Ok(Progress::WaitsFor(format!("the report of node {peer}"))),
             }
         }
         let best =

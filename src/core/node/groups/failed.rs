@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use crate::engine::{level, CallEnd, GroupId, NodeId, Reader, Token};
+use crate::engine::{CallEnd, GroupId, NodeId, Reader, Token};
 use crate::mutants::{self, Mutant};
 use crate::node::members::OWN;
 use crate::node::Node;
@@ -120,9 +120,9 @@ impl Node {
             return;
         }
         // The leader comes first: a failed one hands over.
-        let (too_old, conf) = (self.replica.engine.members_below(level::EPOCHS), engine.sorted_conf_state());
+        let conf = engine.sorted_conf_state();
         let mut sources = [conf.voters, conf.learners].concat();
-        sources.retain(|id| engine.is_healthy_peer(*id) && !too_old.contains(id));
+        sources.retain(|id| engine.is_healthy_peer(*id));
         sources.sort_by_key(|id| Some(*id) != engine.leader().0);
         let Some(source) = sources.iter().cycle().nth(failure.attempts as usize) else {
             failure.retry_at = now + PAUSE_MIN;

@@ -7,23 +7,18 @@ use std::time::Duration;
 use super::{Application, GroupReplica};
 use crate::engine::group_table::{Placement, Presence};
 use crate::engine::membership::Change;
-use crate::engine::{level, Engine, NodeId};
+use crate::engine::{Engine, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::node::Replica;
 
 /// How long the leader waits for a former host that holds no lock. Its application or its disk may hang.
 const CALLS_ELECTION_TIMEOUTS: u32 = 10;
 
-/// Whether the leader of `group` lets the former host `id` withdraw by itself. It does not wait for a node that cannot
-/// do so, nor for one whose removal from the cluster would then wait for the end of a lock.
+/// Whether the leader of `group` lets the former host `id` withdraw by itself. It does not wait for a node that is
+/// absent, nor for one whose removal from the cluster would then wait for the end of a lock.
 pub(super) fn withdraws_by_itself(first: &Engine, group: &Engine, id: NodeId, may_have_calls: bool) -> bool {
-    let too_old = first.members_below(level::PLACING);
-    // Older releases know only the end of a whole move, so another former host would have to wait for this one.
-    let is_alone =
-        first.groups().get(group.group()).and_then(|it| it.placement.as_ref()).is_some_and(|it| it.leaving == [id]);
     first.membership().members.get(&id).is_some_and(|member| member.leaving_since == 0)
         && !first.groups().absent.contains(&id)
-        && (too_old.is_empty() || is_alone && !too_old.contains(&id))
         && (may_have_calls || group.coordination().claim_count(id) > 0)
         && !mutants::on(Mutant::WithdrawUnderLocks)
 }

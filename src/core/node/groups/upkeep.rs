@@ -13,7 +13,7 @@ use super::{GroupReplica, GroupReplicas, LEADER_TRANSFER_INTERVAL};
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{self, Group, Placement};
 use crate::engine::membership::Change;
-use crate::engine::{epoch, level, preferred_leader, Engine, GroupId, NodeId, Token};
+use crate::engine::{epoch, preferred_leader, Engine, GroupId, NodeId, Token};
 use crate::node::members::OWN;
 use crate::node::{Node, Packet, Routes};
 use crate::port::DRIVER_TOKEN;
@@ -71,7 +71,6 @@ impl Node {
         let (me, now, deadline_ns) = (self.id, self.now.uptime, self.internal_deadline_ns());
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
         let table = self.replica.engine.groups();
-        let have_all = |level| self.replica.engine.members_below(level).is_empty();
         let GroupReplicas { replicas, awake, balance, turns, .. } = &mut self.groups;
         let (mut resting, mut settled, mut departed) = (Vec::new(), Vec::new(), Vec::new());
         for group in &*awake {
@@ -83,7 +82,7 @@ impl Node {
             };
             let engine = &mut local.replica.engine;
             let Some(leader) = engine.leader().0 else { continue };
-            if let Some(command) = engine.command_for_earlier_claims(|| have_all(level::EPOCHS)) {
+            if let Some(command) = engine.command_for_earlier_claims() {
                 local.replica.internal_calls.begin(now);
                 engine.handle_proposal(OWN, command, deadline_ns);
                 continue;
@@ -148,9 +147,7 @@ impl Node {
                 false => plan.hosts.iter().all(|id| is_connected(*id)) && !waits_for_locks(plan, engine),
             };
             let mut is_moving = placement.is_some_and(is_moving);
-            if let Some(plan) =
-                placement.filter(|plan| !is_moving && !plan.leaving.is_empty() && have_all(level::PLACING))
-            {
+            if let Some(plan) = placement.filter(|plan| !is_moving && !plan.leaving.is_empty()) {
                 let hosts = departed_hosts(plan, engine);
                 is_moving = !hosts.is_empty();
                 departed.extend(hosts.into_iter().filter(|_| is_final).map(|host| (*group, plan.version, host)));

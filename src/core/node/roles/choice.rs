@@ -133,7 +133,7 @@ impl View<'_> {
 
     /// The best members for the votes. They are spread over as many zones as possible. Within that, higher priorities
     /// come first, then seeds, and then voters stay.
-    pub fn best_voters(&self) -> Vec<NodeId> {
+    fn best_voters(&self) -> Vec<NodeId> {
         let wanted = self.agreed(Member::wanted_voters).unwrap_or(self.voters.len());
         let zones = self.membership.zones();
         let (mut fit, mut unfit) = self.members().partition::<Vec<_>, _>(|(id, member)| self.is_fit(*id, member));

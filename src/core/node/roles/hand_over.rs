@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::engine::membership::Member;
 use crate::engine::policy::Departure;
-use crate::engine::{level, CallEnd, Failure, NodeId, Token};
+use crate::engine::{CallEnd, Failure, NodeId, Token};
 use crate::mutants::{self, Mutant};
 use crate::node::{Node, Replica, Routes};
 use crate::port::Completion;
@@ -138,13 +138,8 @@ impl Node {
         }
         // A learner that is behind may yet catch up, so it is worth the wait.
         let Some(view) = self.view(|_| true) else { return Stage::Waiting(Remainder::Cluster) };
-        if !engine.members_below(level::FENCES).is_empty() {
-            return Stage::Impossible("a member runs an older release of aioraft");
-        }
         let departure = |id: &NodeId| view.membership.members.get(id).and_then(Member::departure);
-        // A leader of an older release takes no lent vote. A later leader does.
-        let is_leader_older = engine.members_below(level::LENT_VOTES).contains(&view.leader);
-        let chosen = if is_leader_older { view.best_voters() } else { view.chosen_voters() };
+        let chosen = view.chosen_voters();
         // A member that has just joined has yet to state its policy.
         let is_joining = |(id, it): (&NodeId, &Member)| {
             it.auto_promote && it.wanted_voters().is_none() && it.departure().is_none() && routes.is_connected(*id)

@@ -41,11 +41,11 @@ impl ChannelQueues {
     }
 
     /// The frame to send in this turn.
-    pub fn take_turn(&mut self, needs_credit: bool) -> Option<Vec<u8>> {
+    pub fn take_turn(&mut self) -> Option<Vec<u8>> {
         self.awaits_turn = false;
         let frame = self.unsent.pop_front()?;
         self.unsent_bytes -= frame.len();
-        self.uncredited_bytes += if needs_credit { frame.len() } else { 0 };
+        self.uncredited_bytes += frame.len();
         self.wake();
         Some(frame)
     }
@@ -80,7 +80,7 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Opens a channel on a connection that [has room](SharedConnection::has_room).
+    /// Opens a channel on a connection that has not ended.
     pub fn open(connection: Rc<RefCell<SharedConnection>>, is_of_group: bool) -> Self {
         let id = connection.borrow_mut().open_channel(is_of_group);
         let congestion = connection.borrow().congestion;

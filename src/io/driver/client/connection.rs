@@ -78,16 +78,11 @@ impl SharedConnection {
         self.duplex.as_ref().err()
     }
 
-    /// Whether a channel can be opened. A node of a former release needs a connection for each.
-    pub fn has_room(&self) -> bool {
-        self.duplex.is_ok() && (self.reached.has_channels || self.opened == 0)
-    }
-
     pub fn open_channel(&mut self, is_of_group: bool) -> ChannelId {
         self.opened += 1;
-        let id = if self.reached.has_channels { self.opened } else { NO_CHANNEL };
+        let id = self.opened;
         self.channels.insert(id, ChannelQueues::default());
-        if is_of_group && id != NO_CHANNEL {
+        if is_of_group {
             self.pings.get_or_insert_with(|| Pings { next_at: Instant::now(), unanswered: 0, unused: 0 }).unused = 0;
         }
         id
@@ -101,10 +96,10 @@ impl SharedConnection {
         self.wake_task();
     }
 
-    /// Sends a channel's last frame. The node then ends the channel, or with [`NO_CHANNEL`] the connection.
+    /// Sends a channel's last frame. The node then ends the channel.
     pub fn send_goodbye(&mut self, id: ChannelId) {
         let (Ok(duplex), Some(channel)) = (&mut self.duplex, self.channels.get_mut(&id)) else { return };
-        if !std::mem::replace(&mut channel.is_closed, true) && id != NO_CHANNEL {
+        if !std::mem::replace(&mut channel.is_closed, true) {
             duplex.put_frame(FrameKind::Goodbye, id, &[]);
         }
         self.wake_task();
@@ -144,7 +139,7 @@ impl SharedConnection {
         while duplex.unsent_bytes() < FRAME_BYTES_SOFT_MAX {
             let Some(id) = self.turns.pop_front() else { return };
             let Some(channel) = self.channels.get_mut(&id) else { continue };
-            if let Some(frame) = channel.take_turn(id != NO_CHANNEL) {
+            if let Some(frame) = channel.take_turn() {
                 duplex.put_frame(FrameKind::ClientRequest, id, &frame);
             }
             self.turns.extend(channel.ask_for_turn().then_some(id));
@@ -172,10 +167,6 @@ impl SharedConnection {
             let Ok(duplex) = &mut self.duplex else { return Ok(()) };
             let (was_blocked, unsent_bytes) = (duplex.backlog_bytes() > 0, duplex.unsent_bytes());
             let is_written = duplex.poll_write(context)?.is_ready();
-            if is_written && self.channels.get(&NO_CHANNEL).is_some_and(|channel| channel.is_closed) {
-                // A former release drops the requests that it reads together with a Goodbye.
-                let _ = duplex.poll_shutdown(context)?;
-            }
             if was_blocked && duplex.unsent_bytes() < unsent_bytes {
                 self.congestion += 1;
                 self.record_sign_of_life();

@@ -31,7 +31,7 @@ struct Pool {
 impl Pool {
     fn find(&self, is_wanted: impl Fn(&Address, &SharedConnection) -> bool) -> Option<Rc<RefCell<SharedConnection>>> {
         self.connections.iter().rev().find_map(|(address, connection)| {
-            connection.upgrade().filter(|it| it.borrow().has_room() && is_wanted(address, &it.borrow()))
+            connection.upgrade().filter(|it| it.borrow().end_reason().is_none() && is_wanted(address, &it.borrow()))
         })
     }
 
@@ -51,19 +51,15 @@ impl Pool {
 
 /// Opens a channel to the node at `address`. Unless `trusts_address`, finds out anew which node that is.
 pub async fn open_channel(dialer: ClientDialer, address: Address, is_of_group: bool, trusts_address: bool) -> Dialled {
-    let mut connection = match POOL.with_borrow(|pool| pool.find(|at, _| trusts_address && *at == address)) {
+    let connection = match POOL.with_borrow(|pool| pool.find(|at, _| trusts_address && *at == address)) {
         Some(known) => known,
         None => {
             let attempt = POOL.with_borrow_mut(|pool| pool.attempt(&address));
             attempt.get_or_init(|| Box::pin(connect(&dialer, &address))).await.clone()?
         }
     };
-    if !connection.borrow().has_room() {
-        let has_channels = connection.borrow().reached.has_channels;
-        if let Some(reason) = connection.borrow().end_reason().filter(|_| has_channels) {
-            return Err(DialError { reason: reason.clone(), is_misconfiguration: false });
-        }
-        connection = Box::pin(connect(&dialer, &address)).await?;
+    if let Some(reason) = connection.borrow().end_reason() {
+        return Err(DialError { reason: reason.clone(), is_misconfiguration: false });
     }
     let reached = connection.borrow().reached;
     Ok((reached, Channel::open(connection, is_of_group)))
@@ -78,9 +74,7 @@ async fn connect(dialer: &ClientDialer, address: &Address) -> Connected {
     Ok(POOL.with_borrow_mut(|pool| {
         let known = pool.find(|_, known| (known.reached.host, known.reached.nonce) == (reached.host, reached.nonce));
         let connection = known.unwrap_or_else(|| SharedConnection::start(reached, duplex, dialer.silence_timeout));
-        if reached.has_channels {
-            pool.add(address, &connection);
-        }
+        pool.add(address, &connection);
         connection
     }))
 }

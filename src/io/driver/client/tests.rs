@@ -24,7 +24,7 @@ use super::*;
 use crate::engine::command::{Command, CommandKind};
 use crate::messages::admin::ListedPeer;
 use crate::messages::client::{request_bytes_max, REQUESTS_SPARE_BYTES};
-use crate::port::{CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, WatchUntil, UNCHECKED_TOKEN};
+use crate::port::{CallEnd, ClaimAnswer, Completion, Failure, Proposal, Request, Token, WatchUntil};
 use crate::system::clock::now_ns;
 use crate::test_log::TestLog;
 use crate::transport::client::socket::{ClientSocket, SocketError};
@@ -233,23 +233,19 @@ fn a_new_host_gets_everything_again_in_order_and_nothing_is_applied_twice() {
 }
 
 #[test]
-fn s4_a_host_of_a_former_release_gets_no_unchecked_command_and_no_wait() {
+fn r1_a_client_stops_at_once_at_hosts_before_the_former_release() {
     run(async {
         let cluster = Rc::new(Cluster::default());
+        cluster.is_too_old.set(true);
         let hosts = [1, 2].map(|id| Host::start(id, &cluster, NetworkOptions::default()));
-        hosts[0].fault.set(HostFault::WithholdsResults);
-        let mut app = App::started(options(hosts.iter().map(|host| address_of_host(host)).collect())).await;
-        app.request(Request::Wait { token: 9, payload: Vec::new() });
-        app.propose([2 | UNCHECKED_TOKEN, 3 | UNCHECKED_TOKEN], None);
-        with_deadline("the first host", hosts[0].until(|host| host.proposed.borrow().len() == 2)).await;
-        cluster.is_former.set(true);
-        hosts[0].kill();
-        assert_eq!(app.failure(9).await, Failure::Declined);
-        assert!(matches!(app.failure(2).await, Failure::Unknown { .. }), "the first host has proposed it");
-        app.wait_for_results(1).await;
-        app.propose([5 | UNCHECKED_TOKEN], None);
-        assert_eq!(app.failure(5).await, Failure::Declined);
-        assert_eq!((hosts[1].proposed.take(), cluster.payloads().len()), (vec![2], 2));
+        let mut app = App::new(options(hosts.iter().map(|host| address_of_host(host)).collect()));
+        let fatal = app.until("the end", |it| match it {
+            Completion::Stopped { fatal } => Some(fatal.clone()),
+            _ => None,
+        });
+        let fatal = fatal.await.unwrap();
+        assert!(fatal.is_misconfigured && fatal.message.contains("f1f607db"), "{fatal:?}");
+        assert_eq!(cluster.sessions.get(), 0);
     });
 }
 

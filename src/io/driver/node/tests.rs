@@ -15,6 +15,7 @@ use crate::driver::tests as driver_tests;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::formation::{Formation, FormationReport, FormationStage};
 use crate::engine::group_table::TableAction;
+use crate::engine::level::{self, KnownLevels};
 use crate::engine::membership::{encode_changes, Change, Membership};
 use crate::engine::snapshot::Meta;
 use crate::engine::{coordination, CallEnd, Failure, GroupId, FIRST_GROUP};
@@ -133,11 +134,8 @@ impl Rig {
             formation: FormationReport::new(identity, members, stage).encode(),
             durable_state: DurableState::default(),
             keepalive_interval_ms: 0,
-            max_entry_bytes: 0,
-            serves_groups: false,
-            has_channels: false,
-            checks_and_waits: false,
-            levels: Default::default(),
+            max_entry_bytes: u64::MAX,
+            levels: KnownLevels::from_words(&[id, 1, level::OWN]),
             process: None,
             found_batches: Vec::new(),
         })

@@ -150,6 +150,10 @@ impl ToolCall {
         if offer.hello.role != self.role() {
             return Err(ChannelError::NodeTooOld);
         }
+        // An operator may back up a node of any release. But such a cluster would add a member that never connects.
+        if self.role() == Role::Join {
+            offer.hello.check_release().map_err(ChannelError::Refused)?;
+        }
         channel.write_all(&encode_confirm())?;
         Ok(version)
     }

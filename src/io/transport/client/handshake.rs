@@ -56,10 +56,7 @@ pub async fn handshake_with_host(
     let (kind, body) = read_handshake(stream).await?;
     let offer = decode_answer(kind, &body)?.map_err(ClientHandshakeError::ByThem)?;
     let version = offer.common_version().map_err(ClientHandshakeError::ByUs)?;
-    if offer.hello.role != Role::Client {
-        let reason = "the node's version of aioraft does not support clients: upgrade the node";
-        return Err(ClientHandshakeError::ByUs(Refusal::new(crate::messages::RefusalCode::Role, reason)));
-    }
+    offer.hello.check_release().map_err(ClientHandshakeError::ByUs)?;
     send(stream, &encode_confirm()).await?;
     Ok((offer.hello, version))
 }

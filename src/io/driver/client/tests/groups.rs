@@ -15,26 +15,23 @@ async fn open_group(home: &App, options: ClientOptions) -> App {
 }
 
 #[test]
-fn groups_share_a_connection_unless_the_node_runs_a_former_release() {
-    for (is_former, connections) in [(false, 1), (true, 3)] {
-        run(async {
-            let cluster = Rc::<Cluster>::default();
-            cluster.is_former.set(is_former);
-            let host = Host::start(1, &cluster, NetworkOptions::default());
-            let home = App::started(options(vec![address_of_host(&host)])).await;
-            let other_name = options(vec![Address::Tcp(format!("localhost:{}", host.address.port()))]);
-            let other_name = ClientOptions { session_ttl: Duration::ZERO, ..other_name };
-            let (mut one, other) = tokio::join!(open_group(&home, other_name.clone()), open_group(&home, other_name));
-            one.propose([1], None);
-            one.wait_for_results(1).await;
-            let is_counted = |host: &Host| host.network.borrow().client_connections() == connections;
-            with_deadline("the connections", host.until(is_counted)).await;
-            assert_eq!(host.requests.borrow().contains(&"Rest".to_owned()), !is_former);
-            other.request(Request::Close { drain: Duration::ZERO });
-            with_deadline("one has left", host.until(|host| host.clients() == 2)).await;
-            assert!(host.requests.borrow().contains(&"Close".to_owned()));
-        });
-    }
+fn groups_share_a_connection() {
+    run(async {
+        let cluster = Rc::<Cluster>::default();
+        let host = Host::start(1, &cluster, NetworkOptions::default());
+        let home = App::started(options(vec![address_of_host(&host)])).await;
+        let other_name = options(vec![Address::Tcp(format!("localhost:{}", host.address.port()))]);
+        let other_name = ClientOptions { session_ttl: Duration::ZERO, ..other_name };
+        let (mut one, other) = tokio::join!(open_group(&home, other_name.clone()), open_group(&home, other_name));
+        one.propose([1], None);
+        one.wait_for_results(1).await;
+        let is_counted = |host: &Host| host.network.borrow().client_connections() == 1;
+        with_deadline("the connections", host.until(is_counted)).await;
+        assert!(host.requests.borrow().contains(&"Rest".to_owned()));
+        other.request(Request::Close { drain: Duration::ZERO });
+        with_deadline("one has left", host.until(|host| host.clients() == 2)).await;
+        assert!(host.requests.borrow().contains(&"Close".to_owned()));
+    });
 }
 
 #[test]

@@ -12,6 +12,7 @@ use prost::Message as _;
 use tokio::sync::Notify;
 
 use crate::engine::coordination::ClaimAnswer;
+use crate::engine::level::{self, KnownLevels};
 use crate::engine::NodeId;
 use crate::messages::admin::{ListedPeer, Status};
 use crate::messages::client::answers::{encode_claims, encode_range};
@@ -39,8 +40,8 @@ pub struct Cluster {
     pub epoch: Cell<u64>,
     /// The peers that each host lists in its status.
     pub peers: RefCell<Vec<ListedPeer>>,
-    /// Whether the hosts run a release without channels.
-    pub is_former: Cell<bool>,
+    /// Whether the hosts run a release before the former one.
+    pub is_too_old: Cell<bool>,
 }
 
 impl Cluster {
@@ -83,10 +84,7 @@ impl Gate for ClientsOnlyGate {
             durable_state: DurableState { term: self.1.term.get(), ..DurableState::default() },
             keepalive_interval_ms: self.2.as_millis() as u32,
             max_entry_bytes: 0,
-            serves_groups: true,
-            has_channels: !self.1.is_former.get(),
-            checks_and_waits: !self.1.is_former.get(),
-            levels: Default::default(),
+            levels: KnownLevels::from_words(&[self.0, 1, level::OLDEST_PEER - u64::from(self.1.is_too_old.get())]),
             process: None,
             found_batches: Vec::new(),
         }
@@ -307,10 +305,6 @@ impl Host {
             ClientRead::WatchHolders { .. } => encode_claims(&ClaimAnswer::Holders(Vec::new())),
             ClientRead::Query { payload: b"wrong", .. } => {
                 return reply(Reply::Failed { call, problem: ReadFailure::Refused, reason: "it is not known" });
-            }
-            // An admission query, for a command of eight bytes. Those that begin with an odd byte are admitted.
-            ClientRead::Query { payload: [0x92, .., 0xc6, 0, 0, 0, 8, first, _, _, _, _, _, _, _], .. } => {
-                vec![0, 0xc2 + first % 2]
             }
             ClientRead::Query { payload, .. } => payload.to_vec(),
             // Never answered.

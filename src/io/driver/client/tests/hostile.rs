@@ -4,6 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::*;
+use crate::engine::level::{self, KnownLevels};
 use crate::messages::client::Reply as Message;
 use crate::messages::handshake::{encode_offer, HandshakeOffer};
 use crate::messages::wire::{begin, end, FrameKind, HANDSHAKE_BYTES_MAX, HEADER_LEN, PROTOCOL_VERSION};
@@ -36,10 +37,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         durable_state: DurableState::default(),
         keepalive_interval_ms: 0,
         max_entry_bytes: 0,
-        serves_groups: false,
-        has_channels: false,
-        checks_and_waits: false,
-        levels: Default::default(),
+        levels: KnownLevels::from_words(&[66, 1, level::OWN]),
         process: None,
         found_batches: Vec::new(),
     };
@@ -55,7 +53,8 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
 
 fn frame(kind: FrameKind, messages: &[Message<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let start = begin(&mut bytes, PROTOCOL_VERSION, kind, 0);
+    let first_channel = 1;
+    let start = begin(&mut bytes, PROTOCOL_VERSION, kind, first_channel);
     messages.iter().for_each(|message| message.put(&mut bytes));
     end(&mut bytes, start, usize::MAX).unwrap();
     bytes
