@@ -13,7 +13,7 @@ use super::keys::Keys;
 use super::membership::{ChangePlan, Membership, RECOVERY_SHIFT};
 use super::replicated::ReplicatedState;
 use super::session::{Sessions, Verdict};
-use super::{epoch, tokens, AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
+use super::{epoch, level, tokens, AppliedCommand, Fault, GroupId, NodeId, Token, BOOTSTRAP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -336,6 +336,11 @@ impl Applier {
         if takes_effect && self.queue.accepts(header.kind) {
             if header.may_change_state() {
                 self.last_command = index;
+            }
+            if header.kind == CommandKind::Object {
+                if let Some(level) = level::of_gate_entry(command.body()) {
+                    self.state.gate_level = self.state.gate_level.max(level);
+                }
             }
             let token = waiter(&header);
             self.queue.push(AppliedCommand { index, term, command, token });

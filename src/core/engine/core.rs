@@ -320,6 +320,7 @@ impl Engine {
                 hard_state.vote = 0;
             }
             let (truncated, snapshot) = (installed, name);
+            // Rule R3: the state counts too, because it may be that of a snapshot which this write installs.
             let levels = entries.iter().map(|entry| level::needed_for(&entry.data));
             let format = levels.fold(self.level_in_use(), u64::max);
             let persist =

@@ -27,7 +27,7 @@ pub const FENCES: Level = 5;
 /// The level of the release before this one, f1f607db. Running nodes reach back one release: a peer or a host with a
 /// lower level is refused in the handshake, so no entry up to this level needs a check of the members.
 pub const OLDEST_PEER: Level = 7;
-/// The level of this build. The engine has no entry that needs more than [`FENCES`]; objects tell releases apart by it.
+/// The level of this build. Beyond [`FENCES`], only a [gate entry](of_gate_entry) needs a level.
 pub const OWN: Level = 7;
 
 /// The level that a node needs to apply this encoded command. The lowest if it is not a command.
@@ -39,17 +39,31 @@ pub fn needed_for(command: &[u8]) -> Level {
         Some(CommandKind::Coordination) if CoordinationAction::is_disown(payload()) => EPOCHS,
         Some(CommandKind::Client) if SessionAction::is_skip(command) => FENCES,
         Some(CommandKind::Fenced | CommandKind::FencedKeyed | CommandKind::FencedObject) => FENCES,
+        Some(CommandKind::Object) => of_gate_entry(payload()).unwrap_or(FIRST),
         Some(
             CommandKind::Application
             | CommandKind::Membership
             | CommandKind::Coordination
-            | CommandKind::Object
             | CommandKind::Note
             | CommandKind::Client
             | CommandKind::Keyed,
         )
         | None => FIRST,
     }
+}
+
+/// The level that this payload of an objects' entry names, if it is a *gate entry*. The objects put one into a log
+/// before its first entry that needs their new level, because the engine cannot read their commands (rule R3).
+///
+/// Its header is a length in one byte, then `format 7`, perhaps with further words. A command's header has slashes. A
+/// level beyond [`OWN`] does not count: a stray command must not make this build refuse its own directory.
+#[inline]
+pub fn of_gate_entry(payload: &[u8]) -> Option<Level> {
+    const PREFIX: &[u8] = b"format ";
+    let (header_len, rest) = payload.split_first().filter(|(_, rest)| rest.starts_with(PREFIX))?;
+    let words = std::str::from_utf8(rest.get(PREFIX.len()..usize::from(*header_len))?).ok()?;
+    let level = words.split(' ').next()?.parse().ok()?;
+    (level <= OWN && !words.contains('/')).then_some(level)
 }
 
 /// The level with which each node was last seen. Nodes store this and pass it on in their handshakes, so it is also
@@ -99,6 +113,17 @@ impl KnownLevels {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn r3_a_gate_entry_of_the_objects_needs_the_level_that_it_names() {
+        let needed = |kind, payload: &[u8]| needed_for(command::Command::of(kind, payload).as_bytes());
+        assert_eq!(needed(CommandKind::Object, b"\x08format 7\x91/9"), 7);
+        assert_eq!(needed(CommandKind::Object, b"\x0eformat 7 types"), 7);
+        assert_eq!(needed(CommandKind::Application, b"\x08format 7"), FIRST);
+        for other in [&b"\x0eformat 7/put/1"[..], b"\x10format 7 a/put/1", b"\x09format 99", b"\x01format 7", b""] {
+            assert_eq!(needed(CommandKind::Object, other), FIRST, "{other:?}");
+        }
+    }
 
     #[test]
     fn r1_the_latest_run_of_a_node_counts_also_if_it_went_back_to_an_older_release() {

@@ -10,6 +10,7 @@ use super::command::{Command, CommandKind};
 use super::coordination::{Coordination, LogPosition, StoredCoordination};
 use super::group_table::{FormerGroups, GroupTable, StoredFormerGroups, StoredGroup};
 use super::keys::{Keys, StoredKeys};
+use super::level::{self, Level};
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
@@ -51,6 +52,9 @@ pub struct ReplicatedState {
     pub groups: GroupTable,
     /// What a fencing token adds to the index, if [`tokens`](super::tokens) are dated; otherwise 0.
     pub dated_offset: u64,
+    /// The highest level that an applied [gate entry](level::of_gate_entry) has named; 0 without one. A node that gets
+    /// this state in a snapshot never sees that entry (rule R3). f1f607db ignores this field, and does not store it.
+    pub gate_level: Level,
     /// Set only in a snapshot that lacks the application's state. It is this node's own, and not replicated.
     pub bookmark: Option<Bookmark>,
 }
@@ -84,6 +88,8 @@ struct StoredState {
     former_groups: Option<StoredFormerGroups>,
     #[prost(uint64, tag = "13")]
     dated_offset: u64,
+    #[prost(uint64, tag = "14")]
+    gate_level: u64,
     #[prost(message, optional, tag = "20")]
     bookmark: Option<Bookmark>,
 }
@@ -100,6 +106,9 @@ pub enum MetaError {
          upgrade this node"
     )]
     Version(u32),
+    /// The application's state needs a newer build.
+    #[error("the snapshot needs format {0}, and this aioraft reads formats up to {own}: upgrade this node", own = level::OWN)]
+    Level(Level),
 }
 
 impl ReplicatedState {
@@ -146,6 +155,7 @@ impl ReplicatedState {
             absent: self.groups.absent.iter().copied().collect(),
             former_groups: self.groups.former.to_stored(),
             dated_offset: self.dated_offset,
+            gate_level: self.gate_level,
             bookmark: self.bookmark,
         };
         stored.encode_to_vec()
@@ -156,6 +166,9 @@ impl ReplicatedState {
         let stored = StoredState::decode(bytes).map_err(|_| MetaError::Damaged)?;
         if !(VERSION_OF_FOUNDERS..=VERSION_OF_BOOKMARKS).contains(&stored.version) {
             return Err(MetaError::Version(stored.version));
+        }
+        if stored.gate_level > level::OWN {
+            return Err(MetaError::Level(stored.gate_level));
         }
         let conf_state = stored.conf_state.ok_or(MetaError::Damaged)?;
         let sessions = Sessions::from_stored(stored.sessions).ok_or(MetaError::Damaged)?;
@@ -186,6 +199,7 @@ impl ReplicatedState {
             keys,
             groups,
             dated_offset: stored.dated_offset,
+            gate_level: stored.gate_level,
             bookmark: stored.bookmark,
         })
     }
@@ -227,7 +241,7 @@ impl ReplicatedState {
             self.keys.digest(),
         );
         let digest = digest ^ self.dated_offset;
-        match self.groups.level() == super::level::FIRST {
+        match self.groups.level() == level::FIRST {
             true => digest,
             false => mix_digest(digest, self.groups.digest()),
         }
@@ -314,6 +328,7 @@ mod tests {
             keys,
             groups,
             dated_offset: 1 << 52,
+            gate_level: level::OWN,
             bookmark: Some(Bookmark { index: 7, term: 2 }),
         };
         assert_eq!(ReplicatedState::decode(&state.encode()), Ok(state));
@@ -336,6 +351,8 @@ mod tests {
             let state = ReplicatedState { conf_state: bad.clone(), ..good.clone() };
             assert_eq!(ReplicatedState::decode(&state.encode()), Err(MetaError::Damaged), "{bad:?}");
         }
+        let of_next_level = ReplicatedState { gate_level: level::OWN + 1, ..good.clone() };
+        assert_eq!(ReplicatedState::decode(&of_next_level.encode()), Err(MetaError::Level(level::OWN + 1)));
         let unsorted = ReplicatedState { skipped: vec![9, 3], ..good.clone() };
         assert_eq!(ReplicatedState::decode(&unsorted.encode()), Err(MetaError::Damaged));
         let newer = StoredState { version: 10, ..Default::default() };

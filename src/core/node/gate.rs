@@ -32,8 +32,8 @@ pub struct Members {
     pub keepalive_interval: std::time::Duration,
     /// The Raft groups of which this node has a replica.
     pub groups: BTreeSet<GroupId>,
-    /// The level that a peer needs to read the cluster's log (rule R1).
-    pub level_in_use: Level,
+    /// The level that a peer needs to read the logs of this node (rule R1).
+    level_in_use: Level,
     /// The stage of forming the cluster, and the members.
     pub formation: Formation,
     /// The id and address of the last member of a formed cluster that has reached this node (rule M5).
@@ -203,6 +203,11 @@ impl Members {
         self.record.reached_addresses.retain(|id, _| !after.retired.contains(*id));
         self.record.levels.retain(|id| !after.retired.contains(id));
         gone
+    }
+
+    /// From now on, a peer with a lower level is refused.
+    pub fn require_level(&mut self, level: Level) {
+        self.level_in_use = self.level_in_use.max(level);
     }
 
     /// Why this node no longer belongs to the cluster; `None` if it does.
@@ -470,7 +475,7 @@ mod tests {
         one.admit(&two.hello(1)).unwrap();
         let stored = NodeRecord::read(&one.members.borrow().record.encode()).unwrap();
         assert_eq!([2, 3].map(|id| stored.levels.of(id)), [Some(level::OWN), Some(next)]);
-        two.members.borrow_mut().level_in_use = next;
+        [next, level::FIRST].into_iter().for_each(|level| two.members.borrow_mut().require_level(level));
         assert_eq!(refused(&two, &three.hello(2)).0, RefusalCode::Version);
         assert_eq!(two.admit(&newer), Ok(()));
     }

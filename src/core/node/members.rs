@@ -181,7 +181,7 @@ impl Node {
 
     /// Disconnects removed members, and requests the next change that this node makes by itself ([`AutoChanges`]).
     pub(super) fn tick_members(&mut self, routes: &dyn Routes) {
-        self.members.borrow_mut().level_in_use = self.replica.engine.level_in_use();
+        self.members.borrow_mut().require_level(self.replica.engine.level_in_use());
         let now = self.now.uptime;
         let expired = self.changes.disconnect_at.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id);
         for gone in expired.collect::<Vec<_>>() {

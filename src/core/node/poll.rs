@@ -4,7 +4,7 @@
 use super::groups::REBUILD_TOKEN;
 use super::members::OWN;
 use super::{Node, Routes};
-use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, Leadership, Token};
+use crate::engine::{level, CallEnd, Effect, Failure, Fault, GroupId, Leadership, PersistRequest, Token};
 use crate::ids::{CLIENT_TOKEN, DRIVER_TOKEN};
 use crate::mutants::{self, Mutant};
 
@@ -26,6 +26,11 @@ impl Node {
         for effect in effects {
             match effect {
                 Effect::Groups(changed) if is_first => self.update_groups(&changed, routes)?,
+                Effect::Persist(PersistRequest { format, .. }) if format > level::OLDEST_PEER => {
+                    // Rule R3: a member that is down now could return with the former release, and get this entry.
+                    self.members.borrow_mut().require_level(format);
+                    self.run_effect(group, effect, routes);
+                }
                 effect => self.run_effect(group, effect, routes),
             }
         }

@@ -5,7 +5,7 @@
 //! | file | content |
 //! |---|---|
 //! | `LOCK` | locked (flock) while a node has the directory open |
-//! | `FORMAT` | `aioraft data directory, format 1`: the version of all formats in the directory. It is 2 once the log holds several Raft groups |
+//! | `FORMAT` | `aioraft data directory, format 1`: the version of all formats in the directory. It is raised before the first write that older releases cannot read (rule R3) |
 //! | `guard` | the tail guard, which records what was durable (`disk/guard.rs`) |
 //! | `reserve` | disk space for when the disk is full; created with the log's second file (`disk/reserve.rs`) |
 //! | `log/*.raftlog` | raft-engine's append queue. A file takes a quarter of `Config.log_bytes`, or less on a small volume |

@@ -32,9 +32,9 @@ impl Engine {
         self.peers.oldest_level = level;
     }
 
-    /// The level that a node needs for the table of groups and for the members.
+    /// The level that a node needs for the table of groups, the members and the objects.
     pub fn level_in_use(&self) -> Level {
-        self.groups().level().max(self.membership().level())
+        self.groups().level().max(self.membership().level()).max(self.applier.state.gate_level)
     }
 
     /// The members that cannot read entries of this level, or are not known to. A member that has never connected is

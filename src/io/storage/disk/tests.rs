@@ -137,6 +137,21 @@ fn a_newer_format_is_refused() {
 }
 
 #[test]
+fn r3_the_format_is_raised_and_logged_before_the_write_that_needs_it() {
+    let (dir, log) = (tempfile::tempdir().unwrap(), crate::test_log::TestLog::default());
+    let _logging = tracing::dispatcher::set_default(&log.dispatch());
+    let (mut writer, _reader, _) = open_small(dir.path());
+    let write = |indexes, format| batch([GroupWrite { format, ..entries(9, indexes, 1, 10) }]);
+    writer.write(write(1..4, 5)).unwrap();
+    writer.write(write(4..6, 3)).unwrap();
+    writer.store.files.set_faults(DiskFaults { bytes_left: Some(0), ..Default::default() });
+    assert!(writer.write(write(6..9, 7)).is_err());
+    assert_eq!(fs::read_to_string(dir.path().join("FORMAT")).unwrap(), "aioraft data directory, format 7\n");
+    let lines = log.lines("now has format");
+    assert_eq!(lines.iter().map(|line| line.field("format")).collect::<Vec<_>>(), [Some("5"), Some("7")]);
+}
+
+#[test]
 fn a_second_group_raises_the_format_so_that_older_builds_refuse_the_directory() {
     let dir = tempfile::tempdir().unwrap();
     let format = || fs::read_to_string(dir.path().join("FORMAT")).unwrap();

@@ -18,6 +18,7 @@ use super::space::DiskSpace;
 use super::store::LogStore;
 use super::stored_entry::{Entries, StoredEntry};
 use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
+use crate::engine::level;
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{check_group, GroupState, GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
@@ -130,12 +131,22 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Raises the directory's format version, so that older builds refuse the directory. It is never lowered.
+    /// Raises the directory's format version, so that older builds refuse the directory. It is never lowered. The
+    /// new version is durable before the write that needs it begins (rule R3).
     fn upgrade_format(&mut self, format: u64) -> Result<(), StorageError> {
         let Some(dir) = self.store.log_dir.parent().filter(|_| format > self.format) else { return Ok(()) };
         let path = dir.join("FORMAT");
         if directory::read_format(&path)? < Some(format) {
             directory::write_format(&path, format)?;
+            let text = format!(
+                "the data directory {} now has format {format}: older releases of aioraft refuse to open it",
+                dir.display()
+            );
+            // Only a format that the former release lacks ends the way back from a rolling upgrade.
+            match format > level::OLDEST_PEER {
+                true => tracing::warn!(format, "{text}"),
+                false => tracing::info!(format, "{text}"),
+            }
         }
         self.format = format;
         Ok(())
