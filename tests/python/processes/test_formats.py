@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import pathlib
 import tarfile
 from typing import Any
@@ -13,6 +14,7 @@ import pytest
 import aioraft
 import caches_archive
 import catalog_archive
+import cluster_archive
 import jobs_archive
 import lists_archive
 import make_archive
@@ -24,7 +26,9 @@ import typed_archive
 import ways_archive
 from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List, Queue
+from aioraft.testing import Cluster
 from make_archive import Gift, Item
+from processes import reserved_addresses
 from records import doubled, migrated, record
 from waiting import until
 
@@ -32,6 +36,7 @@ ARCHIVES = sorted(make_archive.HERE.glob("format-*.tar.gz"))
 WITHOUT_GROUPS = [archive for archive in ARCHIVES if "replicas" not in archive.name]
 """The archives whose snapshot has no table of groups."""
 NEWEST = make_archive.HERE / "transactions-5.tar.gz"
+CLUSTERS = sorted(make_archive.HERE.glob("cluster-*.tar.gz"))
 BACKUPS = sorted(make_archive.HERE.glob("backup-*.tar.gz"))
 
 
@@ -44,11 +49,82 @@ def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") ->
 
 @pytest.mark.asyncio
 async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: pathlib.Path) -> None:
-    formats = {_core.inspect(str(unpacked(archive, tmp_path / archive.name)[0]))["format"] for archive in ARCHIVES}
-    formats.add(_core.inspect(str(unpacked(NEWEST, tmp_path / "newest")[0]))["format"])
+    formats = {unpacked(archive, tmp_path / archive.name)[1]["format"] for archive in CLUSTERS}
     await make_archive.fill_transactions(tmp_path / "new/data")  # it begins with format 1
     text = (tmp_path / "new/data/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
+
+
+@pytest.mark.parametrize("archive", CLUSTERS, ids=lambda archive: archive.name)
+@pytest.mark.asyncio
+async def test_a_whole_cluster_of_an_earlier_release_keeps_everything(
+    archive: pathlib.Path, tmp_path: pathlib.Path
+) -> None:
+    folder, expected = unpacked(archive, tmp_path)
+    places = cluster_archive.PLACES
+    with reserved_addresses(3) as addresses:
+        members = [cluster_archive.Member(number, addresses, folder, expected["format"]) for number in addresses]
+        lagging = members[-1]
+        try:
+            await asyncio.gather(*(member.start() for member in members))
+            assert [await member.describe() for member in members] == [expected["state"]] * 3
+
+            for place in places:  # the keys are remembered, so these change nothing
+                with pytest.raises(aioraft.AppliedWithoutResultError):
+                    await lagging.node.propose(place.encode(), key=place)
+                if expected["format"] >= cluster_archive.TRANSACTIONS_FORMAT:
+                    await lagging.node.transact(lagging.count_twice, key=f"count {place}")
+            assert await lagging.describe() == expected["state"]
+            assert [(await lagging.objects["jobs"].get()).item.name for _ in places] == [*places]
+            if expected["format"] >= cluster_archive.TOPICS_FORMAT:
+                events = lagging.objects["events"].subscribe(after="")
+                assert [(await anext(events)).value for _ in places] == [*places]
+            async with lagging.node.lock("till") as grant:
+                assert grant.token > expected["token"]
+
+            await lagging.write("now")
+            first, *others = [await member.describe() for member in members]
+            assert (first["lines"], others) == ([*places, "now"], [first] * 2)
+            assert [member.node.status().difference for member in members] == [None] * 3
+        finally:
+            await asyncio.gather(*(member.node.aclose() for member in members))
+
+
+@pytest.mark.parametrize("way", ["log", "snapshot"])
+@pytest.mark.asyncio
+async def test_r3_the_first_job_of_a_group_raises_the_format_of_each_copy(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture, way: str
+) -> None:
+    """A release without the mends then refuses the directory, instead of running without that group."""
+
+    def formats() -> list[int]:
+        return [_core.inspect(str(data_dir))["format"] for data_dir in sorted(tmp_path.iterdir())]
+
+    caplog.set_level(logging.INFO, "aioraft")
+    config = aioraft.Config(snapshot_trail=0, election_timeout=0.3, heartbeat_interval=0.03)
+    async with Cluster(3, make_archive.Stock, data_dir=tmp_path, config=config) as cluster:
+        desks = [await node.groups("desks", Queue[str]).open("north") for node in cluster.nodes]
+        await cluster.crash(3)
+        assert formats() == [2, 2, 2]
+        await desks[0].state.put("a job")
+        for desk in desks[:2] if way == "snapshot" else ():
+            await desk.state.size()
+            await desk.snapshot()
+        assert formats() == [7, 7, 2]
+        desk = await (await cluster.restart(3)).groups("desks", Queue[str]).open("north")
+        assert await desk.state.size() == 1
+        assert (desk.status().snapshot_index > 0, formats()) == (way == "snapshot", [7, 7, 7])
+        await until(lambda: caplog.text.count("now has format 7") == 3, "each node has logged its new format")
+
+
+@pytest.mark.asyncio
+async def test_r3_a_restored_directory_has_the_format_that_its_state_needs(tmp_path: pathlib.Path) -> None:
+    jobs = Queue[str]()
+    async with make_archive.node_with(tmp_path / "data", jobs=jobs) as node:
+        await jobs.put("a job")
+        assert await tool(node, "backup", str(tmp_path / "backup")) == 0
+    assert _cli.main(["restore", str(tmp_path / "backup"), str(tmp_path / "restored")]) == 0
+    assert _core.inspect(str(tmp_path / "restored"))["format"] == 7
 
 
 @pytest.mark.parametrize(("shops", "number"), [([], 1), (["north"], 2)])
