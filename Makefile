@@ -45,7 +45,7 @@ SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_th
 SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
 
 # The last release, for `make test-upgrade` and the check of the public API.
-FORMER ?= a25c7c7c
+FORMER ?= f1f607db
 
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000

@@ -39,7 +39,7 @@ STAGES: Final = (
     Stage("lints", "verify verify-features"),
     Stage("large", "test-large"),
     Stage("upgrade", "test-upgrade"),
-    Stage("switch", "test-upgrade FORMER=c65567d6"),
+    Stage("older", "test-upgrade FORMER=c65567d6"),
     Stage("lowest", "test-lowest"),
     Stage("exits", "exits RUNS=200"),
     Stage("browser", "test-browser"),

@@ -1,7 +1,15 @@
 import pytest_asyncio
 
 from processes import reserved_addresses
+from releases import IS_TOO_OLD
 from scripted import Scripted
+
+
+def pytest_ignore_collect(collection_path):
+    """Run the tests that are meant for the release in `AIORAFT_FORMER`."""
+    if collection_path.name.startswith("test_"):
+        return (collection_path.name == "test_older_releases.py") != IS_TOO_OLD
+    return None
 
 
 @pytest_asyncio.fixture

@@ -20,6 +20,12 @@ class Scripted:
         self.folder, self.members, self.running = folder, members, {}
 
     async def start(self, names, release, build="first"):
+        await self.launch(names, release, build)
+        for name in names:
+            await self(name, "await hits.add(0)")
+
+    async def launch(self, names, release, build="first"):
+        """Start processes, without waiting until they serve."""
         for name in names:
             if name in self.running:
                 await self.stop(name)
@@ -28,8 +34,6 @@ class Scripted:
             self.running[name] = await asyncio.create_subprocess_exec(
                 *command, env=environment_of(release), stdin=PIPE, stdout=PIPE
             )
-        for name in names:
-            await self(name, "await hits.add(0)")
 
     async def roll(self, release, build="first"):
         for number in NODES:

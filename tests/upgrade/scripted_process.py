@@ -22,13 +22,9 @@ from aioraft.objects import Counter, Dict, List, Map, Queue, Set
 BUILD = sys.argv[1]
 FIELDS = {
     "first": {"count": (int, ...)},
-    "events": {"count": (int, ...)},
-    "list": {"count": (int, ...)},
     "list under from_env": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
-    "field": {"count": (int, ...)},
-    "command": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
     "added": {"count": (int, ...), "paid": (bool, False)},
     "removed": {"count": (int, ...)},
@@ -58,10 +54,7 @@ def rename_count(old):
 
 
 class Jobs(Queue[Order]):
-    if BUILD == "field":
-        extra: int = 0
-
-    @(aioraft.command if BUILD == "command" else aioraft.query)
+    @aioraft.query
     def total(self) -> int:
         return sum(item.count for _, item in self._items.values())
 
@@ -81,10 +74,8 @@ objects = {
     "hits": Counter(),
     "tags": Set[str](),
 }
-if BUILD in ("query", "more regions", "command", "field"):
+if BUILD in ("query", "more regions"):
     objects |= {"jobs": Jobs(), "sales": Sales(), "regions": Map[Region, Order]()}
-if BUILD == "events":
-    objects["events"] = aioraft.objects.Topic[Order]()
 if BUILD.startswith("list"):
     objects["steps"] = List[Order]()
 
@@ -183,7 +174,8 @@ async def main(addresses, number=None, data_dir=None, address=None):
             objects=objects,
         )
     async with calls:
-        names = {**globals(), **objects, "calls": calls, "shops": calls.groups("shops", Dict[Order])}
+        groups = {"shops": calls.groups("shops", Dict[Order]), "desks": calls.groups("desks", Queue[Order])}
+        names = {**globals(), **objects, **groups, "calls": calls}
         while line := await asyncio.to_thread(sys.stdin.readline):
             result = eval(compile(line, "<test>", "eval", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT), names)
             print(json.dumps(await result if inspect.iscoroutine(result) else result, default=repr), flush=True)

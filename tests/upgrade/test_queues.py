@@ -1,22 +1,36 @@
-"""Rule R2 for queues, beside a release with other ids and another order of retries."""
+"""Jobs go through an upgrade and back, in the cluster's log and in a group's."""
 
 import pytest
 
+from aioraft import _core
 from releases import FORMER, FORMER_FORMAT, THIS
 from scripted import NODES
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_FORMAT != 6, reason="needs FORMER=a25c7c7c")]
+pytestmark = pytest.mark.asyncio
 
 PUT = "[await jobs.put(Order(count=it)) for it in range(8)]"
 WORK = "await fail_once_each(8)"
 
 
-async def test_jobs_flow_through_an_upgrade_and_keep_their_ids(run):
+async def test_jobs_flow_through_an_upgrade_and_back(run):
     await run.start([*NODES, "client"], FORMER)
-    for node, release in (1, THIS), (1, FORMER), (1, THIS), (2, THIS), (3, THIS):
-        await run(1, PUT)
-        await run.start([node], release)
-        assert [it.count(":") for it in await run(node, WORK)] == [1] * 8
-    await run("client", PUT)
-    assert [it.count(":") for it in await run("client", WORK)] == [2] * 8
+    for release in THIS, FORMER:
+        for node in NODES:
+            await run("client", PUT)
+            await run.start([node], release)
+            assert len(set(await run(node, WORK))) == 8
     assert [await run(it, "await jobs.size(), calls.status().difference") for it in NODES] == [[0, None]] * 3
+
+
+async def test_r3_the_first_job_in_a_group_raises_the_format_and_keeps_the_way_back(run):
+    desk = "(await desks.open('a')).state"
+    await run.start(NODES, FORMER)
+    await run.roll(THIS)
+    await run(1, f"await {desk}.put(Order(count=1))")
+    for node in NODES:
+        assert await run(node, f"await {desk}.size()") == 1
+        assert _core.inspect(str(run.folder / str(node)))["format"] == FORMER_FORMAT
+    await run.roll(FORMER)
+    for node in NODES:
+        assert await run(node, f"await {desk}.put(Order(count=2)), await {desk}.size()") == [None, 1 + node]
+    assert await run(1, f"(await {desk}.get()).item.count") == 1

@@ -1,11 +1,11 @@
-"""Kept results beside a release that keeps them without their shapes."""
+"""The kept results of transactions and jobs, between both releases."""
 
 import pytest
 
-from releases import FORMER, FORMER_FORMAT, THIS
+from releases import FORMER, THIS
 from scripted import NODES
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_FORMAT < 6, reason="needs FORMER=a25c7c7c")]
+pytestmark = pytest.mark.asyncio
 
 
 async def test_either_release_reads_the_results_of_the_other(run):

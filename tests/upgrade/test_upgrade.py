@@ -16,7 +16,8 @@ from aioraft import _core
 from aioraft._cluster._notice import Notice
 from aioraft.objects import Dict, Queue
 from processes import DEADLINE_S, reserved_addresses
-from releases import FORMER, FORMER_FORMAT, THIS, beside_format_2, environment_of
+from releases import FORMER, FORMER_FORMAT, THIS, environment_of
+from scripted import NODES
 from upgraded_worker import SHOP, order_of
 from waiting import until
 
@@ -162,6 +163,13 @@ async def test_the_two_releases_are_different_builds():
     assert len(found) == 2
 
 
+async def test_first_calls_of_a_client_keep_their_order_at_former_nodes(run):
+    await run.start(NODES, FORMER)
+    await run.start(["client"], THIS)
+    calls = "[(asyncio.ensure_future(keys.increment('a')), await asyncio.sleep(n % 2 / 1000))[0] for n in range(200)]"
+    assert await run("client", f"await asyncio.gather(*{calls})") == [*range(1, 201)]
+
+
 async def test_objects_have_the_same_results_and_digests_and_read_each_others_snapshots(tmp_path):
     def printed_by(*releases):
         command = [sys.executable, PROGRAM.with_name("applied_objects.py"), tmp_path / "snapshot"]
@@ -172,9 +180,7 @@ async def test_objects_have_the_same_results_and_digests_and_read_each_others_sn
 
 
 @pytest.mark.parametrize("kills", [False, True], ids=["closed", "killed"])
-async def test_a_program_without_jobs_is_upgraded_and_goes_back_under_load(tmp_path, kills, monkeypatch):
-    monkeypatch.setenv("WITHOUT_JOBS", "1")
-    monkeypatch.setattr(Processes, "steps", STEPS - {"queued", "worked"})
+async def test_a_program_is_upgraded_and_goes_back_under_load(tmp_path, kills):
     async with former_cluster(tmp_path) as processes:
         for release in (THIS, FORMER):
             for number in processes.members:
@@ -201,103 +207,13 @@ async def check_orders(workers):
             assert name in names
 
 
-@pytest.mark.skipif(FORMER_FORMAT < 6, reason="needs FORMER=a25c7c7c or later")
-async def test_an_application_under_from_env_goes_back_before_its_last_node_and_is_upgraded_under_load(tmp_path):
+async def test_an_application_under_from_env_is_upgraded_and_goes_back_under_load(tmp_path):
     async with former_cluster(tmp_path, Workers) as workers:
-        first = 1, 2, "second worker"
-        for release, names, killed in (THIS, first, [1]), (FORMER, first, first[1:]), (THIS, (*first, 3), [3]):
+        names = 1, 2, "second worker", 3
+        for release, killed in (THIS, [1, 3]), (FORMER, [2, "second worker"]):
             for name in names:
                 await workers.restart(name, release, kills=name in killed)
             await check_orders(workers)
         await check_ledger(workers)
         for name in list(workers.running)[::-1]:
             await workers.stop(name)
-
-
-@beside_format_2
-async def test_new_kinds_of_entries_wait_for_the_last_upgrade_and_end_the_way_back(tmp_path):
-    async with former_cluster(tmp_path) as processes:
-        for number in (1, 2):
-            await processes.restart(number, THIS)
-        await processes.stop(3)
-        async with aioraft.connect(processes.members.values()) as client:
-            shops = client.groups("shops", Dict[int])
-            shop = await shops.open("created while node 3 is down")
-            await shop.state.put("a", 1)
-            with pytest.raises(aioraft.NotCommittedError, match="node 3"):
-                await shops.remove(shop.name)
-            for keys in (Dict[int].on(client, "keys"), shop.state):
-                with pytest.raises(aioraft.NotCommittedError, match="node 3"):
-                    await keys.increment("a", timeout=2)
-            processes.start(3, FORMER)
-            await processes.all_make_progress()
-
-            await processes.restart(3, THIS)
-            assert await shop.state.increment("a") == 2
-            await shops.remove(shop.name)
-        await processes.all_make_progress()  # the former release's client too
-        await check_ledger(processes)
-        await processes.stop(3)
-        processes.start(3, FORMER)
-        assert await asyncio.to_thread(processes.running[3].wait, DEADLINE_S) != 0
-        assert "has format 3" in processes.errors(3).read_text()
-        processes.start(3, THIS)
-        await processes.all_make_progress()
-
-
-def calls_of_level_5(calls, keys, grant):
-    async def copy(t):
-        await t.on(keys).put("new/copy", await t.on(keys).get("none") or 0)
-
-    return [
-        lambda: calls.transact(copy, timeout=None),
-        lambda: calls.transact(lambda t: t.on(keys).put("new/blind", 1), timeout=None),
-        lambda: calls.transact(copy, key="once", timeout=None),
-        lambda: aioraft.using(keys, key="once").put("new/keyed", 1, timeout=None),
-        lambda: keys.put("new/fenced", 1, holding=grant, timeout=None),
-    ]
-
-
-async def check_refusals(calls, keys):
-    """The calls have no timeout, so they must not wait for the upgrade."""
-    async with asyncio.timeout(DEADLINE_S), calls.lock("fence") as grant:
-        for call in (*calls_of_level_5(calls, keys, grant), lambda: calls.propose(b"", holding=grant, timeout=None)):
-            with pytest.raises(aioraft.NotCommittedError, match="upgrade"):
-                await call()
-    assert await keys.keys("new/") == []
-
-
-@beside_format_2
-async def test_transactions_keys_and_fences_are_refused_until_the_last_upgrade(tmp_path):
-    async def check_client_of(number):
-        async with aioraft.connect([processes.members[number]]) as client:
-            await check_refusals(client, Dict[int].on(client, "keys"))
-            shop = await client.groups("shops", Dict[int]).open("0")
-            await check_refusals(shop, shop.state)
-
-    async with former_cluster(tmp_path) as processes:
-        await check_client_of(1)
-        await processes.stop(1)
-        objects = {"keys": Dict[int](), "jobs": Queue[str]()}
-        async with aioraft.Node(id=1, members=processes.members, data_dir=tmp_path / "1", objects=objects) as node:
-            node.groups("rooms", Dict[int], replicas=2)
-            shop = await node.groups("shops", Dict[int]).open("0")
-            for leader in (2, 1):
-                if (present := (await node.wait_for_leader()).leader) != leader:
-                    admin = _core.AdminClient(processes.members[present], cluster=node.cluster)
-                    await asyncio.to_thread(admin.transfer_leader, leader, DEADLINE_S)
-                await check_refusals(node, objects["keys"])
-                await check_refusals(shop, shop.state)
-                await check_client_of(leader)
-        processes.start(1, FORMER)  # the refused calls have not raised the format
-        await processes.all_make_progress()
-
-        for number in processes.members:
-            await processes.restart(number, THIS)
-        async with aioraft.connect(processes.members.values()) as client, client.lock("fence") as grant:
-            keys = Dict[int].on(client, "keys")
-            for call in calls_of_level_5(client, keys, grant):
-                await call()
-            assert await keys.keys("new/") == ["new/blind", "new/copy", "new/fenced", "new/keyed"]
-        await processes.all_make_progress()  # the former release's client too
-        await check_ledger(processes)

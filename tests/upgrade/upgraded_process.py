@@ -75,8 +75,7 @@ class Load:
     def steps(self):
         in_groups = [functools.partial(self.put_in_group, kind) for kind in self.kinds]
         holds = [functools.partial(self.hold, where) for where in ("cluster", "group")]
-        jobs = [] if "WITHOUT_JOBS" in os.environ else [self.produce, self.consume]
-        return [self.put, *jobs, *in_groups, *holds]
+        return [self.put, self.produce, self.consume, *in_groups, *holds]
 
 
 async def main(folder, members, number=None):
