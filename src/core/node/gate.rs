@@ -787,7 +787,10 @@ mod tests {
     #[test]
     fn m1_each_mismatch_with_the_formation_has_its_own_refusal_code() {
         let report = |identity, members: &str, stage| FormationReport::new(identity, members.into(), stage).encode();
-        let from = |from, identity, formation| Hello { from, identity, formation, lineage: 0, ..hello(1, 1) };
+        let from = |from, identity, formation| {
+            let levels = level::KnownLevels::from_words(&[from, 1, level::OWN]);
+            Hello { from, identity, formation, levels, lineage: 0, ..hello(1, 1) }
+        };
         let unformed = gate(1, 1, 1, FormationStage::Unformed);
         let list = Formation::members_text(&members());
         let foreign = from(9, 90, report(90, &list, FormationStage::Unformed));
