@@ -4,7 +4,7 @@
 use super::groups::REBUILD_TOKEN;
 use super::members::OWN;
 use super::{Node, Routes};
-use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, Leadership, Token};
+use crate::engine::{level, CallEnd, Effect, Failure, Fault, GroupId, Leadership, PersistRequest, Token};
 use crate::ids::{CLIENT_TOKEN, DRIVER_TOKEN};
 use crate::mutants::{self, Mutant};
 
@@ -14,8 +14,6 @@ impl Node {
         let is_past_deadline = self.group(group).is_some_and(|it| now.boottime_ns >= it.engine.next_deadline_ns());
         let obstacle = is_past_deadline.then(|| self.obstacle(routes));
         let spare_disk_bytes = self.spare_disk_bytes();
-        let holds_commands = !is_first && self.group(group).is_some_and(|it| it.engine.holds_commands());
-        let too_old = holds_commands.then(|| self.replica.engine.members_without_fences()).flatten();
         let Some(replica) = self.groups.get_or_first(&mut self.replica, group) else { return Ok(()) };
         replica.sync_applied_index();
         replica.engine.set_spare_disk_bytes(spare_disk_bytes);
@@ -23,14 +21,16 @@ impl Node {
         if let Some(obstacle) = obstacle {
             replica.engine.set_no_leader_reason(obstacle);
         }
-        if let Some(too_old) = too_old {
-            replica.engine.release_fenced(&too_old);
-        }
         let effects = replica.engine.poll(now)?;
         effects.iter().for_each(|effect| replica.spans.follow(group, effect));
         for effect in effects {
             match effect {
                 Effect::Groups(changed) if is_first => self.update_groups(&changed, routes)?,
+                Effect::Persist(PersistRequest { format, .. }) if format > level::OLDEST_PEER => {
+                    // Rule R3: a member that is down now could return with the former release, and get this entry.
+                    self.members.borrow_mut().require_level(format);
+                    self.run_effect(group, effect, routes);
+                }
                 effect => self.run_effect(group, effect, routes),
             }
         }
