@@ -7,6 +7,7 @@ import pytest
 import aioraft
 from aioraft.objects import List, Local
 from aioraft.objects._replica._builds._known_commands import KnownCommands
+from aioraft.objects._wire import _levels
 from aioraft.testing import World
 from unmended import hold_back_mends
 
@@ -58,7 +59,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_r2_a_command_fails_everywhere_until_the_last_upgrade_and_then_works_at_once(name, monkeypatch):
+def test_r2_a_command_fails_everywhere_until_the_mends_begin_and_then_works_at_once(name, monkeypatch):
     site, (call, expected) = Site(monkeypatch), CALLS[name]
 
     async def script():
@@ -128,3 +129,9 @@ def test_a_class_with_its_own_new_draws_a_warning(monkeypatch, caplog):
 
     (site := Site(monkeypatch, Odd)).world.play(site.fill)
     assert "Odd.__new__ does not run" in caplog.text
+
+
+def test_r3_no_command_needs_a_level_without_a_gate_entry():
+    """The engine raises the format only at such an entry. A new level needs its own, as `BEGIN_MENDS` is for level 7."""
+    assert max(_levels._levels.values()) == _levels.MENDS_LEVEL
+    assert _levels.BEGIN_MENDS[1:] == b"format %d" % _levels.MENDS_LEVEL
