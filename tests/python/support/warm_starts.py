@@ -28,11 +28,11 @@ def imports_of(arguments):
     """Return modules that the command would import anyway, or None if it needs a new interpreter."""
     match arguments:
         case [sys.executable, "-m", "aioraft", "serve", *_]:
-            return "aioraft._public", "aioraft._cli._server._app"
+            return "aioraft._public", "aioraft.objects", "aioraft._cli._server._app"
         case [sys.executable, "-m", "aioraft", *_]:
             return ("aioraft._cli",)
         case [sys.executable, file, *_] if file.endswith(".py"):
-            return ("aioraft._public",)
+            return "aioraft._public", "aioraft.objects"
     return None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from ..._binding._log._log import Log
@@ -16,12 +16,23 @@ from ._lines import Lines
 T = TypeVar("T")
 
 
+class _RouteOfObjects(Protocol):
+    backend: Backend
+
+
+class _LogOfObjects(Protocol):
+    """A `Log` whose routes all have one of our back ends. Declared, so that no call pays for checking that."""
+
+    route: _RouteOfObjects
+
+
 class ObjectLog:
     """Each `Log` has one: see `of`. It outlives the back ends, which end with their routes."""
 
     def __init__(self, log: Log) -> None:
         self.base = log
         """Its `send` takes a `Call` or a `Compound`."""
+        self._routes = cast("_LogOfObjects", log)
         self.id, self.config = log.id, log.config
         self.lines = Lines()
         self.repeated_writes: set[tuple[str, str]] = set()
@@ -38,27 +49,30 @@ class ObjectLog:
 
     def current(self) -> Backend:
         """Return the back end for a new command."""
-        route = self.base.current()
-        backend: Any = route.backend
-        return backend or backend_of(route)
+        return self._routes.route.backend
 
     def on_backend(self, action: Callable[[Backend], Awaitable[T]]) -> Awaitable[T]:
-        """Run a step of a call that has a `Deadline`. It is repeated if the node's copy moves."""
-        return self.base.on_route(lambda route: action(backend_of(route)))
+        """Run a step of a call that has a `Deadline`."""
+        return action(self._routes.route.backend)
 
     async def query(self, call: Call, timeout: Timeout, stale: bool) -> Any:
         """Queries take the route of commands, so that a stale one sees those of this process."""
         try:
             seconds = self.config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            backend: Any = self.base.route.backend
-            return await backend.query(call, stale, seconds)
+            return await self._routes.route.backend.query(call, stale, seconds)
         except Exception:
             await pause_after_failures()
             raise
 
 
 class MovingObjectLog(ObjectLog):
-    """That of a group on a node. A query is repeated if the node's copy moves."""
+    """That of a group on a node. A query or a step is repeated if the node's copy moves."""
+
+    def current(self) -> Backend:
+        return backend_of(self.base.current())
+
+    def on_backend(self, action: Callable[[Backend], Awaitable[T]]) -> Awaitable[T]:
+        return self.base.on_route(lambda route: action(backend_of(route)))
 
     def query(self, call: Call, timeout: Timeout, stale: bool) -> Coroutine[Any, Any, Any]:  # pyright: ignore[reportIncompatibleMethodOverride]
         log = self.base

@@ -55,7 +55,7 @@ def test_exceptions_that_every_client_knows(error: Exception) -> None:
         (Unspeakable(), "Unspeakable"),
         (TimeoutError("at the node"), "builtins.TimeoutError"),  # an OSError would look like the client's own
         (RecursionError(), "builtins.RecursionError"),
-        (aioraft.ReadTimeoutError("m"), "aioraft._binding._errors.ReadTimeoutError"),
+        (aioraft.ReadTimeoutError("m"), "aioraft._errors.ReadTimeoutError"),
         (ExceptionGroup("all", [ValueError("no")]), "builtins.ExceptionGroup"),
         (ValueError(b"no"), "builtins.ValueError"),
         (UnicodeDecodeError("utf-8", b"\xff", 0, 1, "no"), "builtins.UnicodeDecodeError"),
@@ -86,6 +86,6 @@ def test_a_query_fails_without_a_query_method_or_objects() -> None:
 def test_an_error_is_shown_with_its_public_module_and_sent_with_the_released_one() -> None:
     error = aioraft.NotCommittedError("no")
     assert traceback.format_exception_only(error) == ["aioraft.NotCommittedError: no\n"]
-    assert json.loads(_outcomes.of_error(error)[1:])[:2] == ["aioraft._binding._errors", "NotCommittedError"]
+    assert json.loads(_outcomes.of_error(error)[1:])[:2] == ["aioraft._errors", "NotCommittedError"]
     assert type(_outcomes.error_of(_outcomes.of_error(error))) is aioraft.NotCommittedError
     assert pickle.loads(b"caioraft._errors\nNotCommittedError\n.") is aioraft.NotCommittedError
