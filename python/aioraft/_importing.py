@@ -26,9 +26,10 @@ def lazy_exports(
     """Return the `__getattr__` and `__dir__` of a package whose public names are those in `__all__` of these modules.
 
     The first use of a name loads all the modules. So a running node never waits for an import, and never mixes two
-    versions after an upgrade. They may list names that they lack: the first use of such a name, or of the subpackage
-    that has the module `later`, loads that module.
+    versions after an upgrade. They may list names that they lack. `later` is the module of a subpackage that has those:
+    it is loaded at the first use of such a name, or of that subpackage.
     """
+    subpackages = [] if later is None else [later.split(".")[1]]
 
     def load(*wanted: str) -> dict[str, object]:
         import importlib
@@ -45,13 +46,15 @@ def lazy_exports(
         if name == "__all__" or not name.startswith("_"):
             names = load(*modules)
             is_listed = name in sys.modules[package].__all__
-            if name not in names and later is not None and (is_listed or later.startswith(f".{name}.")):
+            if name not in names and later is not None and (is_listed or name in subpackages):
+                # Its package first. The other order could deadlock with a thread that imports the package.
+                __import__(f"{package}.{subpackages[0]}")
                 load(later)
             if name in names:
                 return names[name]
         raise AttributeError(f"module {package!r} has no attribute {name!r}")
 
-    return get, lambda: sorted({*load(*modules), *sys.modules[package].__all__})
+    return get, lambda: sorted({*load(*modules), *subpackages, *sys.modules[package].__all__})
 
 
 def check_same_release() -> None:

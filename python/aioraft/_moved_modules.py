@@ -65,25 +65,20 @@ def former_name(module: str) -> str:
 
 
 def keep_former_modules(values: "Iterable[object]") -> None:
-    """Let the public classes of values, such as `Status`, name their former modules, so that their pickles stay equal.
+    """Let the classes and functions among `values` name their former modules, so that their pickles stay equal.
 
     A program may store such a pickle, and read it beside the former release or after a rollback.
     """
-    for kind in [value for value in values if isinstance(value, type)]:
-        if _is_class_of_values(kind):
-            former, line = former_name(kind.__module__), vars(kind).get("__firstlineno__")
+    from types import FunctionType
+
+    for value in values:
+        if isinstance(value, type | FunctionType) and (former := former_name(value.__module__)) != value.__module__:
+            line = vars(value).get("__firstlineno__")
             # `pickle`, `typing` and `inspect` look the module up by its name.
-            sys.modules.setdefault(former, sys.modules[kind.__module__])
-            kind.__module__ = former
+            sys.modules.setdefault(former, sys.modules[value.__module__])
+            value.__module__ = former
             if line is not None:  # since Python 3.13 `inspect` needs it, and that assignment has deleted it
-                type.__setattr__(kind, "__firstlineno__", line)
-
-
-def _is_class_of_values(kind: type) -> bool:
-    import dataclasses
-    import enum
-
-    return dataclasses.is_dataclass(kind) or issubclass(kind, (tuple, enum.Enum))
+                setattr(value, "__firstlineno__", line)  # noqa: B010 - type checkers do not know it
 
 
 def _present_names(former: str) -> list[str]:

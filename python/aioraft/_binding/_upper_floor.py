@@ -13,11 +13,13 @@ import importlib
 import sys
 from typing import TYPE_CHECKING, Final
 
-_FLOOR: Final = "aioraft.objects._for_binding"
+_FLOOR: Final = "aioraft.objects"
 
 
 def load() -> None:
-    floor = importlib.import_module(_FLOOR)
+    # The package imports that module. Asking for the module would take their locks in the other order than a thread
+    # that imports the package, and could deadlock with it.
+    floor = importlib.import_module(_FLOOR)._for_binding
     globals().update({name: getattr(floor, name) for name in floor.__all__})
 
 

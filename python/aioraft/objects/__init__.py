@@ -24,7 +24,7 @@ loads all of it. A folder imports only those below it in this table, and its `__
 | `_codec` | stored types, and how their values are converted between builds |
 """
 
-from .. import _importing
+from .. import _importing, _moved_modules
 
 _importing.check_same_release()  # before any further file is read
 
@@ -89,3 +89,5 @@ __all__ = [
     "wait_until",
     "watch_query",
 ]
+
+_moved_modules.keep_former_modules([Objects, *(vars(_top_level)[name] for name in _top_level.__all__)])

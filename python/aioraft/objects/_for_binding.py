@@ -89,12 +89,14 @@ def check_group_state(state: object) -> None:
         )
 
 
-def objects_of_group(name: str, state: object) -> Mapping[str, Replicated]:
-    """Return the objects in a group's state, for a session. A single object gets this name."""
+def objects_of_group(name: str, state: object) -> Mapping[str, Replicated] | None:
+    """Return the objects in a group's state, for a session. A single object gets this name. None for a plain state
+    machine.
+    """
     if isinstance(state, Replicated):
         return {name: state}
     if not isinstance(state, Objects):
-        return {}
+        return None
     for target in state.targets.values():
         target._home = UNATTACHED  # they belong to the session instead
     return state.targets

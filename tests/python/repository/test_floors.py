@@ -20,6 +20,7 @@ from aioraft._binding._wire._moved import CopyMovedError
 from aioraft._binding._wire._outcomes import error_of, of_error
 from aioraft.objects._codec._migrations import TypeChanged
 from aioraft.objects._replica._contents._lookup import ObjectGoneError
+from aioraft.testing import Cluster
 
 PRELUDE = """
 import asyncio, dataclasses, sys
@@ -108,6 +109,49 @@ def test_the_objects_are_loaded_whole_before_anything_starts(tmp_path, use):
     )
 
 
+@pytest.mark.parametrize("use", ["aioraft.Replicated", "node(objects={})"])
+def test_the_package_of_the_objects_is_locked_before_its_modules(tmp_path, use):
+    """A thread that imports the package takes the locks in that order. With another one here, the two could deadlock."""
+    run(
+        tmp_path,
+        f"""
+        held = []
+        class Spy:
+            def find_spec(self, name, *_):
+                if name == "aioraft.objects":
+                    held.append([it for it in sys.modules["_frozen_importlib"]._module_locks if name in it])
+        sys.meta_path.insert(0, Spy())
+        assert "objects" in dir(aioraft)
+        {use}
+        assert held == [["aioraft.objects"]], held
+        """,
+    )
+
+
+class Empty(aioraft.StateMachine):
+    def apply(self, entry):
+        return None
+
+    def snapshot(self):
+        return b""
+
+    def restore(self, data):
+        pass
+
+
+@pytest.mark.asyncio
+async def test_a_plain_group_has_no_objects_with_or_without_a_copy():
+    async with Cluster(2, Empty) as cluster:
+        kinds = [node.groups("g", Empty, replicas=1) for node in cluster.nodes]
+        groups = [await kind.open("a") for kind in kinds]
+        assert {group._log.nearest.is_remote for group in groups} == {False, True}
+        for group in groups:
+            with pytest.raises(aioraft.ConfigError, match="objects="):
+                await group.transact(None)
+            with pytest.raises(aioraft.ConfigError, match="no such object"):
+                aioraft.objects.Counter.on(group, "hits")
+
+
 def test_a_plain_node_loads_the_objects_for_a_snapshot_of_a_build_that_had_some(tmp_path):
     run(
         tmp_path,
@@ -175,6 +219,10 @@ def test_a_type_that_the_binding_has_used_refuses_a_later_migration(tmp_path):
         (aioraft.Outcome, "aioraft._errors"),
         (aioraft.coordination.LockHolder, "aioraft._log._claims"),
         (aioraft.coordination.Leader, "aioraft.coordination._lock"),
+        (aioraft.StateMachine, "aioraft._state_machine"),
+        (aioraft.coordination.Tick, "aioraft.coordination._timer"),
+        (aioraft.Transaction, "aioraft._transactions._transaction"),
+        (aioraft.objects.Objects, "aioraft._replica._objects"),
         (aioraft.objects.Job, "aioraft.objects._queues._jobs"),
     ],
 )

@@ -51,8 +51,10 @@ class RemoteGroup(Group[S]):
         self.obstacle: str | None = None
         """Why `connect` has not ended, if a copy of the group has stopped."""
         self.session = session = Session(display_name(kind, name), home.config, session_ttl, home._log.route, group_id)
-        if _upper_floor.is_loaded():  # otherwise this process has no object that could use the session
-            session.set_backend(_upper_floor.RemoteBackend(session, _upper_floor.objects_of_group(STATE, state)))
+        # A state that has objects has loaded them, and so has a client.
+        objects = _upper_floor.objects_of_group(STATE, state) if _upper_floor.is_loaded() else None
+        if objects is not None or home._log.route.is_remote:  # a client can use any object of its nodes
+            session.set_backend(_upper_floor.RemoteBackend(session, objects or {}))
         super().__init__(home, session.log, kind, name, is_object=not isinstance(state, StateMachine))
 
     async def connect(self, addresses: list[str]) -> None:
