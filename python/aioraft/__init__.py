@@ -26,7 +26,7 @@ The code has two floors, and the rest stands beside them:
 
 `coordination` and `_public` only list public names. `_importing` loads those at their first use, `_field_docs` shows
 the docstrings of their fields in `help`, and `_moved_modules` keeps their pickles readable. So importing this package
-loads little more than the extension module, and a plain `Node` never loads the upper floor.
+loads little more than the extension module, and a plain `Node` runs without the upper floor.
 """
 
 import sys as _sys
