@@ -34,7 +34,7 @@ from . import _top_level as _top_level
 from ._classes._commands import Command, Query, QueryCall, command, query
 from ._classes._replicated import Local, Replicated
 from ._codec._determinism import deterministic
-from ._codec._migrations import added, migration, removed, rename, retire_migrations
+from ._evolution._describe._migrations import added, migration, removed, rename, retire_migrations
 from ._collections._deadlines import Deadlines
 from ._collections._dict import Dict
 from ._collections._ready_made import Counter, List, Map, Set

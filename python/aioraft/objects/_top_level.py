@@ -3,7 +3,7 @@
 from ._classes._commands import command, query
 from ._classes._replicated import Replicated
 from ._codec._determinism import deterministic
-from ._codec._migrations import added, migration, removed, rename, retire_migrations
+from ._evolution._describe._migrations import added, migration, removed, rename, retire_migrations
 from ._transactions._handlers import transactional
 from ._transactions._transaction import Transaction
 from ._transactions._using import using

@@ -18,8 +18,8 @@ import aioraft.coordination
 import aioraft.objects
 from aioraft._binding._wire._moved import CopyMovedError
 from aioraft._binding._wire._outcomes import error_of, of_error
-from aioraft.objects._codec._migrations import TypeChanged
-from aioraft.objects._replica._contents._lookup import ObjectGoneError
+from aioraft.objects._evolution._describe._migrations import TypeChanged
+from aioraft.objects._evolution._registry._lookup import ObjectGoneError
 from aioraft.testing import Cluster
 
 PRELUDE = """

@@ -1,7 +1,7 @@
 """A log whose mends have not begun, as one that an earlier release has written (rule R2)."""
 
-from aioraft.objects._replica._builds._registrar import Registrar
-from aioraft.objects._replica._site import ObjectSite
+from aioraft.objects._evolution._rollout._registrar import Registrar
+from aioraft.objects._site import ObjectSite
 
 
 def hold_back_mends(monkeypatch, is_held=lambda: True, *, member=9):

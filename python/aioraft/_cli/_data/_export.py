@@ -15,9 +15,9 @@ from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Replicated
 from aioraft.objects._classes._methods import Methods
 from aioraft.objects._codec._json import to_json
-from aioraft.objects._former.notes import lists_class
+from aioraft.objects._former.announcements import lists_class
 from aioraft.objects._former.snapshots import read_chunks, todays_head
-from aioraft.objects._wire._catalog import GENERATION
+from aioraft.objects._wire._registry import GENERATION
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster

@@ -9,9 +9,9 @@ from types import GenericAlias
 from typing import Any
 
 from aioraft._binding._codec._values import builtin, decoder_of, encoder, raw
-from aioraft.objects._codec._lineage import Tag, split
-from aioraft.objects._codec._stored_shapes import dump, load
-from aioraft.objects._replica._contents._held import Held
+from aioraft.objects._evolution._convert._history import Tag, split
+from aioraft.objects._evolution._describe._encoding import dump, load
+from aioraft.objects._evolution._registry._registered_object import Held
 
 from ._content import Record
 

@@ -25,7 +25,7 @@ from aioraft._binding._config import is_whole
 from aioraft._binding._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 from aioraft.objects import Objects
 from aioraft.objects._codec._json import from_json, to_hashable
-from aioraft.objects._declarations import held_class
+from aioraft.objects._evolution._registry._declaring import held_class
 
 from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 from aioraft._binding._codec._values import builtin, encoder
 from aioraft._binding._errors import ConfigError
-from aioraft.objects._classes._stored_types import stored_types
-from aioraft.objects._codec._stored_shapes import dump, load
+from aioraft.objects._evolution._own_classes._types import stored_types
+from aioraft.objects._evolution._describe._encoding import dump, load
 from aioraft.objects._wire._questions import Exported
 
 from .._files import LineError

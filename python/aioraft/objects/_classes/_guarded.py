@@ -23,10 +23,10 @@ from ..._binding._log._route import not_sent_error
 from ..._binding._runtime._pacing import Deadline, paced_call, pause_after_failures
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import error_of
-from .._codec._results import is_stamped
+from .._evolution._convert._results import is_stamped
 from .._log._backend import Call, Compound
 from .._log._object_log import ObjectLog
-from .._wire._catalog import STAMP_MIN
+from .._wire._registry import STAMP_MIN
 from .._wire._questions import OTHER_GENERATION
 from .._wire._transactions import AS_PARCEL, RECEIPTS, RESULT_BYTES_MAX, Ask, Guarded, Receipt, RequestKey, digest_key
 from ._signature import Signature

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from .._wire._catalog import version_on_wire
+from .._wire._registry import version_on_wire
 from .._wire._headers import command_header
 from .._wire._levels import is_mended
-from .._wire._notes import Versions
+from .._wire._announcements import Versions
 from ._growth import SHORT_BYTES, growth_of
 from ._replicated import Replicated
 from ._signature import Signature
-from ._stored_types import types_of
+from .._evolution._own_classes._types import types_of
 
 
 class Method:

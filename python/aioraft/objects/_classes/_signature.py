@@ -30,7 +30,7 @@ from ..._binding._errors import ConfigError, MemoryLimitError, describe_type
 from ..._binding._memory import check_read
 from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
-from .._codec._results import Stamped, is_stamped, result_decoder, stamped_shape
+from .._evolution._convert._results import Stamped, is_stamped, result_decoder, stamped_shape
 from .._codec._weights import Surplus, surplus_of
 from .._wire._expiry import ttl_on_wire
 from ._growth import SMALL_BYTES, check_decodable

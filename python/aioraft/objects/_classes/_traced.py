@@ -11,7 +11,7 @@ from ..._binding._errors import ConfigError
 from ..._binding._runtime._tracing import trace_context, tracing
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
-from .._wire._catalog import STAMP_MIN
+from .._wire._registry import STAMP_MIN
 from ._guarded import Guards
 
 

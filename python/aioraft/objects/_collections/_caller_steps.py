@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from ..._binding._codec._shapes import Shape
 from ..._binding._errors import ConfigError, UnreadableValueError
 from .._classes._signature import Caller, Exactly, Steps
-from .._tables._encoded import TOKEN
+from .._evolution._convert._stored_values import TOKEN
 from ._value_signature import ValueSignature
 
 F = TypeVar("F", bound=Callable[..., Any])

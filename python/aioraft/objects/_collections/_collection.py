@@ -13,9 +13,9 @@ from .._classes._growth import grows
 from .._classes._options import command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._tables._encoded import token_of, value_in, with_value
+from .._evolution._convert._stored_values import token_of, value_in, with_value
 from .._tables._table import Table
-from .._wire._catalog import STAMP_MIN, UNCHECKED
+from .._wire._registry import STAMP_MIN, UNCHECKED
 from .._wire._questions import OTHER_GENERATION
 from ._value_signature import V, ValueSignature
 

@@ -18,7 +18,7 @@ from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._codec._keys import has_members
+from .._evolution._describe._keys import has_members
 from .._tables._listing import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table

@@ -9,9 +9,9 @@ from ..._binding._codec._hints import fill_in, hints_of
 from ..._binding._codec._values import builtin, decoder, encoder
 from ..._binding._errors import Outcome, UnreadableValueError
 from .._classes._signature import Signature
-from .._codec._lineage import split
-from .._codec._translation import Misfit
-from .._tables._encoded import unreadable_error
+from .._evolution._convert._history import split
+from .._evolution._convert._translation import Misfit
+from .._evolution._convert._stored_values import unreadable_error
 
 
 class MembersSignature(Signature):

@@ -22,11 +22,11 @@ from ..._binding._state_machine import check_raises
 from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._growth import check_decodable
 from .._classes._signature import Signature
-from .._codec._keys import has_members
-from .._codec._lineage import is_tagged, split, unpack_lineage
-from .._codec._translation import WHOLE, Misfit
+from .._evolution._describe._keys import has_members
+from .._evolution._convert._history import is_tagged, split, unpack_lineage
+from .._evolution._convert._translation import WHOLE, Misfit
 from .._former.classes import with_short_calls
-from .._tables._encoded import unreadable_error
+from .._evolution._convert._stored_values import unreadable_error
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 from ..._binding._codec._shapes import Shape
 from ..._binding._codec._values import decoder, encoder
-from .._codec._stored_shapes import dump, load
+from .._evolution._describe._encoding import dump, load
 
 F = TypeVar("F", bound=Callable[..., object])
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from ..._binding._codec._values import decoder, encoder
-from .notes import ANY_DEFAULTS, digest_of_commands
+from .announcements import ANY_DEFAULTS, digest_of_commands
 
 CATALOG_BARRIER: Final = ("catalog",)
 """It must follow the objects, since a former `aioraft export` ends at the first unknown chunk."""

@@ -14,7 +14,7 @@ from ..._binding._errors import AppliedWithoutResultError, ConfigError, Unreadab
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._watching._waiting import Limit
-from .._wire._catalog import STAMP_MIN
+from .._wire._registry import STAMP_MIN
 from ._calls import QueueCalls
 from ._jobs import Job
 from ._running_job import Finishing, HeldJob, log_of

@@ -17,8 +17,8 @@ from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
 from .._classes._growth import decoded_bytes, grows, handles
 from .._classes._options import Reads, Seconds, Writes, command, query
-from .._codec._lineage import NIL
-from .._codec._results import STAMP_BYTES, bare, parcel_of
+from .._evolution._convert._history import NIL
+from .._evolution._convert._results import STAMP_BYTES, bare, parcel_of
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills

@@ -16,8 +16,8 @@ from ..._binding._background._loops import is_passing, retry_delay_s
 from ..._binding._background._supervisor import HandlerCall
 from ..._binding._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from ..._binding._former.errors import says_never_fits
-from .._codec._lineage import NIL
-from .._codec._results import STAMP_BYTES, Stamped, bare, stamped
+from .._evolution._convert._history import NIL
+from .._evolution._convert._results import STAMP_BYTES, Stamped, bare, stamped
 from .._former.queue_errors import says_another_queue_full
 from .._log._object_log import ObjectLog
 from .._wire._transactions import RESULT_BYTES_MAX

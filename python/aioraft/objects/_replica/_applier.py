@@ -18,7 +18,7 @@ from ..._binding._wire._contents import InGroup
 from ..._core import Core
 from .._classes._hidden import hide_state
 from .._tables._listing import Listing
-from ._builds._registrar import Registrar
+from .._evolution._rollout._registrar import Registrar
 from ._local_backend import LocalBackend
 from ._lost_changes import find_lost_changes
 from ._objects import Objects

@@ -12,12 +12,12 @@ from ..._binding._replica._checks._comparison import StateComparison
 from ..._importing import publish_errors
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
-from .._codec._migrations import TypeChanged
+from .._evolution._describe._migrations import TypeChanged
 from .._transactions._scopes import ready_made_methods
 from .._wire._headers import split_header
 from .._wire._transactions import Receipt
-from ._builds._known_commands import KnownCommands
-from ._contents._lookup import Lookup, ObjectGoneError
+from .._evolution._announcements import KnownCommands
+from .._evolution._registry._lookup import Lookup, ObjectGoneError
 from ._journal import Trail
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"

@@ -15,7 +15,7 @@ from .._classes._growth import ENTRY_COPIES, SMALL_BYTES
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._queues._state import QueueState
-from ._site import ObjectSite
+from .._site import ObjectSite
 
 NO_ROOM_YET: Final = (
     "earlier commands that are not applied yet may take the memory that is left; send less at once, and check that a "

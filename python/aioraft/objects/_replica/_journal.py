@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias
 
 from ..._binding._memory import Budget
 from .._classes._replicated import Attributes, Replicated, attributes_of
-from .._declarations import ready_made_base
+from .._evolution._registry._declaring import ready_made_base
 from .._progress import Progress
 from .._tables._history import History
 from .._tables._table import How, Record, Table

@@ -20,12 +20,12 @@ from .._tables._listing import Listing
 from .._wire._pages import Page
 from .._wire._questions import Browse, RunQuery
 from .._wire._transactions import Ask, Read, Reading, entry_of
-from ._builds._agreement import Agreement
+from .._evolution._rollout._negotiator import Agreement
 from ._objects import Objects
 from ._serving._answers import Answers
 from ._serving._browsing import browse
 from ._serving._results import OWN
-from ._views import ViewSignature
+from .._evolution._registry._adapters import ViewSignature
 
 T = TypeVar("T")
 

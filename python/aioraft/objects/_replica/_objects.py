@@ -33,33 +33,33 @@ from ..._binding._wire._outcomes import Encoded
 from ..._core import Entry
 from .._classes._methods import Method, Methods
 from .._classes._replicated import Replicated, check_objects, check_target
-from .._codec._migrations import TypeChanged
+from .._evolution._describe._migrations import TypeChanged
 from .._collections._dict import Dict
 from .._log._backend import Backend
 from .._log._object_log import ObjectLog
 from .._progress import Progress
 from .._queues._queue import Queue
-from .._wire._catalog import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
+from .._wire._registry import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
 from .._wire._headers import split_header
 from .._wire._levels import BEGIN_MENDS
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
-from ._builds._agreement import Agreement
-from ._builds._known_commands import KnownCommands
-from ._builds._logged_types import LoggedTypes
+from .._evolution._rollout._negotiator import Agreement
+from .._evolution._announcements import KnownCommands
+from .._evolution._own_classes._member_types import LoggedTypes
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
-from ._contents._catalog import Catalog, has_rows
-from ._contents._fields import InitialFields, read_fields, write_fields
-from ._contents._lookup import Lookup
+from .._evolution._registry._registry import Catalog, has_rows
+from .._evolution._own_classes._initial_fields import InitialFields, read_fields, write_fields
+from .._evolution._registry._lookup import Lookup
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
 from ._drafts._past import Past
 from ._journal import Journal
 from ._serving._answers import Answers
 from ._serving._client_waits import ClientWaits
-from ._serving._orders import Orders
+from .._evolution._handover._switch import Orders
 from ._serving._results import Results
 from ._shared_watches import restore_watches
-from ._site import ObjectSite
+from .._site import ObjectSite
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger

@@ -15,7 +15,7 @@ from ..._binding._errors import RaftError
 from ..._binding._wire._entries import NOTE
 from .._classes._replicated import Replicated
 from .._watching._waiting import Changes
-from ._site import ObjectSite
+from .._site import ObjectSite
 
 
 def changes_of(target: Replicated | None) -> Changes[Any] | None:

@@ -11,11 +11,11 @@ from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _a
 from ..._binding._state_machine import SnapshotData, StateMachine
 from ..._core import Entry
 from .._classes._replicated import Replicated, tables_of
-from .._classes._stored_types import types_of
+from .._evolution._own_classes._types import types_of
 from .._former.snapshots import CATALOG_BARRIER, MIGRATION_BARRIER, export_barrier, originals_chunk
-from .._tables._originals import Originals
-from ._builds._known_commands import KnownCommands
-from ._contents._fields import Fields, check_fields, read_fields, write_fields
+from .._evolution._convert._originals import Originals
+from .._evolution._announcements import KnownCommands
+from .._evolution._own_classes._initial_fields import Fields, check_fields, read_fields, write_fields
 from ._shared_watches import save_watches
 from ._snapshot_mismatch import SnapshotMismatch
 from ._staged_snapshot import StagedSnapshot

@@ -12,17 +12,17 @@ from ..._binding._memory import is_half_used
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated, tables_of
-from .._classes._stored_types import Upgrade, types_of, upgrade_of
-from .._codec._lineage import prefix_of
-from .._codec._migrations import TypeChanged
+from .._evolution._own_classes._types import Upgrade, types_of, upgrade_of
+from .._evolution._convert._history import prefix_of
+from .._evolution._describe._migrations import TypeChanged
 from .._former.snapshots import read_chunks, todays_head
-from .._tables._encoded import EncodedValues
+from .._evolution._convert._stored_values import EncodedValues
 from .._tables._table import Table
-from ._builds._logged_types import later_builds
-from ._contents._catalog import Catalog
-from ._contents._fields import Fields, InitialFields, encode_migrated
-from ._contents._held import Held
-from ._former.unswitched import keeps_originals
+from .._evolution._own_classes._member_types import later_builds
+from .._evolution._registry._registry import Catalog
+from .._evolution._own_classes._initial_fields import Fields, InitialFields, encode_migrated
+from .._evolution._registry._registered_object import Held
+from .._evolution._handover._unswitched import keeps_originals
 from ._snapshot_mismatch import SnapshotMismatch
 from ._transactions._ledger import SavedLedger
 

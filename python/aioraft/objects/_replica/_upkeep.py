@@ -19,7 +19,7 @@ from .._progress import Progress
 from .._transactions._scopes import ready_made_methods, scope_of
 from .._wire._transactions import KEY, PREFIX, WHOLE
 from ._drafts._draft import Draft
-from ._site import ObjectSite
+from .._site import ObjectSite
 
 _PAUSE_MIN_S: Final = 0.125
 """Dates that follow each other this closely share an entry."""

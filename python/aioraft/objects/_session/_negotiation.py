@@ -16,11 +16,11 @@ from ..._binding._runtime._pacing import Deadline, ignore_failure
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._status import NO_LEADER
 from ..._core import Core
-from .._classes._builds import describe_unknown_version, why_not_held
+from .._evolution._own_classes._argument_losses import describe_unknown_version, why_not_held
 from .._classes._methods import Method
-from .._classes._stored_types import Described
+from .._evolution._own_classes._types import Described
 from .._log._backend import CHECK_AGAIN_S
-from .._wire._catalog import STAMP_MIN
+from .._wire._registry import STAMP_MIN
 from .._wire._questions import (
     AdmitCall,
     AdmitEntries,

@@ -47,7 +47,7 @@ from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
 from .._progress import Progress
 from .._tables._listing import Listing
-from .._wire._catalog import Plan
+from .._wire._registry import Plan
 from .._wire._headers import split_header
 from .._wire._pages import Page
 from .._wire._questions import (
@@ -66,7 +66,7 @@ from .._wire._questions import (
     encode_reads,
 )
 from .._wire._transactions import Ask, Commit, Decision, Read, Reading, Receipt, entry_of, steps_of
-from ._generations import Generations
+from .._evolution._rollout._session_type_ids import Generations
 from ._negotiation import Negotiation
 
 _DECISION: Final[Any] = Decision | bool

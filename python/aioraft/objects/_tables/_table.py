@@ -14,8 +14,8 @@ from ..._binding._errors import ConfigError
 from ..._core import RowParts, Rows
 from .._codec._derived import Deriver, deriver_of
 from .._former.digests import UtcDigest, UtcListDigest
-from ._encoded import EncodedValues, value_in
-from ._originals import Originals
+from .._evolution._convert._stored_values import EncodedValues, value_in
+from .._evolution._convert._originals import Originals
 
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")

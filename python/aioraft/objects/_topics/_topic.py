@@ -16,13 +16,13 @@ from ..._core import drop_from_subjects
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local, Unattached
-from .._codec._lineage import NIL
+from .._evolution._convert._history import NIL
 from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
 from .._tables._scan import PAGE_ROWS, first_page
 from .._tables._table import Table
 from .._watching._waiting import wait_at
-from .._wire._catalog import CATALOG_LEVEL, NO_LIMITS, Limits
+from .._wire._registry import CATALOG_LEVEL, NO_LIMITS, Limits
 from .._wire._levels import since_level
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox

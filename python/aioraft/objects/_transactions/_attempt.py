@@ -28,13 +28,13 @@ from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._traced import as_submit
-from .._declarations import ready_made_base
+from .._evolution._registry._declaring import ready_made_base
 from .._log._backend import Backend, Call
 from .._log._inside import DIRECT_CALLS
 from .._log._object_log import ObjectLog
 from .._queues._queue import Queue
 from .._queues._state import new_lease
-from .._wire._catalog import STAMP_MIN
+from .._wire._registry import STAMP_MIN
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
     AS_PARCEL,

@@ -12,7 +12,7 @@ from ..._binding._errors import ReadTimeoutError, ReentrantCallError
 from ..._binding._runtime._pacing import Deadline, pause_after_failures
 from ..._binding._usage import warn_of_usage
 from .._classes._replicated import Replicated
-from .._declarations import ready_made_base
+from .._evolution._registry._declaring import ready_made_base
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
 from .._wire._transactions import READS_MAX, WHOLE, Read

@@ -13,9 +13,9 @@ from typing import Any
 from ..._binding._codec._shapes import Shape, shape_of
 from ..._binding._codec._values import decoder, encoder
 from .._classes._replicated import Schema
-from .._classes._stored_types import types_of
-from .._codec._conversion import Conversion, first_version_of
-from .._codec._migrations import TypeChanged
+from .._evolution._own_classes._types import types_of
+from .._evolution._convert._conversion import Conversion, first_version_of
+from .._evolution._describe._migrations import TypeChanged
 from .._collections._ready_made import Map, Set
 from .._tables._history import shortened
 

@@ -8,7 +8,7 @@ from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._collections._dict import Dict
 from .._collections._ready_made import Set
-from .._declarations import ready_made_base
+from .._evolution._registry._declaring import ready_made_base
 from .._topics._topic import Topic
 from .._wire._transactions import NEW_DRAFT_BYTES, draft_after
 from ._scopes import has_one_key, ready_made_methods

@@ -35,7 +35,7 @@ from ..._binding._runtime._pacing import Deadline
 from ..._binding._runtime._tracing import tracing
 from ..._binding._wire._outcomes import error_of
 from .._classes._guarded import result_of
-from .._codec._results import Stamped, result_decoder, stamped_shape
+from .._evolution._convert._results import Stamped, result_decoder, stamped_shape
 from .._log._backend import Compound
 from .._log._inside import DIRECT_CALLS
 from .._log._lines import Line, Turn

@@ -11,7 +11,7 @@ from typing import Any, Final
 from .._classes._replicated import Replicated, members_of
 from .._collections._dict import Dict
 from .._collections._ready_made import Map, Set
-from .._declarations import ready_made_base
+from .._evolution._registry._declaring import ready_made_base
 from .._queues._queue import Queue
 from .._queues._state import key_of_job
 from .._tables._history import shortened

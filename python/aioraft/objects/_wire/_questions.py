@@ -10,7 +10,7 @@ from ..._binding._codec._composite import native_decoder
 from ..._binding._codec._hints import msgspec
 from ..._binding._codec._values import encoder
 from ..._binding._errors import ConfigError, safe_repr
-from ._catalog import Declaration
+from ._registry import Declaration
 from ._transactions import Ask, Read
 
 OTHER_GENERATION: Final = "generation"

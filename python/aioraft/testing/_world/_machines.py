@@ -18,7 +18,7 @@ from ..._binding._background._supervisor import takes_arguments
 from ..._binding._cluster._node import Node
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
-from ...objects._codec._migrations import TypeChanged
+from ...objects._evolution._describe._migrations import TypeChanged
 from ._loop import Loop, leaves
 from ._scheduler import Scheduler
 from ._servers import Server

@@ -172,7 +172,7 @@ async def test_an_export_after_a_rollback_has_the_newer_field(typed, tmp_path):
 
 @pytest.mark.parametrize("is_switched", [False, True])
 async def test_an_export_from_before_a_rename_is_imported(typed, tmp_path, is_switched):
-    with mock.patch("aioraft.objects._replica._builds._registrar.Registrar._is_new", return_value=is_switched):
+    with mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar._is_new", return_value=is_switched):
         file = await export_after(typed, tmp_path, ("a", First(1)))
     assert await imported(typed, file, Renamed) == {"a": Renamed(1)}
 

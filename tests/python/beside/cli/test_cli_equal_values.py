@@ -78,7 +78,7 @@ async def test_every_kind_of_object_of_a_tenant_comes_back_equal(typed, tmp_path
         return found, repr(found)  # times with different offsets are equal
 
     groups = {"tenants": lambda: Objects({it.__name__: it() for it in kinds})}
-    with mock.patch("aioraft.objects._replica._builds._registrar.Registrar._is_new", return_value=is_switched):
+    with mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar._is_new", return_value=is_switched):
         async with Cluster(1, objects=dict, groups=groups) as cluster:
             tenants, at = cluster.groups(1, "tenants"), ("--node", cluster.nodes[0].address)
             ann = (await tenants.open("ann")).objects

@@ -108,7 +108,7 @@ async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down
             raise aioraft.ReadTimeoutError("the host did not answer")
         return await ask(poll, *arguments)
 
-    monkeypatch.setattr("aioraft.objects._replica._site.ObjectSite.nodes_below", lambda node, level: [3])
+    monkeypatch.setattr("aioraft.objects._site.ObjectSite.nodes_below", lambda node, level: [3])
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         groups_of(cluster.nodes, "counts", Dict[int])
         await cluster.crash(3)

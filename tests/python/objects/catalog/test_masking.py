@@ -8,7 +8,7 @@ from pydantic import SecretBytes, SecretStr, create_model
 
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import builtin, writer
-from aioraft.objects._codec._descent import describe, shape_in
+from aioraft.objects._evolution._describe._field_identity import describe, shape_in
 from aioraft.objects._codec._masking import Mask
 
 pytestmark = pytest.mark.unit

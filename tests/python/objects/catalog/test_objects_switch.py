@@ -21,13 +21,13 @@ aioraft.rename(Renamed, count="amount")
 
 @pytest.fixture
 def founded_before():
-    with mock.patch("aioraft.objects._replica._builds._registrar.Registrar._is_new", return_value=False):
+    with mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar._is_new", return_value=False):
         yield
 
 
 @pytest.fixture
 def former_clients():
-    with mock.patch("aioraft.objects._session._generations._introduction", return_value=None):
+    with mock.patch("aioraft.objects._evolution._rollout._session_type_ids._introduction", return_value=None):
         yield
 
 
@@ -108,7 +108,7 @@ async def test_first_calls_of_a_client_keep_their_order_before_the_switch(founde
 
 
 async def test_a_client_names_its_shape_after_the_switch(founded_before, monkeypatch):
-    monkeypatch.setattr("aioraft.objects._session._generations._REVIEW_S", 1)
+    monkeypatch.setattr("aioraft.objects._evolution._rollout._session_type_ids._REVIEW_S", 1)
     async with Cluster(1, objects=Builds()) as cluster, cluster.connect() as client:
         items = Dict[Paid].on(client, "items")
         with pytest.raises(TypeError, match="paid"):

@@ -11,7 +11,7 @@ from aioraft import FatalError, UnknownFieldError
 from aioraft._binding._codec._values import encoder
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict
-from aioraft.objects._wire._catalog import MEND_TYPES, Mend
+from aioraft.objects._wire._registry import MEND_TYPES, Mend
 from deployments import Deployment
 from records import OwnDict, added, migrated, record, removed, renamed
 from services import played

@@ -11,11 +11,11 @@ import pytest
 import aioraft
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import decoder, writer
-from aioraft.objects._codec._conversion import Conversion
-from aioraft.objects._codec._descent import describe, mended, shape_in
-from aioraft.objects._codec._lineage import Lineage
-from aioraft.objects._codec._migrations import TypeChanged
-from aioraft.objects._codec._results import parcel_of_declared, result_decoder, stamped_shape
+from aioraft.objects._evolution._convert._conversion import Conversion
+from aioraft.objects._evolution._describe._field_identity import describe, mended, shape_in
+from aioraft.objects._evolution._convert._history import Lineage
+from aioraft.objects._evolution._describe._migrations import TypeChanged
+from aioraft.objects._evolution._convert._results import parcel_of_declared, result_decoder, stamped_shape
 from records import added, migrated, record, removed, renamed
 from test_lineage import Builds
 

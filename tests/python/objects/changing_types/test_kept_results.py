@@ -8,7 +8,7 @@ import pydantic
 import pytest
 
 from aioraft._binding._codec._values import encoder
-from aioraft.objects._codec._results import STAMP_BYTES, bare, parcel_of, result_decoder, stamped, stamped_shape
+from aioraft.objects._evolution._convert._results import STAMP_BYTES, bare, parcel_of, result_decoder, stamped, stamped_shape
 from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._replica._transactions._receipts import Receipts
 from aioraft.objects._wire._transactions import Receipt, RequestKey

@@ -13,9 +13,9 @@ import pytest
 import aioraft
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import argument_writer, decoder
-from aioraft.objects._codec._descent import describe
-from aioraft.objects._codec._lineage import Lineage, Link, prefix_of, split
-from aioraft.objects._codec._translation import Misfit
+from aioraft.objects._evolution._describe._field_identity import describe
+from aioraft.objects._evolution._convert._history import Lineage, Link, prefix_of, split
+from aioraft.objects._evolution._convert._translation import Misfit
 from records import BOLT, Item, doubled, migrated, record, renamed
 from test_objects_changed_types import COMPATIBLE, CONVERSIONS, INCOMPATIBLE, Start, Stop
 
@@ -41,7 +41,7 @@ class Builds:
     def over(self, written):
         """Also check that skipping parts of the values, as format 7 does, changes no byte."""
         merged = self.lineage.over(self.stored, written, keeps_defaults=True)
-        with mock.patch("aioraft.objects._codec._merging._may_keep", return_value=True):
+        with mock.patch("aioraft.objects._evolution._convert._merging._may_keep", return_value=True):
             assert Lineage(self.lineage.links).over(self.stored, written, keeps_defaults=True) == merged
         return self.lineage.over(self.stored, written)
 

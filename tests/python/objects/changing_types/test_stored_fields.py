@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 import aioraft
-from aioraft.objects._codec._translation import Misfit
+from aioraft.objects._evolution._convert._translation import Misfit
 from records import BOLT, Item, doubled, migrated, record, removed, renamed
 from test_declared_shapes import converted
 from test_lineage import Builds

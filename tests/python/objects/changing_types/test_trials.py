@@ -9,8 +9,8 @@ import pytest
 import aioraft
 from aioraft._binding._runtime._chores import Chores
 from aioraft.objects import Dict, Queue, Set
-from aioraft.objects._codec import _keys
-from aioraft.objects._replica._contents import _trials
+from aioraft.objects._evolution._describe import _keys
+from aioraft.objects._evolution._rollout import _trials
 from records import Item, migrated, record
 from services import played
 

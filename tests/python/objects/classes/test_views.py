@@ -4,9 +4,9 @@ import pytest
 
 from aioraft.objects import Dict, Queue
 from aioraft.objects._classes._signature import Signature
-from aioraft.objects._declarations import declaration_of
-from aioraft.objects._replica._contents._held import Held, link_of
-from aioraft.objects._replica._views import View
+from aioraft.objects._evolution._registry._declaring import declaration_of
+from aioraft.objects._evolution._registry._registered_object import Held, link_of
+from aioraft.objects._evolution._registry._adapters import View
 
 pytestmark = pytest.mark.unit
 

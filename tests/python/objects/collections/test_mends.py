@@ -6,7 +6,7 @@ import pytest
 
 import aioraft
 from aioraft.objects import List, Local
-from aioraft.objects._replica._builds._known_commands import KnownCommands
+from aioraft.objects._evolution._announcements import KnownCommands
 from aioraft.objects._wire import _levels
 from aioraft.testing import World
 from unmended import hold_back_mends

@@ -167,7 +167,7 @@ async def test_e11_a_narrower_limit_that_a_rollback_overtakes_drops_nothing(tmp_
         with monkeypatch.context() as patch:
             late = asyncio.Queue()
             patch.setattr(
-                "aioraft.objects._replica._builds._registrar.Registrar._propose",
+                "aioraft.objects._evolution._rollout._registrar.Registrar._propose",
                 lambda _, *entry: late.put_nowait(entry),
             )
             await cluster.deploy(1, it=cache(maxsize=1))

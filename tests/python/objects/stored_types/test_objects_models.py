@@ -21,7 +21,7 @@ import pytest
 import aioraft
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
-from aioraft.objects._codec._stored_shapes import form
+from aioraft.objects._evolution._describe._encoding import form
 from replicas import alone
 
 pytestmark = pytest.mark.unit

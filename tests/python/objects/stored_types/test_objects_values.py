@@ -18,8 +18,8 @@ from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, List, Map, Objects, Table
 from aioraft.objects._classes._methods import Methods
-from aioraft.objects._classes._stored_types import types_of
-from aioraft.objects._codec._losses import losses
+from aioraft.objects._evolution._own_classes._types import types_of
+from aioraft.objects._evolution._describe._losses import losses
 from aioraft.objects._replica._checks._digests import ObjectDigests
 from replicas import alone, snapshot
 

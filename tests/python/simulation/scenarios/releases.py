@@ -12,7 +12,7 @@ from . import Outcomes, config_of, despite_faults, node_or_client
 
 BUGS = {
     "field-dropped-by-an-old-build": (
-        mock.patch("aioraft.objects._classes._builds.losses", lambda *_: ()),
+        mock.patch("aioraft.objects._evolution._own_classes._argument_losses.losses", lambda *_: ()),
         "differ|email",
     ),
     "migrated-copies-not-compared": (

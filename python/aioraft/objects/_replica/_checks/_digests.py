@@ -13,10 +13,10 @@ from ...._binding._codec._values import has_floats
 from ...._binding._replica._checks._comparison import STATE_DIGEST_PART, Digests, value_digest
 from ...._binding._state_machine import StateMachine
 from ..._classes._replicated import Replicated, Schema
-from ..._classes._stored_types import types_of
-from ..._codec._stored_shapes import form
+from ..._evolution._own_classes._types import types_of
+from ..._evolution._describe._encoding import form
 from ..._former.digests import revision_of
-from .._contents._fields import Fields
+from ..._evolution._own_classes._initial_fields import Fields
 
 # Longer fields are left out: a digest encodes the whole field, and no entry can be applied meanwhile.
 _COMPARED_BYTES_MAX: Final = 1 << 16

@@ -9,7 +9,7 @@ from typing import Any
 from ...._core import Entry, ReadyItems
 from ..._classes._replicated import Replicated, Unattached
 from ..._collections._ready_made import List
-from ..._declarations import ready_made_base
+from ..._evolution._registry._declaring import ready_made_base
 from ..._queues._queue import Queue
 from ._overlay import Overlay
 from ._past import Moment

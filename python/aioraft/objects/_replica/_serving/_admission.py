@@ -17,11 +17,11 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError
 from ...._binding._memory import ROW_BYTES
 from ...._binding._wire._entries import OBJECT
-from ..._classes._builds import has_unknown_fields
+from ..._evolution._own_classes._argument_losses import has_unknown_fields
 from ..._classes._growth import check_decodable
 from ..._classes._methods import Method
 from ..._transactions._scopes import ready_made_methods
-from ..._wire._catalog import STAMP_MIN, split_version
+from ..._wire._registry import STAMP_MIN, split_version
 from ..._wire._headers import command_header, split_header
 from ..._wire._questions import AdmitCall, Admitted, TryCall
 from ..._wire._transactions import (
@@ -36,8 +36,8 @@ from ..._wire._transactions import (
     own_command_error,
     steps_of,
 )
-from .._builds._agreement import Agreement
-from .._contents._lookup import Lookup, unknown_method_error
+from ..._evolution._rollout._negotiator import Agreement
+from ..._evolution._registry._lookup import Lookup, unknown_method_error
 from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
 from .._gate import NO_ROOM_YET

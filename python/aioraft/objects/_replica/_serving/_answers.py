@@ -30,14 +30,14 @@ from ..._wire._questions import (
     decode_object_question,
 )
 from ..._wire._transactions import Reading
-from .._builds._agreement import Agreement
-from .._contents._lookup import Lookup
+from ..._evolution._rollout._negotiator import Agreement
+from ..._evolution._registry._lookup import Lookup
 from .._drafts._past import Past
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
 from ._admission import Admission, known_versions
 from ._browsing import browse
-from ._imported import convert_exported
+from ..._evolution._registry._imported import convert_exported
 
 _REASON_CHARS_MAX: Final = 1000
 

@@ -12,17 +12,17 @@ from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._wire._contents import InGroup, ListedJobs, ListedObject
 from ..._classes._replicated import Replicated, Schema, schema_of, tables_of
 from ..._codec._json import to_json
-from ..._codec._lineage import split
+from ..._evolution._convert._history import split
 from ..._codec._masking import Mask
 from ..._collections._ready_made import List, Map
-from ..._declarations import key_hint, ready_made_base, value_hint
+from ..._evolution._registry._declaring import key_hint, ready_made_base, value_hint
 from ..._queues._jobs import JobStatus
 from ..._queues._queue import Queue
 from ..._tables._table import Table
 from ..._topics._topic import Topic
 from ..._wire._pages import Page, Row
 from ..._wire._questions import Browse
-from .._contents._held import Held
+from ..._evolution._registry._registered_object import Held
 
 _ROWS_MAX: Final = 100
 _PAGE_BYTES: Final = 128 * 1024

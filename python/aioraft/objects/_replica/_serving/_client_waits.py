@@ -23,7 +23,7 @@ from ..._topics._topic import Topic
 from ..._watching._waiting import Cursor
 from ..._wire._questions import RunQuery, Wait, decode_object_question
 from ._answers import Answers
-from ._orders import Orders
+from ..._evolution._handover._switch import Orders
 from ._results import Results
 
 

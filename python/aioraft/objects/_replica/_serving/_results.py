@@ -13,14 +13,14 @@ from ...._binding._runtime import runtime
 from ...._binding._wire._outcomes import digest_of
 from ..._classes._replicated import Replicated
 from ..._collections._ready_made import Map
-from ..._declarations import ready_made_base
+from ..._evolution._registry._declaring import ready_made_base
 from ..._progress import Progress
 from ..._tables._listing import Listing
 from ..._transactions._scopes import ready_made_methods, scope_of
 from ..._watching._waiting import Waiters
 from ..._wire._questions import RunQuery
 from ..._wire._transactions import KEY
-from .._contents._lookup import Lookup
+from ..._evolution._registry._lookup import Lookup
 from .._journal import Journal
 
 OWN: Final = -1

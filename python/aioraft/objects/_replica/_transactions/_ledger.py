@@ -16,7 +16,7 @@ from ...._core import Entry
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
 from ..._collections._dict import Dict
-from ..._declarations import ready_made_base
+from ..._evolution._registry._declaring import ready_made_base
 from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._tables._history import Recent, shortened
@@ -41,7 +41,7 @@ from ..._wire._transactions import (
     Verdict,
 )
 from .._checks._defects import log_if_defect
-from .._contents._catalog import Catalog
+from ..._evolution._registry._registry import Catalog
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal

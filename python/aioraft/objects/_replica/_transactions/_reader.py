@@ -16,7 +16,7 @@ from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
 from ..._tables._listing import Listing
 from ..._transactions._scopes import Earlier, narrowed, read_of, ready_made_methods
-from ..._wire._catalog import STAMP_MIN
+from ..._wire._registry import STAMP_MIN
 from ..._wire._transactions import (
     AS_PARCEL,
     KEY,
@@ -32,7 +32,7 @@ from ..._wire._transactions import (
     has_draft,
     reads_objects,
 )
-from .._contents._lookup import Lookup
+from ..._evolution._registry._lookup import Lookup
 from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
 from .._drafts._past import Moment, Past

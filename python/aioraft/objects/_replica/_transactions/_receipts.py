@@ -18,7 +18,7 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
-from ..._codec._results import STAMP_BYTES, Stamped, parcel_of_declared
+from ..._evolution._convert._results import STAMP_BYTES, Stamped, parcel_of_declared
 from ..._transactions._marks import NO_MARK, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 

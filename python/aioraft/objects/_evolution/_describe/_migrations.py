@@ -1,0 +1,228 @@
+"""What a program declares about the history of its types: migrations, and renamed, added and removed fields."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import logging
+import typing
+from collections.abc import Callable
+from typing import Annotated, Any, NewType, NoReturn, TypeVar
+
+from ...._binding._codec._hints import field_names, label_of, style_of
+from ...._binding._codec._shapes import MIGRATION_SOURCE, Migrations
+from ...._binding._errors import BuildRefusal, ConfigError, safe_repr
+
+F = TypeVar("F", bound=Callable[[Any], Any])
+
+_declared: dict[Any, dict[int, Callable[[Any], Any]]] = {}
+
+_renames: dict[type, dict[str, str]] = {}
+
+_additions: dict[type, dict[str, object]] = {}
+
+_removals: dict[type, set[str]] = {}
+
+_in_use: set[Any] = set()
+"""The types whose versions have been looked up. A later migration would come too late for the objects that use them."""
+
+
+class TypeChanged(ConfigError, BuildRefusal):
+    """Stored data does not fit the types of this build."""
+
+
+def migration(kind: object, /, *, version: int) -> Callable[[F], F]:
+    """Declare the function that converts a stored value of the type `kind` from the version before to `version`.
+
+    ```python
+    @aioraft.migration(Item, version=2)
+    def rename_count(old: dict[str, Any]) -> Item:
+        return Item(old["name"], quantity=old["count"])
+    ```
+
+    A type without migrations has version 1. `kind` is a class of your own, or a name for a builtin type, such as
+    `Cents = Annotated[int, "cents"]`. The function gets the value as builtin types, a dict for a dataclass or model,
+    and returns builtin types or an instance. For a `Replicated` class, it gets and returns a dict of all fields and
+    tables.
+
+    The result must depend on the argument only. A value of a ready-made object is converted whenever it is read; if the
+    function raises, that call raises `UnreadableValueError`. For your own classes each node converts each value once;
+    if the function raises, the node stops, and its data stays as it was.
+
+    Declare it before any object that uses the type is created, and keep it until `retire_migrations`.
+    Raises `ConfigError`.
+    """
+    name = kind.__name__ if isinstance(kind, type) else safe_repr(kind)
+    what = f"migration({name}, version={safe_repr(version)})"
+    if type(version) is not int or version < 2:
+        raise ConfigError(f"{what}: the first migration of a type has version 2")
+    if not _can_have_migrations(kind):
+        raise ConfigError(
+            f"{what}: it must be a class of your own, without type parameters, or a name for a builtin type, such as "
+            'Cents = Annotated[int, "cents"]'
+        )
+
+    def declare(function: F) -> F:
+        if _key(kind) in _in_use:
+            raise ConfigError(f"{what}: an object uses this type already: declare the migration right after the type")
+        if version in _declared.setdefault(_key(kind), {}):
+            raise ConfigError(f"{what} is declared twice: give each migration the next version")
+        _declared[_key(kind)][version] = function
+        return function
+
+    return declare
+
+
+def retire_migrations(kind: object, /, *, version: int) -> None:
+    """Declare this in the place of a type's migrations up to `version`, once `rewrite` has converted all its values.
+
+    The type keeps its version. Values of earlier versions, as in older backups, can no longer be read. Raises
+    `ConfigError`, as `migration` does.
+    """
+    migration(kind, version=version)(retired)
+
+
+def retired(value: object) -> NoReturn:
+    raise ConfigError("it is retired: declare it again, and rewrite the values")
+
+
+def rename(kind: type, /, **fields: str) -> None:
+    """Declare new names of fields: `aioraft.rename(Item, count="quantity")`, right after the class.
+
+    Ready-made objects store this with the type, so former builds go on reading and writing `count`, and no call waits.
+    The state of your own classes needs a `migration` instead. Raises `ConfigError`.
+    """
+    names = _names_for("rename", kind)
+    what, renames = f"rename({kind.__name__})", _renames.get(kind, {}) | fields
+    for old, new in fields.items():
+        if old in names:
+            raise ConfigError(f'{what}: {old} is still a field: write it as former_name="new_name"')
+        if new not in [*names, *renames] or new == old or [*renames.values()].count(new) > 1:
+            raise ConfigError(f"{what}: {safe_repr(new)} must be a field, and have one former name")
+    _renames[kind] = renames
+
+
+def added(kind: type, /, **fields: object) -> None:
+    """Declare what the values read as that were stored without these fields: `aioraft.added(User, is_admin=False)`.
+
+    Write it right after the class, with constants, and keep it. The fields' own defaults then serve new values only,
+    and may be factories, or missing. Raises `ConfigError`; for a value of another type, the object's creation does.
+    """
+    names = _names_for("added", kind)
+    for name in fields:
+        if name not in names or name in _additions.get(kind, ()):
+            raise ConfigError(f"added({kind.__name__}): {name} must be a field, by its present name, and be added once")
+    _additions.setdefault(kind, {}).update(copy.deepcopy(fields))
+
+
+def removed(kind: type, /, *fields: str) -> None:
+    """Declare that fields are gone for good: `aioraft.removed(Line, "note")`, right after the class.
+
+    Once every member declares this, a write to a ready-made object drops them. Keep the line for older backups and
+    exports. Another field may take such a name by a later `added`, or by `rename`: it gets none of the former values.
+
+    Raises `ConfigError`; if the class still has the field, the object's creation does.
+    """
+    _names_for("removed", kind)
+    for name in fields:
+        if type(name) is not str or not name:
+            raise ConfigError(f"removed({kind.__name__}): {safe_repr(name)} is no name: give each field as a string")
+        if name in _additions.get(kind, ()):
+            raise _still_a_field_error(kind, name)
+    _removals.setdefault(kind, set()).update(fields)
+
+
+def _still_a_field_error(kind: type, name: str) -> ConfigError:
+    return ConfigError(
+        f"removed({kind.__name__}): {name} is still a field: delete it from the class. If it is a new field with that "
+        f"name, declare aioraft.added({kind.__name__}, {name}=...) after the removal"
+    )
+
+
+def _names_for(declaration: str, kind: type) -> list[str]:
+    """Return the fields of a class that can still get a declaration."""
+    if style_of(kind) is None:
+        raise ConfigError(
+            f"{declaration}({safe_repr(kind)}): it must be a class with fields, such as a dataclass or model"
+        )
+    if kind in _in_use:
+        raise ConfigError(
+            f"{declaration}({kind.__name__}): an object uses this type already: declare this right after the type"
+        )
+    return _names_of(kind)
+
+
+def _names_of(kind: type) -> list[str]:
+    return [*kind.__annotations__] if style_of(kind) == "typed dict" else field_names(kind)
+
+
+def additions_of(kind: type) -> dict[str, object]:
+    """Return the declared values of a record's fields, also those of its base classes."""
+    return {name: it for base in reversed(kind.__mro__) for name, it in _additions.get(base, {}).items()}
+
+
+def removals_of(kind: type) -> set[str]:
+    """Return the removed fields of a record and its base classes, unless they have only moved to a subclass."""
+    found = set[str]()
+    for base in kind.__mro__:
+        for name in _removals.get(base, ()):
+            if name in _names_of(base) and name not in (*_additions.get(base, ()), *renames_of(base).values()):
+                raise _still_a_field_error(base, name)
+            if name in _names_of(base) or name not in _names_of(kind):
+                found.add(name)
+    return found
+
+
+def renames_of(kind: type) -> dict[str, str]:
+    """Return the next name for each former name of a record's fields, also those of its base classes."""
+    return {old: new for base in reversed(kind.__mro__) for old, new in _renames.get(base, {}).items()}
+
+
+def _key(kind: Any) -> Any:
+    """Leave out other metadata, which a field may add to such a name."""
+    return (kind.__origin__, label_of(kind)) if typing.get_origin(kind) is Annotated else kind
+
+
+def _can_have_migrations(kind: Any) -> bool:
+    if isinstance(kind, NewType) or label_of(kind):
+        named: Any = kind.__supertype__ if isinstance(kind, NewType) else kind.__origin__
+        origin = typing.get_origin(named) or named
+        return isinstance(origin, type) and style_of(origin) is None and not origin.__name__.startswith("Union")
+    return isinstance(kind, type) and kind.__module__ not in ("builtins", "datetime", "decimal", "typing", "uuid")
+
+
+def migrations_of(kind: Any) -> Migrations:
+    """Return the migrations of a type. A class also has those of its bases, up to its own latest version."""
+    found: dict[int, Callable[[Any], Any]] = {}
+    for candidate in kind.__mro__ if isinstance(kind, type) else [_key(kind)]:
+        try:
+            _in_use.add(candidate)
+        except TypeError:  # `Annotated` with metadata that cannot be hashed
+            break
+        further = _declared.get(candidate, {})
+        if found and (earlier := {at: it for at, it in further.items() if at < max(found) and at not in found}):
+            found |= earlier  # in place: a type is counted by the identity of this dict
+        found = found or further
+        for version, function in further.items():
+            if function not in (retired, *found.values()) and found.get(version) is not retired:
+                _warn_of_hidden(kind, candidate, version, max(found))
+    return found
+
+
+@functools.cache
+def _warn_of_hidden(kind: type, base: type, version: int, latest: int) -> None:
+    """Running it unasked would also convert the values that were written since: their version does not tell."""
+    logging.getLogger("aioraft.objects").warning(
+        "the migration of %s to version %d does not run for its subclass %s, which counts its own versions: if its "
+        "stored values need that function, add @aioraft.migration(%s, version=%d) to it",
+        *(base.__name__, version, kind.__name__, kind.__name__, latest + 1),
+    )
+
+
+def base_with_migration(kind: Any, version: int) -> type | None:
+    """Return the base class for which the function of this version of a record was written, if there is one."""
+    function = migrations_of(kind).get(version) if isinstance(kind, type) else None
+    return function and next((it for it in kind.__mro__[:0:-1] if function in _declared.get(it, {}).values()), None)
+
+
+MIGRATION_SOURCE.connect(migrations_of)
