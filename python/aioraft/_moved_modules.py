@@ -50,9 +50,19 @@ _EARLIER = {
     "objects._waiting": "objects._watching._waiting",
 }
 
+# The modules that have moved once more, and have something that pickles or errors name. Each with its former name.
+_MOVED_AGAIN = {
+    "objects._evolution._convert._conversion": "_codec._conversion",
+    "objects._evolution._describe._migrations": "_codec._migrations",
+    "objects._evolution._registry": "_replica._contents",
+    "objects._evolution._registry._lookup": "_replica._contents._lookup",
+}
+
 
 def former_name(module: str) -> str:
     """Return the name that a module had before the package had two floors."""
+    if (former := _MOVED_AGAIN.get(module.removeprefix("aioraft."))) is not None:
+        return f"aioraft.{former}"
     match module.split("."):
         case ["aioraft", "_binding", "_coordination", *rest]:
             return ".".join(["aioraft", "coordination", *rest])
@@ -85,6 +95,8 @@ def _present_names(former: str) -> list[str]:
     """Return where a former module may be now. The names lack "aioraft."."""
     name = _EARLIER.get(former, former)
     folder = name.partition(".")[0]
+    if moved := [present for present, before in _MOVED_AGAIN.items() if before == name]:
+        return moved
     if name.startswith("coordination._"):
         return [f"_binding._{name}"]
     if folder == "objects":

@@ -16,12 +16,13 @@ loads all of it. A folder imports only those below it in this table, and its `__
 | `_for_binding`, `_top_level` | what the binding uses of this floor; its names that `aioraft` has too |
 | `_replica`, `_session` | the objects on a node, where their entries are applied; on a client |
 | `_transactions` | the caller's side of transactions |
-| `_declarations` | which objects replicas can hold without the application's code |
+| `_evolution` | changing types: the registry, own classes, rollouts. All may import its `_describe` and `_convert` |
+| `_ready_made_bases`, `_site` | the ready-made class that a class extends; what objects know of their node |
 | `_queues`, `_topics`, `_collections` | the ready-made objects |
 | `_watching`, `_classes`, `_tables` | waiting for changes; what a class declares; rows on a replica |
 | `_log`, `_progress` | how calls reach a log of the binding; how far a replica has applied it |
 | `_wire`, `_former` | entries and questions; their forms in former releases |
-| `_codec` | stored types, and how their values are converted between builds |
+| `_codec` | hooks, sizes and displays of values |
 """
 
 from .. import _importing, _moved_modules
@@ -34,10 +35,10 @@ from . import _top_level as _top_level
 from ._classes._commands import Command, Query, QueryCall, command, query
 from ._classes._replicated import Local, Replicated
 from ._codec._determinism import deterministic
-from ._evolution._describe._migrations import added, migration, removed, rename, retire_migrations
 from ._collections._deadlines import Deadlines
 from ._collections._dict import Dict
 from ._collections._ready_made import Counter, List, Map, Set
+from ._evolution._describe._migrations import added, migration, removed, rename, retire_migrations
 from ._queues._jobs import FailedJob, Job, JobCounts, JobStatus
 from ._queues._queue import Queue
 from ._queues._running_job import RunningJob, current_job

@@ -13,11 +13,11 @@ from .._binding._log._fences import Holding
 from .._binding._log._log import Log
 from .._binding._state_machine import StateMachine
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
-from ._evolution._registry._declaring import ready_made_base
+from ._evolution._registry._states import has_rows
 from ._log._object_log import ObjectLog
+from ._ready_made_bases import ready_made_base
 from ._replica import _applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
 from ._replica._blueprint import Blueprint
-from ._evolution._registry._registry import has_rows
 from ._replica._objects import Objects
 from ._replica._snapshot_mismatch import SnapshotMismatch
 from ._session._remote_backend import RemoteBackend

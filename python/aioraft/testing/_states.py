@@ -31,7 +31,7 @@ def state_factory(
             claim(own)
         machine = Objects(make_objects(), own)
         if not has_node:  # which would propose that
-            machine._begin_mends()
+            machine._open_command_gate()
         return machine
 
     return make

@@ -66,28 +66,27 @@ class Traits(typing.TypedDict, total=False):
 class Origin(typing.NamedTuple):
     """A field, as the shape that added it has declared it."""
 
-    key: str
-    """Its first key, which identifies it through renames."""
+    first_key: str
+    """It identifies the field through renames."""
     default: bytes | None
-    part: Shape
-    """The shape of `default`."""
+    default_shape: Shape
 
 
-class Past(typing.NamedTuple):
+class FieldHistory(typing.NamedTuple):
     """What a record and its ancestors have declared about their fields, since its latest migration."""
 
     lost: frozenset[tuple[str, str]] = frozenset()
     """The last and the first key of each field that it has lost, declared or not."""
     removed: frozenset[str] = frozenset()
     """Both keys of those whose removal is declared."""
-    targets: frozenset[str] = frozenset()
+    rename_targets: frozenset[str] = frozenset()
     """The keys to which fields were renamed."""
     added: frozenset[str] = frozenset()
     """The fields whose `Origin.default` is declared."""
 
-    def disowns(self, key: str, first: str) -> bool:
-        """Whether another shape's field, with this key and this first key, is none of this record."""
-        return first in self.removed or (key in self.targets and (key, first) in self.lost)
+    def excludes(self, key: str, first_key: str) -> bool:
+        """Whether another shape's field, with this key and this first key, is declared to be none of this record's."""
+        return first_key in self.removed or (key in self.rename_targets and (key, first_key) in self.lost)
 
 
 @dataclasses.dataclass(eq=False, repr=False)
@@ -108,11 +107,11 @@ class Shape:
     traits: Traits = dataclasses.field(default_factory=Traits)
     """Only shapes that were loaded have them: see `_traits`."""
     origins: dict[str, Origin] = dataclasses.field(default_factory=dict[str, Origin])
-    """Those of a record's fields. Only the shapes of a `Lineage` have this, and the next three."""
-    past: Past = dataclasses.field(default_factory=Past)
-    removed: frozenset[str] = frozenset()
+    """Those of a record's fields. Only the shapes of a `ShapeHistory` have this, and the next three."""
+    field_history: FieldHistory = dataclasses.field(default_factory=FieldHistory)
+    lost_first_keys: frozenset[str] = frozenset()
     """The first keys of the fields that a record has lost since its latest migration."""
-    earlier: Shape | None = None
+    before_migration: Shape | None = None
     """The last shape of this type before its latest migration."""
 
     # The rest is not stored. Only the shapes of this build's own types have it.

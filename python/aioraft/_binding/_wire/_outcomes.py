@@ -58,7 +58,7 @@ NO_OBJECTS: Final = "these nodes have no replicated objects"
 class Envelope(NamedTuple):
     """A result with values that its reader has to convert. It follows `ENVELOPE`."""
 
-    lineage: bytes
+    history: bytes
     reader: int
     key: Any
     """That of the call, if it has one."""

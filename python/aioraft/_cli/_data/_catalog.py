@@ -1,4 +1,6 @@
-"""`aioraft switch` and `aioraft drop`: the changes of the catalog of ready-made objects that only an operator makes."""
+"""`aioraft switch` and `aioraft drop`:
+the changes of the registry of ready-made objects that only an operator makes.
+"""
 
 from __future__ import annotations
 

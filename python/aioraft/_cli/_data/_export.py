@@ -13,11 +13,11 @@ from aioraft._binding._codec._values import builtin, decoder
 from aioraft._binding._errors import RaftError
 from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft.objects import Replicated
-from aioraft.objects._classes._methods import Methods
 from aioraft.objects._codec._json import to_json
+from aioraft.objects._evolution._own_classes._methods import Methods
 from aioraft.objects._former.announcements import lists_class
 from aioraft.objects._former.snapshots import read_chunks, todays_head
-from aioraft.objects._wire._registry import GENERATION
+from aioraft.objects._wire._type_ids import MIGRATION_FACTOR
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
@@ -109,12 +109,12 @@ class _BackupObjects:
         versions_by_name: dict[str, Any] = {}
         for versions in header["nodes"].values():
             versions_by_name |= versions
-        catalog = header["catalog"]
-        self._held = {name: ExportedValues(*it) for name, it in catalog.get("held", {}).items()}
-        self.names = {*versions_by_name, *self._held} - {*catalog.get("dropped", ())}
+        registry = header["catalog"]
+        self._registered = {name: ExportedValues(*it) for name, it in registry.get("held", {}).items()}
+        self.names = {*versions_by_name, *self._registered} - {*registry.get("dropped", ())}
         for name in sorted(self.names):
-            if name in self._held:
-                self.targets[name] = self._held[name].target
+            if name in self._registered:
+                self.targets[name] = self._registered[name].target
             else:
                 self._create_target(name, versions_by_name[name])
             self._fill(name, header["new"].get(name, {}))
@@ -133,7 +133,9 @@ class _BackupObjects:
     def _create_target(self, name: str, versions: Any) -> None:
         """Add the object `name` to `targets` if it is of a ready-made class, as its commands show."""
         # Each migration of a value's type lists all commands again, with higher versions.
-        versions = {name: {at: it for at, it in known.items() if at < GENERATION} for name, known in versions.items()}
+        versions = {
+            name: {at: it for at, it in known.items() if at < MIGRATION_FACTOR} for name, known in versions.items()
+        }
         for kind in KINDS:
             target = getattr(objects, kind)()
             if lists_class(versions, kind, Methods({"": target}).versions()[""]):
@@ -150,7 +152,7 @@ class _BackupObjects:
             return
         schema = target._schema()
         known = {"", *schema.fields, *schema.tables}  # the field "" holds the result of `Replicated.save`
-        if name not in self._held and not known >= {*fields, *tables}:
+        if name not in self._registered and not known >= {*fields, *tables}:
             del self.targets[name]
             return
         for field, data in fields.items():
@@ -162,11 +164,11 @@ class _BackupObjects:
         if name not in self.targets:
             return
         target, kind = self.targets[name], type(self.targets[name]).__name__
-        held = self._held.get(name)
-        types = exported_types(kind, self._described.get(name)) if held is None else None
+        registered = self._registered.get(name)
+        types = exported_types(kind, self._described.get(name)) if registered is None else None
         for record in KINDS[kind].records(Stored(target, self._now, self._changed_fields.get(name, set()))):
-            if held is not None and "value" in record:
-                record["value"], types = held.decode(record["value"])
+            if registered is not None and "value" in record:
+                record["value"], types = registered.decode(record["value"])
             # Lines that the first format can express have no number, so that earlier releases import them.
             number = {"format": 2} if record.keys() & {"attempts", "failed", "limits"} else {}
             number = {"format": 3} if "job" in record else number

@@ -25,7 +25,7 @@ from aioraft._binding._config import is_whole
 from aioraft._binding._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
 from aioraft.objects import Objects
 from aioraft.objects._codec._json import from_json, to_hashable
-from aioraft.objects._evolution._registry._declaring import held_class
+from aioraft.objects._evolution._registry._declaring import replica_class
 
 from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
@@ -243,7 +243,7 @@ async def _put_lines(
 
 def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:
     """They leave their values encoded: `Any` cannot decode a dict whose keys are records."""
-    return {name: held_class(kind, encoder()("Any"))() for name, kind in kind_by_object.items()}
+    return {name: replica_class(kind, encoder()("Any"))() for name, kind in kind_by_object.items()}
 
 
 def _new_state(kind_by_object: dict[str, str]) -> Objects:

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 from aioraft._binding._codec._values import builtin, encoder
 from aioraft._binding._errors import ConfigError
-from aioraft.objects._evolution._own_classes._types import stored_types
 from aioraft.objects._evolution._describe._encoding import dump, load
+from aioraft.objects._evolution._own_classes._types import parse_types
 from aioraft.objects._wire._questions import Exported
 
 from .._files import LineError
@@ -21,7 +21,7 @@ from ._kinds import KINDS
 def exported_types(kind: str, described: bytes | None) -> Record | None:
     """Return the shapes of an object's keys and values. None if they are builtin types, which have no versions."""
     command, parts = KINDS[kind].typed
-    arguments = stored_types(described).arguments.get(f"{command}/1")
+    arguments = parse_types(described).arguments.get(f"{command}/1")
     if arguments is None or not any(part.name for part in arguments.walk()):
         return None
     return {key: dump(arguments.parts[str(position)], {}) for key, position in parts.items()}

@@ -8,6 +8,5 @@
 | `_guarded`, `_traced` | add a key or a fence to a call, and a span |
 | `_options`, `_blocking`, `_appearance` | what type checkers, `help` and mocks see of a method |
 | `_first_puts` | warns of values that will come back changed |
-| `_stored_types`, `_builds` | compare the types of two builds |
 | `_hidden` | objects and state machines without a current copy |
 """

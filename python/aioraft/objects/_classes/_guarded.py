@@ -23,12 +23,12 @@ from ..._binding._log._route import not_sent_error
 from ..._binding._runtime._pacing import Deadline, paced_call, pause_after_failures
 from ..._binding._wire._declared_errors import revive
 from ..._binding._wire._outcomes import error_of
-from .._evolution._convert._results import is_stamped
+from .._evolution._convert._results import is_typed
 from .._log._backend import Call, Compound
 from .._log._object_log import ObjectLog
-from .._wire._registry import STAMP_MIN
-from .._wire._questions import OTHER_GENERATION
+from .._wire._questions import OTHER_TYPES
 from .._wire._transactions import AS_PARCEL, RECEIPTS, RESULT_BYTES_MAX, Ask, Guarded, Receipt, RequestKey, digest_key
+from .._wire._type_ids import ByFingerprint
 from ._signature import Signature
 
 
@@ -75,8 +75,8 @@ class _Caller:
     deadline: Deadline
     signature: Signature
 
-    def in_catalog(self) -> bool:
-        return self.log.current().generation(self.call[0]) >= STAMP_MIN
+    def is_registered(self) -> bool:
+        return isinstance(self.log.current().type_id(self.call[0]), ByFingerprint)
 
     async def query(self, name: str, *args: Any) -> Any:
         try:
@@ -154,7 +154,7 @@ class _GuardedCall:
         try:
             reading = await log.on_backend(lambda backend: backend.read(None, (), [ask], self.deadline))
             receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
-            if receipt and receipt.result and is_stamped(receipt.result):
+            if receipt and receipt.result and is_typed(receipt.result):
                 receipt = receipt._replace(result=signature.from_receipt(receipt.result))
             elif receipt and receipt.result and signature.returns_values:
                 receipt = receipt._replace(result=await self._recall(receipt.result))
@@ -174,7 +174,7 @@ class _GuardedCall:
                 (target, "_recall", (command, kept), {}), self.deadline.seconds(), False
             )
         except ConfigError as error:  # the host runs a former release, or has other migrations
-            return None if OTHER_GENERATION in error.args else kept
+            return None if OTHER_TYPES in error.args else kept
         return shown
 
 

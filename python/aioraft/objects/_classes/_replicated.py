@@ -34,6 +34,7 @@ from ..._binding._runtime._reaching import SyncCalls
 from ..._binding._runtime._tracing import traced_call, tracing
 from ..._binding._state_machine import Raises, check_raises
 from ..._core import Entry
+from .._evolution._convert._originals import Originals
 from .._log._backend import Backend, Call, backend_of
 from .._log._inside import DIRECT_CALLS
 from .._log._object_log import ObjectLog
@@ -86,12 +87,12 @@ class Home(Protocol):
         ...
 
     @property
-    def _has_mends(self) -> bool:
+    def _is_gate_open(self) -> bool:
         """False while commands must do what they did in format 6 (rule R2)."""
         ...
 
     def _draw_salt(self) -> str:
-        """In a command, with the mends: return the same text on all replicas, and never again in any log."""
+        """In a command, behind the command gate: return the same text on all replicas, and never again in any log."""
         ...
 
     def move_alarm(self) -> None:
@@ -115,7 +116,7 @@ class Unattached:
     _backend = None
     open_log = None
     is_frozen = False
-    _has_mends = True
+    _is_gate_open = True
 
     def __init__(self) -> None:
         self.unfinished: set[asyncio.Task[None]] = set()
@@ -185,13 +186,13 @@ class Replicated:
     _is_replicated_class = True  # for `_state_machine`, which this module imports
 
     _unlisted: ClassVar[tuple[str, ...]] = ()
-    """The commands and tables that only objects of the catalog use. Former releases must not see them in notes."""
+    """The commands and tables that only objects of the registry use. They are not announced to former releases."""
     _list_tables: ClassVar[tuple[str, ...]] = ()
     """The tables whose keys are consecutive positions."""
 
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
-        _catalog_uses: tuple[str, ...]
+        _registry_features: tuple[str, ...]
         _home: Home
         _is_remade: bool
         """Whether a `Blueprint` has made it. Only entries of former releases depend on that."""
@@ -203,7 +204,7 @@ class Replicated:
         """The node asks for no entry for `_alarm` before this time. Not replicated: any entry calls a due `wake`."""
         __orig_class__: Any
     else:  # hidden from type checkers, which would allow any attribute otherwise
-        _catalog_uses = ()
+        _registry_features = ()
 
         def __setattr__(self, name: str, value: object) -> None:
             object.__setattr__(self, name, self._checked(self, name, value))
@@ -326,10 +327,10 @@ class Replicated:
     ) -> Signature:
         return Signature(function, known, what, raises)
 
-    def _note_use(self, use: str) -> None:
-        """An entry has needed the catalog. See `Uses`."""
-        if use not in self._catalog_uses:
-            self._catalog_uses += (use,)
+    def _record_feature(self, use: str) -> None:
+        """An entry has needed the registry. See `UsedFeatures`."""
+        if use not in self._registry_features:
+            self._registry_features += (use,)
 
     def _adopt_by(self, home: Home, name: str) -> None:
         self._home, self._name = home, name
@@ -497,7 +498,7 @@ _RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake"
 
 
 _INTERNAL: Final = frozenset(
-    {"__orig_class__", "_alarm", "_catalog_uses", "_home", "_known_schema", "_name", "_quiet_until"}
+    {"__orig_class__", "_alarm", "_registry_features", "_home", "_known_schema", "_name", "_quiet_until"}
 )
 """Attributes that are not part of the state."""
 
@@ -657,7 +658,7 @@ class Schema(Attributes):
                 [self.queries[name]] = newest_first.values()
         own = {name for name in self.commands if not self.members[name].__module__.startswith("aioraft.")}
         self.listed = {name: it for name, it in self.commands.items() if name not in cls._unlisted or name in own}
-        """The commands that a note lists."""
+        """The commands that an announcement lists."""
         self.first_puts = FirstPuts(kind, self.commands)
 
 
@@ -679,6 +680,12 @@ def attributes_of(kind: Any) -> Attributes:
 
 def tables_of(target: Replicated) -> dict[str, Table[Any, Any]]:
     return {name: getattr(target, name) for name in target._schema().tables}
+
+
+def originals_of(target: Replicated) -> dict[str, Originals]:
+    """Return the `Originals` of those tables that have any, by the tables' names."""
+    found = {name: table._originals for name, table in tables_of(target).items()}
+    return {name: originals for name, originals in found.items() if originals is not None and originals.rows}
 
 
 def check_objects(objects: Mapping[str, Replicated]) -> Mapping[str, Replicated]:

@@ -30,8 +30,8 @@ from ..._binding._errors import ConfigError, MemoryLimitError, describe_type
 from ..._binding._memory import check_read
 from ..._binding._wire._outcomes import ENVELOPE, SHORT_ANSWER_BYTES, Encoded
 from ..._core import weigh_msgpack
-from .._evolution._convert._results import Stamped, is_stamped, result_decoder, stamped_shape
 from .._codec._weights import Surplus, surplus_of
+from .._evolution._convert._results import PackedShape, is_typed, packed_shape_of, result_decoder
 from .._wire._expiry import ttl_on_wire
 from ._growth import SMALL_BYTES, check_decodable
 
@@ -47,8 +47,8 @@ class Exactly:
 class Caller(Protocol):
     """One call of a command, by itself or in a transaction."""
 
-    def in_catalog(self) -> bool:
-        """Whether the object is in the catalog, as far as is known here."""
+    def is_registered(self) -> bool:
+        """Whether the object is in the registry, as far as is known here."""
         ...
 
     def query(self, name: str, *args: Any) -> Awaitable[Any]: ...
@@ -72,8 +72,8 @@ class Signature:
     steps: Steps | None = None
     returns_values = False
     """Whether its result has stored values of a ready-made object."""
-    is_mended_if_decoded = False
-    """Whether it counts as `mended` outside of the catalog."""
+    is_gated_if_decoded = False
+    """Whether it counts as `gated` outside of the registry."""
     unfiltered: Signature | None = None
     """Set on the copy of a query that hides overdue keys."""
     ttl_at: int | None = None
@@ -226,13 +226,13 @@ class Signature:
     def from_receipt(self, kept: bytes) -> bytes | None:
         """Return such a result as `write` would; None if its type is not known any more."""
         try:
-            return self.write(result_decoder(self.hint)(kept)) if is_stamped(kept) else kept
+            return self.write(result_decoder(self.hint)(kept)) if is_typed(kept) else kept
         except (TypeError, ValueError):
             return None
 
     @functools.cached_property
-    def result_shape(self) -> Stamped:
-        return stamped_shape(self.hint)
+    def result_shape(self) -> PackedShape:
+        return packed_shape_of(self.hint)
 
     def is_true(self, result: Any) -> bool:
         """Whether `wait_until` may end with this result."""

@@ -11,7 +11,7 @@ from ..._binding._errors import ConfigError
 from ..._binding._runtime._tracing import trace_context, tracing
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
-from .._wire._registry import STAMP_MIN
+from .._wire._type_ids import ByMigrations
 from ._guarded import Guards
 
 
@@ -21,7 +21,7 @@ async def send_traced(
     with tracing.tracer.call(what, call[0]._name):
         has_key = guards is not None and guards.key is not None  # a repeat must name the same command
         if not has_key and (submit := as_submit(call, log)) is not None:
-            with contextlib.suppress(ConfigError):  # a client learns only now that the queue is not in the catalog
+            with contextlib.suppress(ConfigError):  # a client learns only now that the queue is not in the registry
                 await send(log, submit, timeout, guards)
                 return None
         return await send(log, call, timeout, guards)
@@ -33,7 +33,11 @@ def as_submit(call: Call, log: ObjectLog) -> Call | None:
     if command != "put" or "submit" not in target._unlisted or not trace_context():
         return None
     schema = target._schema()
-    if "submit" in schema.listed or "submit" not in schema.commands or log.current().generation(target) < STAMP_MIN:
+    if (
+        "submit" in schema.listed
+        or "submit" not in schema.commands
+        or isinstance(log.current().type_id(target), ByMigrations)
+    ):
         return None
     signature = next(iter(schema.commands[command].values()))
     return target, "submit", (), dict(zip(signature.hints, signature.bind(args, kwargs), strict=True), keep=0.0)

@@ -85,16 +85,16 @@ def _has_own_equality(shape: Shape) -> bool:
 async def _stored(caller: Caller, key: tuple[Any, ...]) -> list[tuple[bytes, Any]] | None:
     """Return the value of a key, or all values of a list, with tokens. None if the replicas decode them."""
     try:
-        stored: list[tuple[bytes, Any]] = await caller.query("_stored", *key) if caller.in_catalog() else []
+        stored: list[tuple[bytes, Any]] = await caller.query("_stored", *key) if caller.is_registered() else []
     except UnreadableValueError as error:
         if key:
             raise
         stored = error.rest  # a search goes on
     except ConfigError:
-        if caller.in_catalog():
+        if caller.is_registered():
             raise
         return None  # the host runs a former release
-    return stored if caller.in_catalog() and all(token for token, _ in stored) else None
+    return stored if caller.is_registered() and all(token for token, _ in stored) else None
 
 
 async def _compare(caller: Caller, signature: ValueSignature, args: tuple[Any, ...]) -> Any:

@@ -15,8 +15,8 @@ from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._evolution._convert._stored_values import token_of, value_in, with_value
 from .._tables._table import Table
-from .._wire._registry import STAMP_MIN, UNCHECKED
-from .._wire._questions import OTHER_GENERATION
+from .._wire._questions import OTHER_TYPES
+from .._wire._type_ids import ByFingerprint, ByMigrations
 from ._value_signature import V, ValueSignature
 
 _STEP_ROWS: Final = 100
@@ -68,13 +68,15 @@ class Collection(Replicated, Generic[V]):
         cursor: int | None = 0
         await self._outdated(table, 0, 0, 0)  # a client learns from its first call how the nodes hold the object
         while cursor is not None and (log := self._home.log) is not None:
-            stamp = log.current().generation(self)
-            if stamp >= STAMP_MIN and stamp & UNCHECKED:
+            type_id = log.current().type_id(self)
+            if isinstance(type_id, ByFingerprint) and type_id.is_untyped:
                 raise ConfigError(f"rewrite() needs the type of the values of {self._name!r}, as in Dict[Order]")
-            rows, cursor = await self._outdated(table, stamp, cursor, min(_STEP_BYTES, log.config.max_entry_bytes // 4))
-            if rows and stamp < STAMP_MIN:  # this client has not noticed yet that the object has entered the catalog
-                refusal = ConfigError(f"rewrite() needs the nodes' type of {self._name!r}", OTHER_GENERATION, stamp)
-                await log.current().follow_generation(self, stamp, refusal, Deadline(log.config.read_timeout))
+            most_bytes = min(_STEP_BYTES, log.config.max_entry_bytes // 4)
+            rows, cursor = await self._outdated(table, type_id.number, cursor, most_bytes)
+            if rows and isinstance(type_id, ByMigrations):
+                # This client has not noticed yet that the object has entered the registry.
+                refusal = ConfigError(f"rewrite() needs the nodes' type of {self._name!r}", OTHER_TYPES, type_id.number)
+                await log.current().follow_type_id(self, type_id, refusal, Deadline(log.config.read_timeout))
                 cursor = 0
                 continue
             if rows:
@@ -85,9 +87,9 @@ class Collection(Replicated, Generic[V]):
 
     @query
     def _outdated(
-        self, table: str, stamp: int, cursor: int, most_bytes: int
+        self, table: str, fingerprint: int, cursor: int, most_bytes: int
     ) -> tuple[dict[str | int, tuple[bytes, V]], int | None]:
-        """Return the next values that do not have the shape `stamp`, with their tokens; and the next cursor."""
+        """Return the next values that do not have this shape, with their tokens; and the next cursor."""
         rows, found = self._value_table(table), dict[str | int, tuple[bytes, V]]()
         if rows._encoded is None:
             if rows:
@@ -102,7 +104,7 @@ class Collection(Replicated, Generic[V]):
             keys, following = rows._rows.page(cursor, 1)
             if not keys:
                 return found, None
-            if not rows._encoded.is_written_as(stamp, value := value_in(rows[keys[0]])):
+            if not rows._encoded.is_written_as(fingerprint, value := value_in(rows[keys[0]])):
                 if (most_bytes := most_bytes - len(value) - len(str(keys[0]))) < 0 and found:
                     break
                 found[keys[0]] = token_of(value), value
@@ -120,7 +122,7 @@ class Collection(Replicated, Generic[V]):
 
     @query
     def _recall(self, command: str, kept: bytes) -> bytes | None:
-        """Return the result in a receipt for this caller. In the catalog, the caller's view answers instead."""
+        """Return the result in a receipt for this caller. In the registry, the caller's adapter answers instead."""
         return kept
 
     def _value_table(self, name: str) -> Table[Any, Any]:

@@ -19,9 +19,9 @@ from .._tables._listing import Selection
 from .._tables._scan import PAGE_ROWS, Scan, page_of
 from .._tables._table import Table
 from .._watching._waiting import DELETED, Changes, Cursor, Update, Watch
-from .._wire._registry import NEEDS_CATALOG, NO_LIMITS, Limits
 from .._wire._expiry import Date, ttl_from_wire
 from .._wire._levels import since_level
+from .._wire._registry import NEEDS_REGISTRY, NO_LIMITS, Limits
 from ._caller_steps import compares, computes, removes
 from ._collection import Collection
 from ._deadlines import Deadlines
@@ -90,7 +90,7 @@ class Dict(Collection[V]):
     """The same for keys with a date, as in `Entry.wall_time`."""
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
-    """Those that hold, from the catalog."""
+    """Those that hold, from the registry."""
     _caretaker: Local[Caretaker] = _NO_CARETAKER
     _deadlines: Local[Deadlines[str]]
     _changes: Local[Changes[V]]
@@ -378,9 +378,9 @@ class Dict(Collection[V]):
         if ttl is None:
             self._deadlines.drop(key)
         elif ttl == "keep":
-            return self._use_catalog('ttl="keep"')
+            return self._use_registry('ttl="keep"')
         elif isinstance(ttl, Date):
-            self._use_catalog("a date as ttl")
+            self._use_registry("a date as ttl")
             self._deadlines.drop(key)
             self._end_dates[key] = ttl.wall_time
             return self._caretaker.request(self)
@@ -389,10 +389,10 @@ class Dict(Collection[V]):
         if self._end_dates._rows.has(key):
             del self._end_dates[key]
 
-    def _use_catalog(self, use: str) -> None:
+    def _use_registry(self, use: str) -> None:
         if self._items._encoded is None:  # a member may run a former release
-            raise ValueError(f'a date or "keep" as ttl {NEEDS_CATALOG}')
-        self._note_use(use)
+            raise ValueError(f'a date or "keep" as ttl {NEEDS_REGISTRY}')
+        self._record_feature(use)
 
     def _store(self, key: str, value: V) -> None:
         self._items[key] = value

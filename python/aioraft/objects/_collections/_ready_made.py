@@ -22,7 +22,7 @@ from .._evolution._describe._keys import has_members
 from .._tables._listing import Selection
 from .._tables._scan import Scan, page_of
 from .._tables._table import Table
-from .._wire._levels import mended
+from .._wire._levels import gated
 from ._caller_steps import compares, removes
 from ._collection import Collection
 from ._unknown_keys import MembersSignature
@@ -72,9 +72,9 @@ _ELEMENT: Any = E
 """The same as a value, which it cannot be inside of `Set`."""
 
 
-def _as_key(element: object, *, has_mends: bool = True) -> Any:
-    """Outside of the catalog, a command gets the member of an enum. Format 6 could not store that (rule R2)."""
-    return element.value if has_mends and isinstance(element, enum.Enum) else element
+def _as_key(element: object, *, is_gate_open: bool = True) -> Any:
+    """Outside of the registry, a command gets the member of an enum. Format 6 could not store that (rule R2)."""
+    return element.value if is_gate_open and isinstance(element, enum.Enum) else element
 
 
 def _has_element(target: Set[Any], element: object) -> bool:
@@ -96,14 +96,14 @@ class Set(Replicated, Generic[E]):
             return MembersSignature(function, known, what, _ELEMENT)
         signature = Signature(function, known, what, raises)
         if function.__module__ == __name__ and function.__name__ in ("add", "discard", "update"):
-            signature.is_mended_if_decoded = any(it.kind == "enum" for it in element.walk())
+            signature.is_gated_if_decoded = any(it.kind == "enum" for it in element.walk())
         return signature
 
     @command
     @grows(unless=_has_element)
     def add(self, element: E, **_: Unpack[Writes]) -> bool:
         """Add an element; return whether it is new."""
-        element = _as_key(element, has_mends=self._home._has_mends)
+        element = _as_key(element, is_gate_open=self._home._is_gate_open)
         is_new = element not in self.elements
         self.elements[element] = None
         return is_new
@@ -112,7 +112,7 @@ class Set(Replicated, Generic[E]):
     @looks_up("element")
     def discard(self, element: E, **_: Unpack[Writes]) -> bool:
         """Remove an element; return whether it was there."""
-        return self.elements.pop(_as_key(element, has_mends=self._home._has_mends), False) is None
+        return self.elements.pop(_as_key(element, is_gate_open=self._home._is_gate_open), False) is None
 
     @command
     @grows(is_bulk=True)
@@ -120,7 +120,7 @@ class Set(Replicated, Generic[E]):
         """Add several elements; return how many of them are new."""
         size = len(self.elements)
         for element in elements:
-            self.elements[_as_key(element, has_mends=self._home._has_mends)] = None
+            self.elements[_as_key(element, is_gate_open=self._home._is_gate_open)] = None
         return len(self.elements) - size
 
     @command
@@ -166,7 +166,7 @@ def _fail_as_format_6(target: List[Any]) -> None:
     """In formats 5 and 6, a list from a `Blueprint` could not move or search its items. Logs hold commands that have
     failed so, and members of those releases still fail at them. The check of a replay compares the exception's class.
     """
-    if target._is_remade and not target._home._has_mends:
+    if target._is_remade and not target._home._is_gate_open:
         raise TypeError(
             "under Node.from_env, List.insert, pop and remove fail while a member runs an aioraft before format 7: "
             "upgrade every member"
@@ -202,7 +202,7 @@ class List(Collection[V]):
         return len(self._items)
 
     @command
-    @mended
+    @gated
     @grows()
     def insert(self, index: int, item: V, **_: Unpack[Writes]) -> int:
         """Add an item in front of the one at `index`; return the new number of items."""
@@ -224,7 +224,7 @@ class List(Collection[V]):
         self._items[place] = self._items._over(place, item, index)
 
     @command
-    @mended
+    @gated
     @removes("get")
     def pop(self, index: int = -1, **_: Unpack[Writes]) -> V | None:
         """Remove the item at `index` and return it, or None if there is none."""
@@ -232,7 +232,7 @@ class List(Collection[V]):
         return None if place is None else self._pop(place)
 
     @command
-    @mended
+    @gated
     @looks_up("item")
     @compares
     def remove(self, item: V, **_: Unpack[Writes]) -> bool:

@@ -9,9 +9,9 @@ from ..._binding._codec._hints import fill_in, hints_of
 from ..._binding._codec._values import builtin, decoder, encoder
 from ..._binding._errors import Outcome, UnreadableValueError
 from .._classes._signature import Signature
-from .._evolution._convert._history import split
-from .._evolution._convert._translation import Misfit
+from .._evolution._convert._prefix import split_prefix
 from .._evolution._convert._stored_values import unreadable_error
+from .._evolution._convert._translation import Misfit
 
 
 class MembersSignature(Signature):
@@ -44,7 +44,7 @@ def raise_for_unknown_keys(result: Any, hint: Any, read: Callable[[bytes], Any])
         try:
             read_key(encoder()(key))
         except ValueError:
-            unread[key] = key if value is None else builtin(split(bytes(value))[1])
+            unread[key] = key if value is None else builtin(split_prefix(bytes(value))[1])
         return key not in unread
 
     found, *cursor = result if result.__class__ is tuple else [result]

@@ -1,7 +1,7 @@
 """`ValueSignature`: a caller's side of the methods that take or return the values of a ready-made object.
 
 A replica shows a result in its caller's shape. If that needs a function, or is not possible, it sends an *envelope*
-instead, in which those values have their tags, together with the lineage.
+instead, in which those values have their prefixes, together with the history of their shapes.
 """
 
 from __future__ import annotations
@@ -22,11 +22,13 @@ from ..._binding._state_machine import check_raises
 from ..._binding._wire._outcomes import ENVELOPE, Envelope
 from .._classes._growth import check_decodable
 from .._classes._signature import Signature
-from .._evolution._describe._keys import has_members
-from .._evolution._convert._history import is_tagged, split, unpack_lineage
-from .._evolution._convert._translation import WHOLE, Misfit
-from .._former.classes import with_short_calls
+from .._evolution._convert._history import unpack_history
+from .._evolution._convert._prefix import has_prefix, split_prefix
 from .._evolution._convert._stored_values import unreadable_error
+from .._evolution._convert._translation import Misfit
+from .._evolution._describe._keys import has_members
+from .._evolution._describe._remedies import WHOLE_VALUE
+from .._former.classes import with_short_calls
 from .._watching._waiting import Update
 from ._unknown_keys import raise_for_unknown_keys
 
@@ -151,17 +153,17 @@ class ValueSignature(Signature):
     def _open(self, data: bytes) -> Any:
         """Raises `UnreadableValueError`."""
         envelope: Envelope = decoder_of(Envelope)(data[1:])
-        lineage, read = unpack_lineage(envelope.lineage), decoder(self.value)
+        history, read = unpack_history(envelope.history), decoder(self.value)
         errors, unread = list[UnreadableValueError](), dict[Any, Any]()
 
         def convert(value: Any, key: Any) -> Any:
-            tag, stored = split(bytes(value))
+            writers, stored = split_prefix(bytes(value))
             try:
-                if not is_tagged(bytes(value)):
+                if not has_prefix(bytes(value)):
                     return read(stored)
                 if self.value is Any:
-                    return read(lineage.translation(tag, envelope.reader).of(stored))
-                return read(lineage.migrating(tag, envelope.reader, shape_of(self.value)).of(stored))
+                    return read(history.translation(writers, envelope.reader).of(stored))
+                return read(history.migrating(writers, envelope.reader, shape_of(self.value)).of(stored))
             except ValueError as problem:
                 unread[key] = builtin(stored)
                 if not errors:
@@ -179,7 +181,7 @@ class ValueSignature(Signature):
 
 def _misfit(problem: ValueError) -> Misfit:
     place = str(problem).partition(" - at `$")[2].strip(".`")
-    return Misfit(f"it does not fit after its conversion ({problem}): correct that", place or WHOLE)
+    return Misfit(f"it does not fit after its conversion ({problem}): correct that", place or WHOLE_VALUE)
 
 
 def _encoded(hint: Any, known: Mapping[Any, Any]) -> Any:

@@ -1,117 +1,133 @@
-"""`KnownCommands`: what the notes in a log say about the members' builds."""
+"""`Announcements`: what the members have announced about their builds, as far as this copy has applied the log.
+
+At its start, each node writes an `Announcement` into the log: the commands, types and initial values of its objects.
+All nodes apply it, so all know the same about each member. Snapshots contain all of this, because a node that is down
+cannot repeat its announcement.
+"""
 
 from __future__ import annotations
 
-import hashlib
 import zlib
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from ..._binding._codec._values import encoder
-from ..._core import Entry
 from .._classes._methods import Method
-from .._wire._announcements import Note, Versions, decode_note
-from ._registry._accepted_defaults import digest_of_defaults
-from ._registry._registry import Catalog
+from .._wire._announcements import Announcement, Versions, decode_announcement, encode_announcement
 from ._own_classes._initial_fields import InitialFields
-from .._replica._shared_watches import changes_of
-from ._own_classes._member_types import LoggedTypes
+from ._own_classes._member_types import MemberTypes
+from ._registry._accepted_defaults import digest_of_defaults
+from ._registry._registry import Registry
 
 
-class KnownCommands:
-    """The commands that each node knows, and the initial fields of objects, from the notes in the log.
-
-    Snapshots contain all of this, because a node that is down cannot repeat its note.
-    """
-
-    def __init__(self, own: Versions, initial_fields: InitialFields, types: LoggedTypes, catalog: Catalog) -> None:
-        self.catalog = catalog
-        self.nodes: dict[int, Versions] = {}
-        self.initial_fields = initial_fields
-        self.types = types
+class Announcements:
+    def __init__(
+        self, local_commands: Versions, initial_fields: InitialFields, types: MemberTypes, registry: Registry
+    ) -> None:
+        """The last three each keep their part of the announcements."""
+        self._local_commands = local_commands
+        self.initial_fields, self.types, self.registry = initial_fields, types, registry
+        self.commands: dict[int, Versions] = {}
+        """The commands of each node that has announced its build."""
         self.agreed: dict[tuple[str, str], Method] = {}
-        """Caches each command's newest version once every serving member knows it, with the same types. Cleared when a
-        node's commands change."""
-        self.has_mends = False
-        """Whether the log has had the entry `BEGIN_MENDS`."""
-        self.salt = b""
-        self._draws = 0, 0
-        """The index of the last entry that has drawn a salt, and how many."""
-        self._own = own
+        """Caches each command's newest version, by object and name, once every serving member knows it with the same
+        types. Cleared whenever a member's build or the registry changes."""
 
-    def begin_mends(self, salt: bytes) -> None:
-        self.has_mends, self.salt = True, salt
+    # Writing
 
-    def draw_salt(self, entry: Entry) -> str:
-        """Two restores of one backup differ only in their times."""
-        self._draws = entry.index, 1 + (self._draws[1] if self._draws[0] == entry.index else 0)
-        origin = encoder()((self.salt, *self._draws, entry.timestamp_ns, entry.wall_time))
-        return hashlib.blake2b(origin, digest_size=8).hexdigest()
-
-    def note(
-        self, node: int, *, asks: bool, gone: Sequence[int] = (), more: Mapping[str, object] | None = None
+    def encode(
+        self, node: int, *, asks_for_repeats: bool = False, former_members: Sequence[int] = (), **more: object
     ) -> bytes:
-        """Return the note that lists the commands of this node. With `asks` it asks the other nodes to repeat
-        theirs. `gone` are former members, whose types no longer count.
-        """
-        note: dict[str, object] = {"node": node, "knows": self._own, "new": self.initial_fields.fields, "asks": asks}
-        note |= {"types": self.types.announced, "gone": gone, "heeds_uses": True}
-        if self.catalog.own_limits:
-            note["limits"] = self.catalog.own_limits
-        note["defaults"] = {name: digest_of_defaults(it) for name, it in self.catalog.plain.items()}
-        return encoder()({**note, "stamps": self.catalog.own_stamps, **(more or {})})
+        """Return the announcement of this node. `more` has further attributes of an `Announcement`."""
+        registry = self.registry
+        limits = {"limits": registry.local_limits} if registry.local_limits else {}
+        return encode_announcement(
+            node=node,
+            commands=self._local_commands,
+            initial_fields=self.initial_fields.fields,
+            asks_for_repeats=asks_for_repeats,
+            types=self.types.announced,
+            former_members=former_members,
+            protects_used_features=True,
+            **limits,
+            defaults={name: digest_of_defaults(declaration) for name, declaration in registry.registrable.items()},
+            fingerprints=registry.local_fingerprints,
+            **more,
+        )
 
-    def encode_report(self, node: int, report: bytes) -> bytes:
-        """Return a note that carries a report: the digests by which `StateComparison` compares the nodes' states. The
-        note lists the commands too, because older builds expect them in every note.
-        """
-        return encoder()({"node": node, "knows": self._own, "new": {}, "asks": False, "state": report})
+    def encode_digest_report(self, node: int, report: bytes) -> bytes:
+        """Return an announcement that carries the digests by which `StateComparison` compares the nodes' states.
 
-    def receive(self, data: bytes) -> Note:
-        """Store a note's commands and types."""
-        note = decode_note(data)
-        if self.nodes.get(note.node) != note.knows:
-            self.nodes[note.node] = note.knows
+        It lists the commands too, because every release expects them in each announcement.
+        """
+        return encode_announcement(
+            node=node, commands=self._local_commands, initial_fields={}, asks_for_repeats=False, digest_report=report
+        )
+
+    # Applying
+
+    def receive(self, data: bytes) -> Announcement:
+        """Record what an entry announces. Raises `TypeChanged` if this build cannot read its initial values."""
+        announcement = decode_announcement(data)
+        node = announcement.node
+        if self.commands.get(node) != announcement.commands:
+            self.commands[node] = announcement.commands
             self.agreed.clear()
-        if note.state is None and self.types.receive(note.node, note.types, note.gone):
+        if announcement.digest_report is not None:  # it says nothing else about the build
+            return announcement
+        if self.types.receive(node, announcement.types, announcement.former_members):
             self.agreed.clear()
-        self.initial_fields.receive(note.new, note.types)
-        if self.catalog.receive(note):
+        self.initial_fields.receive(announcement.initial_fields, announcement.types)
+        if self.registry.receive(announcement):
             self.agreed.clear()
-        if note.watches is not None and (changes := changes_of(self.catalog.targets.get(note.watches))) is not None:
-            changes.share()
-        return note
+        return announcement
+
+    # Asking
+
+    def declares(self, node: int, name: str) -> bool:
+        """Whether a node has announced a build that has this object."""
+        return name in self.commands.get(node, ())
 
     def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
-        """Return those of `nodes` that do not know this version of a command, or have not written a note yet."""
+        """Return the nodes for which a command of an object outside of the registry has to wait."""
         return [node for node in nodes if not self._knows(node, method)] or self.types.blocking(method)
 
     def _knows(self, node: int, method: Method) -> bool:
-        versions = self.nodes.get(node, {}).get(method.target._name, {}).get(method.command, {})
-        # A different number of arguments means that the command was changed without a new version.
-        return versions.get(method.version) == method.signature.count
+        """Whether a node has announced this version of a command."""
+        argument_counts = self.commands.get(node, {}).get(method.target._name, {}).get(method.command, {})
+        # Another number of arguments means that the command was changed without a new version.
+        return argument_counts.get(method.version) == method.signature.count
 
     def digests(self, node: int) -> dict[str, str]:
-        """Return a digest of the commands and types of each object of a member."""
-        return {
-            name: f"{zlib.crc32(encoder()((sorted(commands.items()), self.types.form_on(node, name)))):08x}"
-            for name, commands in sorted(self.nodes[node].items())
-        }
+        """Return a digest of the commands and types of each object of a member,
+        by which operators tell builds apart.
+        """
+        found = dict[str, str]()
+        for name, commands in sorted(self.commands[node].items()):
+            content = encoder()((sorted(commands.items()), self.types.encoding_on(node, name)))
+            found[name] = f"{zlib.crc32(content):08x}"
+        return found
 
-    def forget_others(self, members: Container[int]) -> None:
-        self.nodes = {node: known for node, known in self.nodes.items() if node in members}
-        self.catalog.stamps = {node: it for node, it in self.catalog.stamps.items() if node in members}
-        self.catalog.accepted.forget_others(members)
+    # Snapshots
+
+    def forget_former_members(self, members: Container[int]) -> None:
+        registry = self.registry
+        self.commands = {node: commands for node, commands in self.commands.items() if node in members}
+        registry.member_fingerprints = {
+            node: fingerprints for node, fingerprints in registry.member_fingerprints.items() if node in members
+        }
+        registry.accepted_defaults.forget_former_members(members)
 
     def save(self) -> dict[str, Any]:
+        """Return a part of a snapshot's head. Its keys are those that released versions read."""
         self.initial_fields.update_types()
-        types = {"own": self.types.own, "nodes": self.types.save(), "new": self.initial_fields.logged_types}
-        return {"nodes": dict(sorted(self.nodes.items())), "new": self.initial_fields.logged_values, "types": types}
+        types = {"own": self.types.local, "nodes": self.types.save(), "new": self.initial_fields.logged_types}
+        return {"nodes": dict(sorted(self.commands.items())), "new": self.initial_fields.logged_values, "types": types}
 
-    def restore(self, saved: dict[str, Any], changed: Mapping[str, Iterable[str]]) -> None:
+    def restore(self, head: dict[str, Any], changed: Mapping[str, Iterable[str]]) -> None:
         """Replace everything by what a snapshot contains. `changed` has the fields that it stores of each object."""
-        self.nodes, self._draws = saved["nodes"], (0, 0)
-        self.catalog.uses.restore(saved["catalog"]["uses"], self.catalog.held)
+        self.commands = head["nodes"]
+        self.registry.used_features.restore(head["catalog"]["uses"], self.registry.objects)
         self.agreed.clear()
-        self.types.restore(saved["types"]["nodes"])
-        self.initial_fields.restore(saved["new"], saved["types"]["new"], changed)
+        self.types.restore(head["types"]["nodes"])
+        self.initial_fields.restore(head["new"], head["types"]["new"], changed)

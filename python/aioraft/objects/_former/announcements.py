@@ -1,4 +1,4 @@
-"""What the notes of former releases say about their builds."""
+"""What the announcements of former releases say about their builds."""
 
 from __future__ import annotations
 
@@ -13,24 +13,25 @@ _LATER_COMMANDS: Final = {"Dict": ("increment", "delete_prefix", "replace"), "Qu
 """The first release lacks these. The state of its objects is the same."""
 
 
-def todays_note(note: dict[str, Any]) -> dict[str, Any]:
-    """Add what its release has not recorded."""
-    types, stamps = note.get("types", {}), note.get("stamps", {})
-    return note | {
-        "types": {name: types.get(name) for name in note["knows"]},
-        "stamps": stamps,
-        "defaults": dict.fromkeys(stamps, ANY_DEFAULTS) | note.get("defaults", {}),
-        "knows_catalog": "stamps" in note,
+def todays_announcement(attributes: dict[str, Any]) -> dict[str, Any]:
+    """Add to the attributes of an `Announcement` what its release has not recorded."""
+    types, fingerprints = attributes.get("types", {}), attributes.get("fingerprints", {})
+    return attributes | {
+        "types": {name: types.get(name) for name in attributes["commands"]},
+        "fingerprints": fingerprints,
+        "defaults": dict.fromkeys(fingerprints, ANY_DEFAULTS) | attributes.get("defaults", {}),
+        "has_registry": "fingerprints" in attributes,
     }
 
 
 def digest_of_commands(commands: Iterable[str]) -> int:
-    """Identify a class by all that the notes of every release have of it."""
+    """Identify a class by the names of its commands, which is all that every release announces of it."""
     return zlib.crc32(" ".join(sorted(commands)).encode())
 
 
-def lists_class(noted: Mapping[str, object], kind: str, today: Mapping[str, object]) -> bool:
-    """Whether a note has exactly the commands that some release gives to a ready-made class."""
-    return noted == {
-        name: it for name, it in today.items() if name in noted or name not in _LATER_COMMANDS.get(kind, ())
+def lists_class(announced: Mapping[str, object], kind: str, today: Mapping[str, object]) -> bool:
+    """Whether a node has announced exactly the commands that some release gives to a ready-made class."""
+    optional = _LATER_COMMANDS.get(kind, ())
+    return announced == {
+        name: versions for name, versions in today.items() if name in announced or name not in optional
     }

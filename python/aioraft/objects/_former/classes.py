@@ -15,7 +15,7 @@ _WITHOUT_TYPES: Final[dict[str, Any]] = {"generation": 0, "version": 1, "shapes"
 
 
 def todays_types(described: bytes | None) -> dict[str, Any]:
-    """Decode `ObjectTypes.described`. Format 5 has three of the four sections, and earlier ones have none."""
+    """Decode `LocalTypes.encoded`. Format 5 has three of the four sections, and earlier ones have none."""
     stored: dict[str, Any] = _WITHOUT_TYPES if described is None else decoder(Any)(described)
     if len(stored["shapes"]) > 3:
         return stored | {"is_former": False}

@@ -12,7 +12,7 @@ from typing import Any, Final
 from ..._binding._codec._values import decoder, encoder
 from .announcements import ANY_DEFAULTS, digest_of_commands
 
-CATALOG_BARRIER: Final = ("catalog",)
+REGISTRY_BARRIER: Final = ("catalog",)
 """It must follow the objects, since a former `aioraft export` ends at the first unknown chunk."""
 MIGRATION_BARRIER: Final = ("migrated",)
 
@@ -47,19 +47,22 @@ def todays_head(head: dict[str, Any]) -> dict[str, Any]:
     """Add to the first chunk of a snapshot what its release has not recorded."""
     head.setdefault("originals", {})
     head["types"] = {"own": {}, "nodes": {}, "new": {}, **head.get("types", {})}
-    catalog: dict[str, Any] = head.setdefault("catalog", {"is_new": False, "stamps": {}})
-    held, stamps = catalog.get("held", {}), catalog["stamps"]
-    if "accepted" not in catalog:  # every shape may have run, with any defaults
-        digests = {name: {stamp: [ANY_DEFAULTS] for stamp, *_ in links} for name, (_, _, links, _) in held.items()}
-        running = {name: {node: it[name][0] for node, it in stamps.items() if name in it} for name in held}
-        catalog["accepted"] = digests, running, {}
-    if "uses" not in catalog:
+    registry: dict[str, Any] = head.setdefault("catalog", {"is_new": False, "stamps": {}})
+    objects, fingerprints = registry.get("held", {}), registry["stamps"]
+    if "accepted" not in registry:  # every shape may have run, with any defaults
+        digests = {
+            name: {fingerprint: [ANY_DEFAULTS] for fingerprint, *_ in revisions}
+            for name, (_, _, revisions, _) in objects.items()
+        }
+        running = {name: {node: it[name][0] for node, it in fingerprints.items() if name in it} for name in objects}
+        registry["accepted"] = digests, running, {}
+    if "uses" not in registry:
         own_classes = [
             (name, digest_of_commands(commands))
-            for node, knows in head["nodes"].items()
-            for name, commands in knows.items()
-            if name not in stamps.get(node, ())
+            for node, announced in head["nodes"].items()
+            for name, commands in announced.items()
+            if name not in fingerprints.get(node, ())
         ]
-        catalog["uses"] = {"former": own_classes}
-    catalog["uses"] = {"accepted": [], "former": [], "used": {}, **catalog["uses"]}
+        registry["uses"] = {"former": own_classes}
+    registry["uses"] = {"accepted": [], "former": [], "used": {}, **registry["uses"]}
     return head

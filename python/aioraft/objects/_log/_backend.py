@@ -19,13 +19,14 @@ from ..._binding._runtime._pacing import Deadline
 from .._wire._pages import Page
 from .._wire._questions import Browse, ReadTogether
 from .._wire._transactions import Ask, Commit, Guarded, Read, Reading
+from .._wire._type_ids import TypeId
 
 if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
     from .._classes._methods import Method
     from .._classes._replicated import Replicated
 
 CHECK_AGAIN_S: Final = 0.5
-"""How often a command that waits for notes checks which members are connected."""
+"""How often a command that waits for announcements checks which members are connected."""
 
 
 _FIRST_PAUSE_S: Final = 0.005
@@ -53,7 +54,7 @@ Request: TypeAlias = Call | Compound
 class Answering(Protocol):
     """What a copy does for the reads of clients."""
 
-    def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any: ...
+    def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any: ...
     def read_together(self, question: ReadTogether) -> Reading: ...
 
 
@@ -130,7 +131,7 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
-        """See `Orders.run`."""
+        """See `OperatorChanges.run`."""
 
     @abc.abstractmethod
     async def browse(self, asked: Browse) -> Page:
@@ -151,11 +152,12 @@ class Backend(abc.ABC):
         """Raise unless a transaction can begin."""
 
     @abc.abstractmethod
-    def generation(self, target: Replicated) -> int: ...
+    def type_id(self, target: Replicated) -> TypeId:
+        """Return how the calls of `target` name their types."""
 
     @abc.abstractmethod
-    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
-        """Raise `error`, unless a call of `target` can be repeated with the node's generation."""
+    async def follow_type_id(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
+        """Raise `error`, unless a call of `target` can be repeated with another `type_id`."""
 
     @abc.abstractmethod
     def agreed(self, target: Replicated, command: str) -> Method | None:

@@ -202,7 +202,7 @@ class Consumer:
 
         is_valid, asked_at, renewed_at = True, job.asked_at, job.asked_at
         while is_valid:
-            if job.in_catalog and (self._following is None or self._following.done()):
+            if job.is_registered and (self._following is None or self._following.done()):
                 self._following = self.loop.create_task(self._follow_cancellations())
             self._stop_cancelled()
             ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.intake.lease_s - runtime.steady(), lose)

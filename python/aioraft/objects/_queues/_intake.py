@@ -14,7 +14,7 @@ from ..._binding._errors import AppliedWithoutResultError, ConfigError, Unreadab
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._watching._waiting import Limit
-from .._wire._registry import STAMP_MIN
+from .._wire._type_ids import ByFingerprint
 from ._calls import QueueCalls
 from ._jobs import Job
 from ._running_job import Finishing, HeldJob, log_of
@@ -54,8 +54,8 @@ class Intake:
         self._unreadable: set[str] = set()
         self._backlog = 0
         """How many ready jobs the last take has left."""
-        self._in_catalog = False
-        """Whether the queue is known to be in the catalog, although this process has no stamp for it."""
+        self._is_registered = False
+        """Whether the queue is known to be in the registry, although this process has no fingerprint for it."""
         self._avoid(SUSPECT, min(lease_s, _PROBATION_S))
 
     def close(self) -> None:
@@ -139,39 +139,39 @@ class Intake:
     async def _take(self) -> list[HeldJob]:
         count = min(1 + len(self._idle), _BATCH_MAX)
         backlog, self._backlog = self._backlog, 0
-        stamp = log_of(self._queue).current().generation(cast(Replicated, self._queue))
-        if stamp >= STAMP_MIN or self._in_catalog:
+        type_id = log_of(self._queue).current().type_id(cast(Replicated, self._queue))
+        if isinstance(type_id, ByFingerprint) or self._is_registered:
             try:
-                return await self._take_from_catalog(self.avoided, count, stamp)
+                return await self._take_registered(self.avoided, count, type_id.number)
             except ConfigError:  # the queue has got a class of the application
-                self._in_catalog = False
+                self._is_registered = False
         takes = [self._take_as_get_does() for _ in range(min(count, backlog or 1))]
         outcomes = await asyncio.gather(*takes, return_exceptions=True)
         if not (jobs := [it for it in outcomes if isinstance(it, HeldJob)]) and isinstance(outcomes[0], BaseException):
             raise outcomes[0]
         return jobs
 
-    async def _take_from_catalog(self, avoided: tuple[str, ...], count: int, stamp: int) -> list[HeldJob]:
+    async def _take_registered(self, avoided: tuple[str, ...], count: int, type_number: int) -> list[HeldJob]:
         queue, first, asked_at = self._queue, new_lease(), runtime.steady()
         try:
             items, terms, self._backlog = await queue._take_without(avoided, first, count, self.lease_s, timeout=None)
         except UnreadableValueError as error:
             items, terms, self._backlog = error.rest
             self._note_unreadable(error)
-            self._avoid(str(stamp), _REREAD_S)
-            await self._refuse([*error.values], stamp)
+            self._avoid(str(type_number), _REREAD_S)
+            await self._refuse([*error.values], type_number)
         except AppliedWithoutResultError:
             await self._refuse([*range(first, first + count)], None)
             return []
         return [
-            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, in_catalog=True)
+            HeldJob(queue, Job(it, at), terms[at], asked_at, self._finishing, is_registered=True)
             for at, it in items.items()
         ]
 
-    async def _refuse(self, leases: list[int], stamp: int | None) -> None:
+    async def _refuse(self, leases: list[int], type_number: int | None) -> None:
         for at in range(0, len(leases), _REFUSED_MAX):
             with contextlib.suppress(AppliedWithoutResultError):
-                await self._queue._refuse_leases(leases[at : at + _REFUSED_MAX], stamp, timeout=None)
+                await self._queue._refuse_leases(leases[at : at + _REFUSED_MAX], type_number, timeout=None)
 
     async def _take_as_get_does(self) -> HeldJob | None:
         queue, asked_at = self._queue, runtime.steady()
@@ -183,16 +183,16 @@ class Intake:
         if not taken:
             return None
         try:
-            terms, self._backlog, self._in_catalog = await queue._describe_lease(
+            terms, self._backlog, self._is_registered = await queue._describe_lease(
                 taken[0].lease, stale=True, timeout=None
             )
         except ConfigError:  # the host runs a former release: guess that more jobs follow
             self._backlog = min(self._backlog + 2, _BATCH_MAX)
-            return HeldJob(queue, taken[0], None, asked_at, self._finishing, in_catalog=False)
+            return HeldJob(queue, taken[0], None, asked_at, self._finishing, is_registered=False)
         return (
             None
             if terms is None
-            else HeldJob(queue, taken[0], terms, asked_at, self._finishing, in_catalog=self._in_catalog)
+            else HeldJob(queue, taken[0], terms, asked_at, self._finishing, is_registered=self._is_registered)
         )
 
     def _note_unreadable(self, error: UnreadableValueError) -> None:

@@ -17,15 +17,15 @@ from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
 from .._classes._growth import decoded_bytes, grows, handles
 from .._classes._options import Reads, Seconds, Writes, command, query
-from .._evolution._convert._history import NIL
-from .._evolution._convert._results import STAMP_BYTES, bare, parcel_of
 from .._collections._caller_steps import removes
 from .._collections._deadlines import check_positive
 from .._collections._value_signature import V, fills
+from .._evolution._convert._prefix import NIL
+from .._evolution._convert._results import SHAPE_ID_BYTES, bare, parcel_of
 from .._log._inside import DIRECT_CALLS
 from .._tables._listing import Selection
 from .._watching._waiting import Limit, current, wait_at
-from .._wire._levels import MENDS_LEVEL, mended, since_level
+from .._wire._levels import GATE_LEVEL, gated, since_level
 from ._calls import Leased
 from ._consumer import Consumer
 from ._job_results import wait_for_result
@@ -113,7 +113,7 @@ class Queue(QueueState[V]):
     )
 
     @command(version=2)
-    @mended
+    @gated
     @grows(4)
     def put(self, item: V, priority: int = 0, delay: Seconds = 0.0, **_: Unpack[Writes]) -> None:
         """Add an item, available after `delay` seconds. If the queue is full, this raises `ApplyError`,
@@ -123,13 +123,13 @@ class Queue(QueueState[V]):
         self._admit_job(self._new_number(), item, priority, cast("float", delay), NO_RECORD)
 
     @put.before(1)
-    @mended  # or it would be chosen while the newer version waits for the mends
+    @gated  # or it would be chosen while the newer version waits for the gate
     @grows(2)
     def _put_1(self, item: V, priority: int = 0) -> None:
         self._admit_job(self._new_number(), item, priority, 0.0, NO_RECORD)
 
     @command
-    @mended
+    @gated
     @grows(8, unless=_is_repeat)
     @fills("id", _new_id, is_result=True)
     @fills("context", trace_context)
@@ -155,7 +155,7 @@ class Queue(QueueState[V]):
         An id or ordering key has up to 1,000 characters. Raises `ApplyError`, caused by a ValueError, for a wrong one.
         """
         if id is None:
-            id = f"{self.entry.index}:{self._home._draw_salt()}" if self._home._has_mends else f"{self.entry.index}"
+            id = f"{self.entry.index}:{self._home._draw_salt()}" if self._home._is_gate_open else f"{self.entry.index}"
         delay, keep = cast("tuple[float, float]", (delay, keep))
         record = JobRecord(id, keep, context, ordering_key)
         _check_job(record, delay)
@@ -166,7 +166,7 @@ class Queue(QueueState[V]):
 
     @command
     @since_level(3)
-    @mended
+    @gated
     @grows(5)
     def _put_exported(
         self, item: V, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
@@ -175,7 +175,7 @@ class Queue(QueueState[V]):
         self._import_job(item, priority, delay, attempts, NO_RECORD, has_failed=failed)
 
     @command
-    @mended
+    @gated
     @grows(9)
     def _submit_exported(
         self, item: V, job: ExportedJob, priority: int = 0, delay: float = 0.0, attempts: int = 0, failed: bool = False
@@ -454,7 +454,9 @@ class Queue(QueueState[V]):
 
     @query
     def _outcome_of_job(self, id: str, **_: Unpack[Reads]) -> tuple[JobStatus | None, bytes | None] | None:
-        return self._show_ending(id, lambda kept: parcel_of(kept, lambda stamp: self._result_shapes.get(stamp.hex())))
+        return self._show_ending(
+            id, lambda kept: parcel_of(kept, lambda shape_id: self._result_shapes.get(shape_id.hex()))
+        )
 
     def _show_ending(self, id: str, show: Callable[[bytes], bytes]) -> tuple[JobStatus | None, bytes | None] | None:
         if (number := self._job_numbers.get(id)) is None:
@@ -463,15 +465,15 @@ class Queue(QueueState[V]):
         return None if record.ending is None else (self._status_of_job(number), record.result and show(record.result))
 
     @query
-    def _has_result_shape(self, stamp: bytes, **_: Unpack[Reads]) -> bool | None:
+    def _has_result_shape(self, shape_id: bytes, **_: Unpack[Reads]) -> bool | None:
         """Return None while results must be bare: a former release may have to serve them."""
-        return stamp.hex() in self._result_shapes if self._home._has_mends else None
+        return shape_id.hex() in self._result_shapes if self._home._is_gate_open else None
 
     @command
-    @since_level(MENDS_LEVEL)
+    @since_level(GATE_LEVEL)
     def _add_result_shape(self, shape: bytes) -> None:
         """It is taken at the memory limit too: there is one for each class that handlers return."""
-        self._result_shapes.setdefault(shape[:STAMP_BYTES].hex(), shape)
+        self._result_shapes.setdefault(shape[:SHAPE_ID_BYTES].hex(), shape)
 
     # For consumers: see `QueueCalls`
 
@@ -509,7 +511,7 @@ class Queue(QueueState[V]):
         self._complete_lease(lease, result)
 
     @command
-    @mended
+    @gated
     @grows(4, unless=_may_record_error)
     def _fail_lease(self, lease: int, error: str, delay: float, **_: Unpack[Writes]) -> bool:
         """Return whether the job was set aside."""
@@ -517,7 +519,7 @@ class Queue(QueueState[V]):
         return (job := self._close_lease(lease)) is not None and self._came_back(*job, delay, error, RETRIED)
 
     @command
-    @since_level(MENDS_LEVEL)
+    @since_level(GATE_LEVEL)
     @grows(4, unless=_may_record_error)
     def _postpone_lease(self, lease: int, error: str, delay: float, **_: Unpack[Writes]) -> None:
         """As `_fail_lease`, but it uses no attempt. Call it only if `_count_refusals` has a number."""
@@ -528,7 +530,7 @@ class Queue(QueueState[V]):
 
     @query
     def _count_refusals(self, lease: int, **_: Unpack[Reads]) -> int | None:
-        can_count = self._home._has_mends and self._items._encoded is not None
+        can_count = self._home._is_gate_open and self._items._encoded is not None
         return self._record_of_job(self._leases.get(lease, 0)).refusals if can_count else None
 
     @query
@@ -536,15 +538,15 @@ class Queue(QueueState[V]):
         return self._jobs_done
 
     @command
-    def _refuse_leases(self, leases: list[int], stamp: int | None, **_: Unpack[Writes]) -> None:
-        """Give back jobs that no handler has seen. Consumers with this stamp cannot read them."""
+    def _refuse_leases(self, leases: list[int], type_number: int | None, **_: Unpack[Writes]) -> None:
+        """Give back jobs that no handler has seen. Consumers with this type number cannot read them."""
         for number, record in filter(None, map(self._close_lease, leases)):
-            mark = "" if stamp is None else str(stamp)
+            mark = "" if type_number is None else str(type_number)
             self._came_back(number, record._replace(refusals=record.refusals + 1) if mark else record, 0.0, None, mark)
 
     @query
     def _describe_lease(self, lease: int, **_: Unpack[Reads]) -> tuple[Terms | None, int, bool]:
-        """Also return how many jobs are ready, and whether the queue is in the catalog."""
+        """Also return how many jobs are ready, and whether the queue is in the registry."""
         terms = self._terms_of_job(self._leases[lease]) if lease in self._leases else None
         return terms, len(self._ready), self._items._encoded is not None
 

@@ -16,8 +16,8 @@ from ..._binding._background._loops import is_passing, retry_delay_s
 from ..._binding._background._supervisor import HandlerCall
 from ..._binding._errors import ConfigError, MemoryLimitError, ProposalTooLargeError, RaftError
 from ..._binding._former.errors import says_never_fits
-from .._evolution._convert._history import NIL
-from .._evolution._convert._results import STAMP_BYTES, Stamped, bare, stamped
+from .._evolution._convert._prefix import NIL
+from .._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, bare, encode_typed
 from .._former.queue_errors import says_another_queue_full
 from .._log._object_log import ObjectLog
 from .._wire._transactions import RESULT_BYTES_MAX
@@ -53,26 +53,26 @@ class Finishing:
         self._queue = queue
         self._entry_bytes = log_of(queue).config.max_entry_bytes
         self._count_max = min(256, self._entry_bytes // (4 * SHORT_RESULT_BYTES))
-        self._stored: set[Stamped] = set()
+        self._stored: set[PackedShape] = set()
         self._open: tuple[dict[int, bytes | None], asyncio.Event] | None = None
 
     async def encode(self, result: object, send: Send) -> bytes | None:
         """Return None if it cannot be kept. Sends the shapes that the queue lacks."""
         try:
-            data, shapes = stamped(result)
+            data, shapes = encode_typed(result)
         except Exception:  # a result may be any object
             return None
         room_bytes = self._entry_bytes // 2
-        if len(data) > (most := min(RESULT_BYTES_MAX, room_bytes)) and len(bare(data)) > most:  # stamps do not count
+        if len(data) > (most := min(RESULT_BYTES_MAX, room_bytes)) and len(bare(data)) > most:  # shape ids do not count
             return None
         unseen = sorted(shapes - self._stored)
         fits = len(data) + sum(map(len, unseen)) <= 3 * room_bytes // 2
         return data if fits and await self._store(unseen, send) else bare(data)
 
-    async def _store(self, shapes: list[Stamped], send: Send) -> bool:
+    async def _store(self, shapes: list[PackedShape], send: Send) -> bool:
         try:
             for shape in shapes:
-                is_stored = await self._queue._has_result_shape(shape[:STAMP_BYTES], stale=True, timeout=None)
+                is_stored = await self._queue._has_result_shape(shape[:SHAPE_ID_BYTES], stale=True, timeout=None)
                 if is_stored is None:
                     return False
                 if is_stored:  # only now: the transaction that sends it may fail
@@ -103,7 +103,7 @@ class Finishing:
 
 
 class HeldJob:
-    """Its calls have no deadline. Those of the catalog raise `ConfigError` if the queue has just left it."""
+    """Its calls have no deadline. Those of the registry raise `ConfigError` if the queue has just left it."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class HeldJob:
         asked_at: float,
         finishing: Finishing,
         *,
-        in_catalog: bool,
+        is_registered: bool,
     ) -> None:
         self.queue = queue
         self.item, self.lease = job
@@ -122,7 +122,7 @@ class HeldJob:
         """None at a host of a former release."""
         self.asked_at = asked_at
         """By `steady`. The lease has not begun before."""
-        self.in_catalog = in_catalog
+        self.is_registered = is_registered
         self.is_cancelled = self.is_lost = self.is_finished = False
         self.call: HandlerCall | None = None
         """Set while its handler runs."""
@@ -154,7 +154,7 @@ class HeldJob:
         for failures in itertools.count(1):
             try:
                 data = await self.encode_result(result, _send_alone) if has_room else None
-                if self.in_catalog:
+                if self.is_registered:
                     if len(data or b"") <= SHORT_RESULT_BYTES and await self._finishing.add(self.lease, data):
                         return
                     with contextlib.suppress(ConfigError):
@@ -172,7 +172,7 @@ class HeldJob:
     async def fail(self, error: BaseException, delay_s: Callable[[int], float]) -> bool:
         """`delay_s` gets the number of this attempt. Return False if there is no memory for the error."""
         queue, terms = self.queue, self.terms
-        if self.in_catalog and terms is not None:
+        if self.is_registered and terms is not None:
             try:
                 if await queue._fail_lease(self.lease, text := _describe(error), delay_s(terms.attempt), timeout=None):
                     log_set_aside(queue._name, terms.id, terms.attempt, text)

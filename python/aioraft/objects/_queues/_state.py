@@ -7,8 +7,8 @@
 A job has a *number*, which is usually the index of its entry. It is *in line* behind earlier jobs with its ordering key
 (rule J2). An attempt that goes wrong leaves a *mark* on it, and each consumer names the marks that it avoids (rule J3).
 
-Outside of the catalog, a member may run a former release. The tables whose names begin with `_job` stay empty there,
-except for `_job_salts`. That one, `_job_turns` and `_jobs_held_at` are used from the mends on (rule R2).
+Outside of the registry, a member may run a former release. The tables whose names begin with `_job` stay empty there,
+except for `_job_salts`. That one, `_job_turns` and `_jobs_held_at` are used from the command gate on (rule R2).
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ class QueueState(Collection[V]):
     _job_records: Table[int, JobRecord]
     """That of a job which is done or cancelled stays until the time under its negated number in `_ends`."""
     _result_shapes: Table[str, bytes]
-    """By their stamps. `clear` leaves them, because consumers remember which are here."""
+    """By their ids. `clear` leaves them, because consumers remember which are here."""
     _job_numbers: Table[str, int]
     """By id. A job's end writes its row again, which wakes the waits for that key."""
     _job_lines: Table[str, int]
@@ -272,7 +272,7 @@ class QueueState(Collection[V]):
 
     def _note_job_change(self, number: int, record: JobRecord | None = None) -> None:
         """Whatever changes the status of a job calls this, for the transactions that have read it (rule X1)."""
-        if (tell := self._leases._record) is not None and self._home._has_mends:
+        if (tell := self._leases._record) is not None and self._home._is_gate_open:
             tell("conflict", (record or self._record_of_job(number)).id or f"{UNNAMED}{number}", None)
 
     # Until a job is leased
@@ -280,7 +280,7 @@ class QueueState(Collection[V]):
     def _use_room(self) -> None:
         if 0 < self._maxsize <= len(self._items):
             self._producers.note_missed()
-            which = f" of {self._name!r}" if self._home._has_mends else ""
+            which = f" of {self._name!r}" if self._home._is_gate_open else ""
             raise OverflowError(f"{QUEUE_FULL} {len(self._items)} items: see wait_for_room{which}")
         self._producers.note_used()
 
@@ -294,7 +294,7 @@ class QueueState(Collection[V]):
         is_used = self._items._rows.has(index) or self._failed._rows.has(index) or self._job_records._rows.has(index)
         if index <= self._last_number or is_used:
             number = self._last_number = max(index, self._last_number) + 1
-        if self._home._has_mends:
+        if self._home._is_gate_open:
             last = self._job_salts._key_below(None)
             if last is None or epoch_of(last) != epoch_of(number):
                 self._job_salts[number] = f":{self._home._draw_salt()}"
@@ -327,7 +327,7 @@ class QueueState(Collection[V]):
         """Make a job ready, unless it is in line."""
         record = record or self._record_of_job(number)
         if record is not NO_RECORD and self._is_in_line(record):
-            if self._home._has_mends:
+            if self._home._is_gate_open:
                 self._jobs_held_at[number] = self.entry.wall_time or 0.0
             return
         if priority is None:
@@ -361,7 +361,7 @@ class QueueState(Collection[V]):
     def _end_delay(self, number: int) -> None:
         del self._delayed[number]
         self._note_job_change(number, record := self._record_of_job(number))
-        if RETRIED in record.marks and self._home._has_mends:
+        if RETRIED in record.marks and self._home._is_gate_open:
             self._job_turns[number] = max(self.entry.index - 1, self._last_number)
         self._offer(number, None, record)
 

@@ -4,9 +4,7 @@
 |---|---|
 | `_applier`, `_local_backend` | connect them to the binding's replica; how the node's own calls use them |
 | `_objects`, `_dispatcher` | `Objects` applies the entries; finds the method that an entry names |
-| `_site` | what they know of their node, and of the other members |
-| `_contents`, `_builds` | the objects and their shapes; what each member's build knows |
-| `_views`, `_former` | run a method for the callers with one shape; what only former releases need |
+| `_running_copy` | its parts that exist once the node has started |
 | `_transactions`, `_drafts` | apply transactions; show other states than the present one |
 | `_serving` | answers clients and operators |
 | `_checks`, `_lost_changes` | digests and defects; in tests, finds commands that do not store their change |

@@ -17,8 +17,8 @@ from ..._binding._replica._site import CopySite
 from ..._binding._wire._contents import InGroup
 from ..._core import Core
 from .._classes._hidden import hide_state
+from .._evolution._rollout._judge import Judge
 from .._tables._listing import Listing
-from .._evolution._rollout._registrar import Registrar
 from ._local_backend import LocalBackend
 from ._lost_changes import find_lost_changes
 from ._objects import Objects
@@ -66,33 +66,33 @@ class ObjectsApplier(Applier):
 
         This copy may be outdated, so the verdict waits for a leader. `Objects` repeats it once the copy has caught up.
         """
-        if (agreement := self._objects.agreement) is None:
+        if (running := self._objects._running) is None:
             return
-        core, registrar = self._replica.started_core(), agreement.registrar
-        if await self._refusal(registrar, is_guess=True) is None:
+        core, judge = self._replica.started_core(), running.rollout.judge
+        if await self._refusal(judge, is_guess=True) is None:
             return
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_ELECTIONS_UNTIL_VERDICT * self._replica.config.election_timeout):
-                while not registrar.has_caught_up:
+                while not judge.has_caught_up:
                     await core.wait_applied(core.applied)
-        if (refusal := await self._refusal(registrar, is_guess=False)) is not None:
+        if (refusal := await self._refusal(judge, is_guess=False)) is not None:
             raise FatalError(refusal, False)
 
-    async def _refusal(self, registrar: Registrar, *, is_guess: bool) -> str | None:
-        while (refusal := registrar.first_refusal(is_guess=is_guess)) is None and registrar.is_trying:
+    async def _refusal(self, judge: Judge, *, is_guess: bool) -> str | None:
+        while (refusal := judge.first_refusal(is_guess=is_guess)) is None and judge.is_trying:
             await asyncio.sleep(_TRIAL_POLL_S)
             self._replica.running_core()
         return refusal
 
     @property
     def awaits_verdict(self) -> bool:
-        agreement = self._objects.agreement
-        return agreement is not None and agreement.awaits_verdict
+        running = self._objects._running
+        return running is not None and running.rollout.awaits_verdict
 
     @property
     def may_refuse_build(self) -> bool:
-        agreement = self._objects.agreement
-        return agreement is not None and agreement.registrar.may_refuse
+        running = self._objects._running
+        return running is not None and running.rollout.judge.may_refuse
 
     # Clients and operators
 
@@ -107,19 +107,19 @@ class ObjectsApplier(Applier):
         self._objects.client_waits.handle(token, question)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:
-        found, agreement = collector.found, self._objects.agreement
-        if agreement is None:
+        found, running = collector.found, self._objects._running
+        if running is None:
             return
         for name, target in list(self._objects.targets.items()):
             await collector.pace()
-            if agreement.site.core.stopped is not None:  # it has failed, or has just moved away
+            if running.site.core.stopped is not None:  # it has failed, or has just moved away
                 return
             found["objects"].append(describe_object(name, target, place))
-        for command, waited_s, reason in agreement.waiting:
+        for command, waited_s, reason in running.rollout.negotiator.waiting:
             found["waiting"].append(
                 {**place, "node": found["node"], "command": command, "waited_s": waited_s, "reason": reason}
             )
-        collector.add_builds(place, agreement.build_of)
+        collector.add_builds(place, running.rollout.build_of)
 
 
 def _begin_test_checks(objects: Objects) -> None:

@@ -12,12 +12,12 @@ from ..._binding._replica._checks._comparison import StateComparison
 from ..._importing import publish_errors
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
+from .._evolution._announcements import Announcements
 from .._evolution._describe._migrations import TypeChanged
-from .._transactions._scopes import ready_made_methods
+from .._evolution._registry._lookup import Lookup, ObjectGoneError
+from .._ready_made_bases import ready_made_methods
 from .._wire._headers import split_header
 from .._wire._transactions import Receipt
-from .._evolution._announcements import KnownCommands
-from .._evolution._registry._lookup import Lookup, ObjectGoneError
 from ._journal import Trail
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
@@ -54,10 +54,15 @@ class _Steps(dict[bytes, tuple[Any, ...]]):
 
 class Dispatcher:
     def __init__(
-        self, lookup: Lookup, known: KnownCommands, trails: Mapping[str, Trail], copies: StateComparison, wrap: Wrap
+        self,
+        lookup: Lookup,
+        announcements: Announcements,
+        trails: Mapping[str, Trail],
+        copies: StateComparison,
+        wrap: Wrap,
     ) -> None:
         """`copies` has the id of the node, once that is known."""
-        self._lookup, self._catalog, self._types = lookup, known.catalog, known.types
+        self._lookup, self._registry, self._types = lookup, announcements.registry, announcements.types
         self._trails, self._copies, self._wrap = trails, copies, wrap
         self.steps = _Steps(self._find_step)
         """For each header, looked up once instead of for each entry: the function to call, the decoder of its
@@ -79,32 +84,32 @@ class Dispatcher:
         return method, arguments
 
     def logged_target(self, name: str) -> Replicated:
-        if name in self._catalog.dropped:
+        if self._registry.states.was_dropped(name):
             raise ConfigError(str(ObjectGoneError(name)))
-        if name not in self._catalog.targets:
+        if name not in self._registry.targets:
             raise ObjectsMismatch(f"a transaction has read the object {name!r}: start this node with the same objects")
-        return self._catalog.targets[name]
+        return self._registry.targets[name]
 
     def _find_step(self, head: bytes) -> tuple[Any, ...]:
         """Return what `Objects` needs of a method. Raises KeyError and `ObjectGoneError`."""
         if (method := self._lookup.logged_command(head)) is None:
             raise KeyError(head)
         self.methods[head], signature = method, method.signature
-        if method.in_catalog and method.command in method.target._unlisted and not method.command.startswith("_"):
-            method.target._note_use(method.command)
+        if method.is_registered and method.command in method.target._unlisted and not method.command.startswith("_"):
+            method.target._record_feature(method.command)
         call: Callable[..., Any] = types.MethodType(signature.function, method.target)
         reply: object = signature.reply
         if method.command in _STEPWISE and method.command in ready_made_methods(type(method.target)):
             call, reply = getattr(method.target, _STEPWISE[method.command]), IN_STEPS
         call = self._wrap(method, call)
         decode = signature.decode
-        if not method.in_catalog:
-            has_catalog = self._catalog.is_in_use or self._catalog.is_new
-            decode = self._types.decoder(method, self._copies.node, has_catalog=has_catalog)
+        if not method.is_registered:
+            has_registry = self._registry.is_in_use or not self._registry.has_legacy_entries
+            decode = self._types.decoder(method, self._copies.node, has_registry=has_registry)
         return call, decode, signature.plain, reply, self._trails[method.target._name]
 
     def forget(self) -> None:
-        """The catalog, the types in the log or the wrapper of commands has changed."""
+        """The registry, the types in the log or the wrapper of commands has changed."""
         while self.methods:
             del self.steps[self.methods.popitem()[0]]
 
@@ -116,7 +121,7 @@ class Dispatcher:
             return ObjectsMismatch(str(error))
         head, _ = split_header(data)
         method = self._lookup.command(head)
-        if method is not None and method.in_catalog:  # no build can apply it, so it is a result
+        if method is not None and method.is_registered:  # no build can apply it, so it is a result
             return TypeError(f"{method.signature.what} has got wrong arguments: {error}")
         if method is None:
             return ObjectsMismatch(

@@ -1,4 +1,6 @@
-"""`Gate`: admits the commands of one log's objects by the memory of its voters, which the node's `Budget` knows."""
+"""`MemoryGate`: admits the commands of one log's objects by the memory of its voters,
+which the node's `Budget` knows.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,7 @@ _RETRY_S: Final = 0.005
 """How often the first waiting call checks for room."""
 
 
-class Gate:
+class MemoryGate:
     """Counts the tables of a log's objects, and decides whether a command may enter that log."""
 
     def __init__(self, site: ObjectSite, targets: Mapping[str, Replicated], receipts: Callable[[], Size]) -> None:

@@ -21,8 +21,8 @@ from typing import Any, Final, TypeAlias
 
 from ..._binding._memory import Budget
 from .._classes._replicated import Attributes, Replicated, attributes_of
-from .._evolution._registry._declaring import ready_made_base
 from .._progress import Progress
+from .._ready_made_bases import ready_made_base
 from .._tables._history import History
 from .._tables._table import How, Record, Table
 from .._transactions._keys import converter_of
@@ -154,7 +154,7 @@ class Journal:
 
     # The changes that can be undone
 
-    def note_read(self, index: int) -> None:
+    def on_read(self, index: int) -> None:
         """A transaction has read the state after this entry."""
         if self._timer is None:
             self.budget.pasts[self], self.horizon = None, self.progress.entry.index

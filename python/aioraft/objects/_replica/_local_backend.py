@@ -14,18 +14,19 @@ from ..._binding._runtime._pacing import Deadline
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
+from .._evolution._registry._adapters import AdaptedSignature
 from .._log._backend import Backend, Call, Request, pause_for_admission
 from .._log._object_log import ObjectLog
 from .._tables._listing import Listing
 from .._wire._pages import Page
 from .._wire._questions import Browse, RunQuery
 from .._wire._transactions import Ask, Read, Reading, entry_of
-from .._evolution._rollout._negotiator import Agreement
+from .._wire._type_ids import TypeId
 from ._objects import Objects
+from ._running_copy import RunningCopy
 from ._serving._answers import Answers
 from ._serving._browsing import browse
 from ._serving._results import OWN
-from .._evolution._registry._adapters import ViewSignature
 
 T = TypeVar("T")
 
@@ -49,13 +50,13 @@ class LocalBackend(Backend):
 
     def attach(self) -> None:
         """Call this after `Objects.attach`."""
-        self._agreed, self._answers = self._agreement.agreed, self._objects.answers
+        self._agreed, self._answers = self._running.rollout.negotiator.agreed, self._objects.answers
 
     @property
-    def _agreement(self) -> Agreement:
-        if (agreement := self._objects.agreement) is None:
+    def _running(self) -> RunningCopy:
+        if (running := self._objects._running) is None:
             raise self._objects.refusal("a call")
-        return agreement
+        return running
 
     # The steps of `Log.send`
 
@@ -68,19 +69,21 @@ class LocalBackend(Backend):
         if method is None or budget is None:
             return None
         data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
-        # The usual case of `Gate.check`, inlined.
+        # The usual case of `MemoryGate.check`, inlined.
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
             return data, method, size_bytes, False, False
-        admitted_bytes = None if self.route.started_core().full else self._agreement.gate.admit_now(method, data)
+        admitted_bytes = None if self.route.started_core().full else self._running.memory_gate.admit_now(method, data)
         return data, method, admitted_bytes, False, False
 
     async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
-        method, data = await self._agreement.negotiate_version(*cast(Call, request), deadline.seconds())
+        method, data = await self._running.rollout.negotiator.negotiate_version(
+            *cast(Call, request), deadline.seconds()
+        )
         return data, method, None, False, False
 
     async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:
         if isinstance(request, tuple):
-            return await self._agreement.gate.admit(cast(Method, version), data, deadline.seconds())
+            return await self._running.memory_gate.admit(cast(Method, version), data, deadline.seconds())
         pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
         while isinstance(verdict := self._answers.admission.check_record(request.content), str):
             self.route.running_core()
@@ -99,7 +102,7 @@ class LocalBackend(Backend):
         replay = self._replica.replay
         if not stale or self._progress.is_midway or (replay is not None and not replay.is_passed):
             await self._replica.wait_until_readable(stale, seconds)
-        if (signature := lookup.own_query(target, name)) is None:
+        if (signature := lookup.local_query(target, name)) is None:
             signature = await self._wait_for_state(target, name, seconds)
         result = signature.function(target, *signature.decode(arguments))
         if type(result) is Listing:
@@ -114,12 +117,12 @@ class LocalBackend(Backend):
         return self._answers if is_checked and core.applied >= index and not self._progress.is_midway else None
 
     async def _wait_for_state(self, target: Replicated, query: str, seconds: float | None) -> Signature:
-        """See `Catalog.is_cut_off`."""
+        """See `Registry.is_state_elsewhere`."""
         core = self.route.started_core()
         try:
             async with asyncio.timeout(seconds):
-                while (signature := self._lookup.own_query(target, query)) is None:
-                    self._agreement.registrar.lacking_object(target)
+                while (signature := self._lookup.local_query(target, query)) is None:
+                    self._running.rollout.registrar.object_waits_for(target)  # requests the entry, or raises
                     await core.wait_applied(core.applied)
                     await self._progress.entry_ended()
         except TimeoutError as error:
@@ -129,19 +132,19 @@ class LocalBackend(Backend):
         return signature
 
     def as_read(self, target: Replicated, query: str, result: T) -> T:
-        signature = self._lookup.own_query(target, query)
-        return cast("T", signature.copy(result)) if isinstance(signature, ViewSignature) else result
+        signature = self._lookup.local_query(target, query)
+        return cast("T", signature.copy(result)) if isinstance(signature, AdaptedSignature) else result
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
-        if (orders := self._objects.orders) is None:
+        if (running := self._objects._running) is None:
             raise self._objects.refusal(kind)
-        return await orders.run(kind, name)
+        return await running.rollout.operator_changes.run(kind, name)
 
     async def browse(self, asked: Browse) -> Page:
         self.route.running_core()
         await self._replica.wait_until_readable(True, None)
         lookup = self._objects.lookup
-        return browse(lookup.target(asked.target), lookup.held(asked.target), asked)
+        return browse(lookup.target(asked.target), lookup.registered(asked.target), asked)
 
     async def next_result(self, target: Replicated, query: str, arguments: bytes, seen: bytes | None) -> bytes:
         await self._replica.wait_until_readable(True, None)
@@ -149,10 +152,10 @@ class LocalBackend(Backend):
         return await self._objects.results.next(RunQuery(target._name, query, arguments, OWN), seen)
 
     def announce_watch(self, target: Replicated) -> asyncio.Future[Any] | None:
-        return self._agreement.watches.announce(target._name)
+        return self._running.watches.announce(target._name)
 
     def future(self) -> asyncio.Future[None]:
-        return self._agreement.future()
+        return self._running.future()
 
     # What a `Compound` is made from
 
@@ -160,18 +163,18 @@ class LocalBackend(Backend):
         if (objects := self._objects).open_log is None:
             raise objects.refusal("a transaction")
 
-    def generation(self, target: Replicated) -> int:
-        return self._lookup.generation(self.objects[target._name])
+    def type_id(self, target: Replicated) -> TypeId:
+        return self._lookup.local_type_id(self.objects[target._name])
 
-    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
-        if self.generation(target) == sent:
+    async def follow_type_id(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
+        if self.type_id(target) == sent:
             raise error
 
     def agreed(self, target: Replicated, command: str) -> Method | None:
         return self._agreed.get((target._name, command))
 
     async def agree(self, call: Call, deadline: Deadline) -> Method:
-        return (await self._agreement.negotiate_version(*call, deadline.seconds()))[0]
+        return (await self._running.rollout.negotiator.negotiate_version(*call, deadline.seconds()))[0]
 
     async def read(
         self,

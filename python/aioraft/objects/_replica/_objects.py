@@ -31,35 +31,42 @@ from ..._binding._state_machine import (
 from ..._binding._wire._entries import OBJECT, TIME
 from ..._binding._wire._outcomes import Encoded
 from ..._core import Entry
-from .._classes._methods import Method, Methods
+from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_objects, check_target
-from .._evolution._describe._migrations import TypeChanged
 from .._collections._dict import Dict
+from .._evolution._announcements import Announcements
+from .._evolution._command_gate import CommandGate
+from .._evolution._describe._migrations import TypeChanged
+from .._evolution._handover._switch import OperatorChanges
+from .._evolution._handover._to_own_class import release
+from .._evolution._own_classes._initial_fields import InitialFields, read_fields, write_fields
+from .._evolution._own_classes._member_types import MemberTypes
+from .._evolution._own_classes._methods import Methods
+from .._evolution._registry._lookup import Lookup
+from .._evolution._registry._registry import Registry
+from .._evolution._registry._states import has_rows
+from .._evolution._rollout._negotiator import Negotiator
+from .._evolution._rollout._rollout import Rollout
 from .._log._backend import Backend
 from .._log._object_log import ObjectLog
 from .._progress import Progress
 from .._queues._queue import Queue
-from .._wire._registry import DECLARE, DROP, MEND_TYPES, RELEASE, Mend, Registration
+from .._site import ObjectSite
 from .._wire._headers import split_header
-from .._wire._levels import BEGIN_MENDS
+from .._wire._levels import OPEN_COMMAND_GATE
+from .._wire._registry import DROP, OPEN_TYPE_GATE, REGISTER, RELEASE, Registration, TypeGate
 from .._wire._transactions import COMMIT, GUARDED, UNLIMITED, Commit, Guarded
-from .._evolution._rollout._negotiator import Agreement
-from .._evolution._announcements import KnownCommands
-from .._evolution._own_classes._member_types import LoggedTypes
 from ._checks._defects import log_if_defect
 from ._checks._digests import ObjectDigests
-from .._evolution._registry._registry import Catalog, has_rows
-from .._evolution._own_classes._initial_fields import InitialFields, read_fields, write_fields
-from .._evolution._registry._lookup import Lookup
 from ._dispatcher import IN_STEPS, Dispatcher, ObjectsMismatch, Step, Wrap
 from ._drafts._past import Past
+from ._gate import MemoryGate
 from ._journal import Journal
+from ._running_copy import RunningCopy
 from ._serving._answers import Answers
 from ._serving._client_waits import ClientWaits
-from .._evolution._handover._switch import Orders
 from ._serving._results import Results
-from ._shared_watches import restore_watches
-from .._site import ObjectSite
+from ._shared_watches import WatchAnnouncer, changes_of, restore_watches
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
@@ -106,7 +113,8 @@ class Objects(StateMachine[Any]):
             _check_state_machine(state_machine)
         self.own = state_machine
         self._progress = progress = Progress()
-        self.agreement: Agreement | None = None
+        self._running: RunningCopy | None = None
+        """Set when the node starts."""
         self.open_log: ObjectLog | None = None
         self.unfinished: set[asyncio.Task[None]] = set()
         self.is_frozen = False
@@ -124,7 +132,6 @@ class Objects(StateMachine[Any]):
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
-        self.orders: Orders | None = None
         self.wrap_command: Wrap = lambda method, call: call
         """For `aioraft.testing`."""
 
@@ -136,22 +143,23 @@ class Objects(StateMachine[Any]):
         for name, target in self.declared.items():
             self._adopt(name, target)
         initial_fields = InitialFields(self.declared)
-        self.catalog = Catalog(self.declared, self.targets, initial_fields, self._adopt, self._on_catalog_change)
+        self._registry = Registry(self.declared, self.targets, initial_fields, self._adopt, self._on_registry_change)
 
         # Their commands, in this build and in those of the other members
         self._methods = Methods(self.declared)
-        self.lookup = lookup = Lookup(self.catalog, self._methods, self.upkeep.hiding)
-        logged_types = LoggedTypes(self.declared, self._forget_steps)
-        self._known_commands = known = KnownCommands(
-            self._methods.versions(), initial_fields, logged_types, self.catalog
+        self.lookup = lookup = Lookup(self._registry, self._methods, self.upkeep.hiding)
+        member_types = MemberTypes(self.declared, self._forget_steps)
+        self._command_gate = CommandGate()
+        self._announcements = announcements = Announcements(
+            self._methods.versions(), initial_fields, member_types, self._registry
         )
 
         # Applying entries, and checking the outcome
         self._digests = ObjectDigests(self.targets, self.own)
-        self.copies = StateComparison(_describe(self.targets), known.encode_report, self._find_key)
-        self._dispatcher = Dispatcher(lookup, known, journal.trails, self.copies, self._wrap)
-        self._ledger = Ledger(progress, self.catalog, journal, self._dispatcher, self.move_alarm)
-        self._snapshot_codec = SnapshotCodec(known, self._ledger, self.own)
+        self.copies = StateComparison(_describe(self.targets), announcements.encode_digest_report, self._find_key)
+        self._dispatcher = Dispatcher(lookup, announcements, journal.trails, self.copies, self._wrap)
+        self._ledger = Ledger(progress, self._registry, journal, self._dispatcher, self.move_alarm)
+        self._snapshot_codec = SnapshotCodec(announcements, self._command_gate, self._ledger, self.own)
         self.copies.migrated = self._snapshot_codec.migrated
 
         # Reads and waits
@@ -164,14 +172,14 @@ class Objects(StateMachine[Any]):
 
     def _add_entry_kinds(self) -> None:
         add, ledger = self._dispatcher.add, self._ledger
-        add(DECLARE, functools.partial(self._change_catalog, self._declare), tuple[list[Registration]])
-        add(MEND_TYPES, functools.partial(self._change_catalog, self._mend_types), tuple[Mend])
-        add(RELEASE, functools.partial(self._change_catalog, self._release), tuple[str])
-        add(DROP, functools.partial(self._change_catalog, self.catalog.drop), tuple[str])
+        add(REGISTER, functools.partial(self._change_registry, self._register), tuple[list[Registration]])
+        add(OPEN_TYPE_GATE, functools.partial(self._change_registry, self._open_type_gate), tuple[TypeGate])
+        add(RELEASE, functools.partial(self._change_registry, self._release), tuple[str])
+        add(DROP, functools.partial(self._change_registry, self._registry.apply_drop), tuple[str])
         add(COMMIT, ledger.apply_commit, tuple[Commit])
         add(GUARDED, ledger.apply_guarded, tuple[Guarded])
         add(UNLIMITED, ledger.lift_limit, tuple[()])
-        add(BEGIN_MENDS, self._begin_mends, tuple[bytes, ...])
+        add(OPEN_COMMAND_GATE, self._open_command_gate, tuple[bytes, ...])
 
     def _wrap(self, method: Method, call: Callable[..., Any]) -> Callable[..., Any]:
         return self.wrap_command(method, call)  # looked up now, since tests replace it
@@ -187,16 +195,45 @@ class Objects(StateMachine[Any]):
     def attach(self, site: CopySite) -> None:
         site = ObjectSite.of(site)
         self._progress.core, self.open_log = site.core, self.log
-        self.agreement = Agreement(
-            site, self.lookup, self._known_commands, self.copies.chores, lambda: self._ledger.receipts.size()
+        announcements = self._announcements
+        memory_gate = MemoryGate(site, self.targets, lambda: self._ledger.receipts.size())
+        rollout = Rollout(
+            site,
+            announcements,
+            self._command_gate,
+            self.lookup,
+            self.copies.chores,
+            has_state_machine=self.own is not None,
         )
+        watches = WatchAnnouncer(site, lambda name: announcements.encode(site.id, watched_object=name))
+        self._running = RunningCopy(site, memory_gate, rollout, watches, self._on_end)
+        rollout.announcer.announce_when_led()
         self.is_frozen = True
         self.upkeep.attach(site)
-        self.agreement.on_end += self._journal.forget_changes, lambda: self.upkeep.attach(None)
-        self.answers.attach(self.agreement, Past(self._journal, site.budget), self.upkeep.hides_keys)
-        self.orders = Orders(site, self._known_commands)
-        self.client_waits.attach(site.core, self.orders)
+        self.answers.attach(self._running, Past(self._journal, site.budget), self.upkeep.hides_keys)
+        self.client_waits.attach(site.core, rollout.operator_changes)
         self.move_alarm()
+
+    def _on_end(self) -> None:
+        self.upkeep.attach(None)
+        self._journal.forget_changes()
+
+    # Three parts have been released under other names.
+
+    @property
+    def catalog(self) -> Registry:
+        """The ready-made objects that every replica holds."""
+        return self._registry
+
+    @property
+    def agreement(self) -> Negotiator | None:
+        """Chooses the versions of commands, once the node has started."""
+        return None if self._running is None else self._running.rollout.negotiator
+
+    @property
+    def orders(self) -> OperatorChanges | None:
+        """Carries out `aioraft switch` and `aioraft drop`, once the node has started."""
+        return None if self._running is None else self._running.rollout.operator_changes
 
     @property
     def entry(self) -> Entry:
@@ -209,15 +246,15 @@ class Objects(StateMachine[Any]):
         return [*self.targets.values(), *([] if self.own is None else [self.own])]
 
     @property
-    def _has_mends(self) -> bool:
-        return self._known_commands.has_mends
+    def _is_gate_open(self) -> bool:
+        return self._command_gate.is_open
 
     def _draw_salt(self) -> str:
-        return self._known_commands.draw_salt(self._progress.entry)
+        return self._command_gate.draw_salt(self._progress.entry)
 
-    def _begin_mends(self, salt: bytes = b"") -> None:
-        if not self._known_commands.has_mends:  # several nodes may have proposed it
-            self._known_commands.begin_mends(salt)
+    def _open_command_gate(self, salt: bytes = b"") -> None:
+        if not self._command_gate.is_open:  # several nodes may have proposed it
+            self._command_gate.open(salt)
             self._ledger.begin_job_keys()
 
     # What the core calls
@@ -244,14 +281,14 @@ class Objects(StateMachine[Any]):
         try:
             self._progress.is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
         finally:
-            self._is_applying, self.is_frozen = False, self.agreement is not None
+            self._is_applying, self.is_frozen = False, self._running is not None
             self.open_log = self.log if self.is_frozen else None
         if self._progress.is_midway:
             self._step = work, results
             return []
-        if self.agreement is not None:
+        if self._running is not None:
             self.upkeep.applied_at = runtime.monotonic()
-            self.agreement.gate.applied(entries[: len(results)])
+            self._running.memory_gate.applied(entries[: len(results)])
             if self.results.watched:
                 self.results.read_journal()
         return results
@@ -307,15 +344,15 @@ class Objects(StateMachine[Any]):
         return self.own.query(question)
 
     def query_object(self, question: bytes) -> Any:
-        return self.answers.answer(question, self.agreement)
+        return self.answers.answer(question)
 
     def admits_commands(self, commands: list[bytes]) -> bool:
-        return self.agreement is not None and self.answers.admission.admits_all(commands)
+        return self._running is not None and self.answers.admission.admits_all(commands)
 
     def snapshot(self) -> SnapshotData:
         """Return the state of all objects, and of the application's state machine."""
-        if self.agreement is not None:
-            self._known_commands.forget_others(self.agreement.members())
+        if self._running is not None:
+            self._announcements.forget_former_members(self._running.site.members())
         return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
 
     def restore(self, data: Any) -> None:
@@ -327,10 +364,10 @@ class Objects(StateMachine[Any]):
         """As `restore`. Other tasks may run between the steps: only the last one changes the state."""
         if self.replay is not None:
             self.replay.on_restoring()
-        with contextlib.closing(StagedSnapshot(self.catalog, self.copies.node)) as staged:
+        with contextlib.closing(StagedSnapshot(self._registry, self.copies.node)) as staged:
             for _ in staged.read(data):
-                if self.agreement is not None:
-                    self.agreement.gate.applied(())
+                if self._running is not None:
+                    self._running.memory_gate.applied(())
                 yield
             self._replace_state(staged)
 
@@ -347,14 +384,14 @@ class Objects(StateMachine[Any]):
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
             restore_watches(self.targets, staged.head, continues=is_new and not self.copies.has_just_migrated)
-            if self.agreement is not None:
-                self.agreement.gate.applied(())
-                self.agreement.registrar.share()
+            if self._running is not None:
+                self._running.memory_gate.applied(())
+                self._running.rollout.on_registry_change()
         finally:
-            self.is_frozen = self.agreement is not None
+            self.is_frozen = self._running is not None
 
     def digests_for_check(self) -> tuple[Digests, bool]:
-        return self._digests.for_check(self._known_commands.initial_fields.logged_values)
+        return self._digests.for_check(self._announcements.initial_fields.logged_values)
 
     # Transactions, and commands with a key or a fence
 
@@ -376,59 +413,50 @@ class Objects(StateMachine[Any]):
         self.wrap_command = with_hook
         self._forget_steps()
 
-    # The catalog
+    # The registry
 
-    def _change_catalog(self, change: Callable[[Any], None], content: object) -> None:
+    def _change_registry(self, change: Callable[[Any], None], content: object) -> None:
         try:
             change(content)
         except TypeChanged as error:
             raise ObjectsMismatch(str(error)) from None
         self.copies.migrated = self._snapshot_codec.count_migrations(self.copies.migrated)
         self.move_alarm()
-        if self.agreement is not None:
-            self.agreement.registrar.share()
+        if self._running is not None:
+            self._running.rollout.on_registry_change()
 
-    def _mend_types(self, mend: Mend) -> None:
-        self._begin_mends(mend.salt)
-        self.catalog.mend(mend)
-        if self.agreement is not None:  # this build's shape may have waited for it
-            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
+    def _open_type_gate(self, gate: TypeGate) -> None:
+        self._open_command_gate(gate.salt)
+        self._registry.apply_type_gate(gate)
+        if self._running is not None:
+            self._running.rollout.on_type_gate()
 
-    def _declare(self, registrations: list[Registration]) -> None:
-        if not self.catalog.is_in_use:
+    def _register(self, registrations: list[Registration]) -> None:
+        if not self._registry.is_in_use:
             self._ledger.begin_ranges()
-        self.catalog.declare(registrations)
-        for held in self.catalog.held.values():
-            if held.kind == "Topic" and has_rows(held.target):
-                held.target.wake_at(self._progress.entry.timestamp)
-            elif held.kind == "Dict" and any(held.limits):
-                self.upkeep.request(cast("Dict[Any]", held.target))
-        if self.agreement is not None and self.catalog.own_limits:  # a note may have come since it was proposed
-            asyncio.get_running_loop().call_soon(self.copies.chores.add, self.agreement.registrar.review)
-        if self.agreement is not None and any(it.takes_rows for it in registrations):
-            site = self.agreement.site
-            site.unawaited(lambda: site.core.snapshot(None))  # so that no other build replays the entries before
+        self._registry.apply_registrations(registrations)
+        for registered in self._registry.objects.values():  # their limits may have become narrower
+            if registered.kind == "Topic" and has_rows(registered.target):
+                registered.target.wake_at(self._progress.entry.timestamp)
+            elif registered.kind == "Dict" and any(registered.limits):
+                self.upkeep.request(cast("Dict[Any]", registered.target))
+        if self._running is not None:
+            self._running.rollout.on_registrations(registrations)
 
     def _release(self, name: str) -> None:
-        was_held = name in self.catalog.held
-        self.catalog.release(name)
-        core = self._progress.core
-        if was_held and core is not None and core.leads:  # it may have left only to convert its keys
-            self._take_back_soon()
+        was_registered = name in self._registry.objects
+        release(self._registry, name)
+        if was_registered and self._running is not None:
+            self._running.rollout.on_release()
 
-    def _take_back_soon(self) -> None:
-        if self.orders is not None and self.agreement is not None and self.catalog.unswitched:
-            take_back = functools.partial(self.orders.take_back, self.agreement.registrar.strays)
-            asyncio.get_running_loop().call_soon(self.copies.chores.add, take_back)
-
-    def _on_catalog_change(self, name: str, has_left: bool) -> None:
+    def _on_registry_change(self, name: str, has_left: bool) -> None:
         if has_left:
             self._ledger.forget(name)
             self._journal.forget(name)
             self.upkeep.find_dates(self.targets.values())
         self._forget_steps()
         self.lookup.forget()
-        self._known_commands.agreed.clear()
+        self._announcements.agreed.clear()
         self.results.note_replaced([name])
 
     # Internal methods
@@ -437,7 +465,7 @@ class Objects(StateMachine[Any]):
         self._dispatcher.forget()
 
     def _digests_for_comparison(self) -> Digests:
-        return self._digests.for_comparison(self._known_commands.initial_fields.logged_values)
+        return self._digests.for_comparison(self._announcements.initial_fields.logged_values)
 
     def _load(self, saved: Mapping[str, Any]) -> None:
         """Call `load` of all objects. New objects need it too, so that they equal restored ones."""
@@ -464,33 +492,28 @@ class Objects(StateMachine[Any]):
         return result
 
     def _receive(self, entry: Entry) -> None:
+        """Apply an announcement. An entry of that kind without data only carries the time."""
         if not entry.data:
             return
-        self.results.note_fields()  # a note can bring initial ones
+        self.results.note_fields()  # an announcement can bring initial ones
         try:
-            note = self._known_commands.receive(entry.data)
+            announcement = self._announcements.receive(entry.data)
         except TypeChanged as error:
             raise ObjectsMismatch(str(error)) from None
-        if note.state is not None:
-            return self.copies.receive(entry, note.node, note.state, self._digests_for_comparison)
-        if self.catalog.is_in_use:
-            self.catalog.noted_at = entry.index
-        if (agreement := self.agreement) is None or self.orders is None:
+        if announcement.digest_report is not None:
+            self.copies.receive(entry, announcement.node, announcement.digest_report, self._digests_for_comparison)
             return
-        if note.asks:
-            agreement.answer(note.node)
-        self.orders.receive(note)
-        registrar = agreement.registrar
-        if note.run == agreement.run and (not registrar.has_caught_up or registrar.has_failed_trial):
-            if not registrar.has_caught_up:
-                registrar.on_own_note()
-            if (refusal := registrar.verdict()) is not None:
-                raise ObjectsMismatch(refusal)
-            self._take_back_soon()
-        agreement.registrar.report()
-        # One entry is enough for a new log. Beside a state machine it waits for a call: a rollback may have no objects.
-        if self.catalog.is_in_use or (agreement.site.core.leads and self.own is None):
-            asyncio.get_running_loop().call_soon(self.copies.chores.add, agreement.registrar.review)
+        if announcement.watched_object is not None:
+            changes = changes_of(self.targets.get(announcement.watched_object))
+            if changes is not None:
+                changes.share()
+        if self._registry.is_in_use:
+            self._registry.last_announced_at = entry.index
+        if self._running is not None:
+            try:
+                self._running.rollout.on_announcement(announcement)
+            except TypeChanged as refusal:
+                raise ObjectsMismatch(str(refusal)) from None
 
     def _run_due(self, entry: Entry) -> Iterator[None]:
         if entry.kind != TIME and self.copies.due_ns <= entry.timestamp_ns:

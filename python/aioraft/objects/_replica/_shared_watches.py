@@ -1,6 +1,6 @@
 """Lets every replica record the changes of a `Dict` that is watched at one of them, so that a watch can move.
 
-Recording them for every `Dict` would take too much memory. So the first watch is announced in a note, and snapshots
+Recording them for every `Dict` would take too much memory. So the first watch is announced in the log, and snapshots
 remember it. Former releases ignore both.
 """
 
@@ -14,8 +14,8 @@ from typing import Any
 from ..._binding._errors import RaftError
 from ..._binding._wire._entries import NOTE
 from .._classes._replicated import Replicated
-from .._watching._waiting import Changes
 from .._site import ObjectSite
+from .._watching._waiting import Changes
 
 
 def changes_of(target: Replicated | None) -> Changes[Any] | None:
@@ -39,14 +39,14 @@ def restore_watches(targets: Mapping[str, Replicated], head: Mapping[str, Any], 
 
 
 class WatchAnnouncer:
-    def __init__(self, site: ObjectSite, note_for: Callable[[str], bytes]) -> None:
-        self._site, self._note_for = site, note_for
+    def __init__(self, site: ObjectSite, announcement_for: Callable[[str], bytes]) -> None:
+        self._site, self._announcement_for = site, announcement_for
         self._pending: dict[str, asyncio.Future[Any]] = {}
-        """For each object, its note, or the wait for a leader."""
+        """For each object, its announcement, or the wait for a leader."""
 
     def announce(self, name: str) -> asyncio.Future[Any] | None:
-        """Return a future that ends when the note is applied, or has failed. Without a leader return None, and propose
-        later: the note would delay the closing of the node.
+        """Return a future that ends when the announcement is applied, or has failed. Without a leader return None, and
+        propose later: it would delay the closing of the node.
         """
         core = self._site.core
         version, _, leader, _ = core.leadership
@@ -61,6 +61,8 @@ class WatchAnnouncer:
                 if leader is None:
                     self._pending[name] = core.wait_leadership(version)
                 else:
-                    self._pending[name] = core.propose(self._note_for(name), self._site.config.election_timeout, NOTE)
+                    self._pending[name] = core.propose(
+                        self._announcement_for(name), self._site.config.election_timeout, NOTE
+                    )
                 self._pending[name].add_done_callback(end)
         return None if leader is None else self._pending.get(name)

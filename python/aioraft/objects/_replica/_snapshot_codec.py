@@ -10,12 +10,13 @@ from ..._binding._codec._values import encoder
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
 from ..._binding._state_machine import SnapshotData, StateMachine
 from ..._core import Entry
-from .._classes._replicated import Replicated, tables_of
-from .._evolution._own_classes._types import types_of
-from .._former.snapshots import CATALOG_BARRIER, MIGRATION_BARRIER, export_barrier, originals_chunk
+from .._classes._replicated import originals_of, tables_of
+from .._evolution._announcements import Announcements
+from .._evolution._command_gate import CommandGate
 from .._evolution._convert._originals import Originals
-from .._evolution._announcements import KnownCommands
 from .._evolution._own_classes._initial_fields import Fields, check_fields, read_fields, write_fields
+from .._evolution._own_classes._types import local_types_of
+from .._former.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, originals_chunk
 from ._shared_watches import save_watches
 from ._snapshot_mismatch import SnapshotMismatch
 from ._staged_snapshot import StagedSnapshot
@@ -31,14 +32,16 @@ class SnapshotCodec:
 
     def __init__(
         self,
-        known_commands: KnownCommands,
+        announcements: Announcements,
+        command_gate: CommandGate,
         ledger: Ledger,
         own: StateMachine[Any] | None,
     ) -> None:
         """`own` is the application's state machine, if it has one."""
-        self._catalog = known_commands.catalog
-        self._targets = self._catalog.targets
-        self._known_commands = known_commands
+        self._registry = announcements.registry
+        self._targets = self._registry.targets
+        self._announcements = announcements
+        self._command_gate = command_gate
         self._ledger = ledger
         self._own = own
         self.migrated = self.count_migrations(None)
@@ -47,9 +50,11 @@ class SnapshotCodec:
         """Whether the last restore has run migrations."""
 
     def count_migrations(self, before: tuple[int, int] | None) -> tuple[int, int] | None:
-        """Return `StateComparison.migrated` after a change of the catalog, whose objects no replica migrates."""
+        """Return `StateComparison.migrated` after a change of the registry, whose objects no replica migrates."""
         count = sum(
-            types_of(it._schema()).generation for name, it in self._targets.items() if name not in self._catalog.held
+            local_types_of(it._schema()).migration_count
+            for name, it in self._targets.items()
+            if name not in self._registry.objects
         )
         return (count, before[1] if before else 0) if count else None
 
@@ -57,15 +62,19 @@ class SnapshotCodec:
         """Return the state after `entry`, in chunks that later commands do not change."""
         position: dict[str, object] = {"index": entry.index, "term": entry.term, "timestamp_ns": entry.timestamp_ns}
         position |= {} if migrated is None else {"migrated": migrated}
-        position["catalog"] = self._catalog.save()
+        position["catalog"] = self._registry.save()
         position |= save_watches(self._targets)
         originals = {name: found for name, it in self._targets.items() if (found := originals_of(it))}
         position["originals"] = {
-            name: {at: it.lineage.links for at, it in of.items()} for name, of in originals.items()
+            name: {at: it.history.revisions for at, it in of.items()} for name, of in originals.items()
         }
-        parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._known_commands.save()})]]
+        parts: list[Iterable[bytes]] = [[OBJECTS_MAGIC + encoder()({**position, **self._announcements.save()})]]
         parts.append(
-            [export_barrier(name) for name, it in sorted(self._catalog.held.items()) if it.lineage.may_have_tags]
+            [
+                export_barrier(name)
+                for name, it in sorted(self._registry.objects.items())
+                if it.history.may_have_prefixes
+            ]
         )
         for name, target in self._targets.items():
             initial = self._initial(name)
@@ -75,10 +84,10 @@ class SnapshotCodec:
                 parts.append([encoder()(("object", name, target._alarm, fields))])
             parts += [_table_chunks(name, table, it) for table, it in tables_of(target).items()]
         parts += [_original_chunks(name, table, it) for name, of in originals.items() for table, it in of.items()]
-        if self._catalog.is_in_use:
-            parts.append([encoder()(CATALOG_BARRIER)])
-        if self._known_commands.has_mends:  # a barrier too: later entries depend on the mends
-            parts.append([encoder()(("format 7", self._known_commands.salt))])
+        if self._registry.is_in_use:
+            parts.append([encoder()(REGISTRY_BARRIER)])
+        if self._command_gate.is_open:  # a barrier too: later entries depend on that gate
+            parts.append([encoder()(("format 7", self._command_gate.salt))])
         parts.append(self._ledger.save())
         if self.count_migrations(None):
             parts.append([encoder()(MIGRATION_BARRIER)])
@@ -100,10 +109,10 @@ class SnapshotCodec:
 
         The entry is None if the snapshot is from a node without objects. `is_new` says that no entry was applied yet.
         """
-        self._catalog.restore(staged.head["catalog"], staged.held)
+        self._registry.restore(staged.head["catalog"], staged.registered)
         entry = self._restore_head(staged.head, staged.changed_fields()) if staged.has_objects else None
-        self._known_commands.has_mends, self._known_commands.salt = staged.has_mends, staged.salt
-        fields = staged.install(self._known_commands.initial_fields)
+        self._command_gate.restore(is_open=staged.is_gate_open, salt=staged.salt)
+        fields = staged.install(self._announcements.initial_fields)
         machine, is_single_value = staged.machine, staged.is_single_value
         saved = {
             name: read_fields(target, self._initial(name) | fields[id(target)])
@@ -124,11 +133,12 @@ class SnapshotCodec:
         return entry, saved
 
     def _initial(self, name: str) -> Fields:
-        initial, held = self._known_commands.initial_fields, self._catalog.held.get(name)
-        return initial.logged_values[name] if held is not None and held.own is None else initial.fields[name]
+        initial, registered = self._announcements.initial_fields, self._registry.objects.get(name)
+        is_undeclared = registered is not None and registered.local_declaration is None
+        return initial.logged_values[name] if is_undeclared else initial.fields[name]
 
     def _restore_head(self, head: dict[str, Any], changed: dict[str, Fields]) -> Entry:
-        self._known_commands.restore(head, changed)
+        self._announcements.restore(head, changed)
         entry = Entry(head["index"], head["term"], b"", timestamp_ns=head["timestamp_ns"])
         count, index = head.get("migrated", (0, 0))
         self.migrated = self.count_migrations((count, index))
@@ -141,10 +151,6 @@ class SnapshotCodec:
 def _table_chunks(name: str, table: str, rows: Any) -> Iterator[bytes]:
     """Return chunks with the present rows of a table."""
     return (encoder()(("rows", name, table, keys, values)) for keys, values in rows._snapshot())
-
-
-def originals_of(target: Replicated) -> dict[str, Originals]:
-    return {name: found for name, it in tables_of(target).items() if (found := it._originals) and found.rows}
 
 
 def _original_chunks(name: str, table: str, originals: Originals) -> Iterator[bytes]:

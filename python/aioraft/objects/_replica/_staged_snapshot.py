@@ -12,17 +12,18 @@ from ..._binding._memory import is_half_used
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _is
 from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated, tables_of
-from .._evolution._own_classes._types import Upgrade, types_of, upgrade_of
-from .._evolution._convert._history import prefix_of
+from .._evolution._convert._prefix import prefix_of
+from .._evolution._convert._stored_values import StoredValues
 from .._evolution._describe._migrations import TypeChanged
-from .._former.snapshots import read_chunks, todays_head
-from .._evolution._convert._stored_values import EncodedValues
-from .._tables._table import Table
-from .._evolution._own_classes._member_types import later_builds
-from .._evolution._registry._registry import Catalog
+from .._evolution._own_classes._build_reader import BuildReader, reader_for
+from .._evolution._own_classes._classification import keeps_originals
 from .._evolution._own_classes._initial_fields import Fields, InitialFields, encode_migrated
-from .._evolution._registry._registered_object import Held
-from .._evolution._handover._unswitched import keeps_originals
+from .._evolution._own_classes._member_types import later_builds
+from .._evolution._own_classes._types import local_types_of
+from .._evolution._registry._registered_object import RegisteredObject
+from .._evolution._registry._registry import Registry
+from .._former.snapshots import read_chunks, todays_head
+from .._tables._table import Table
 from ._snapshot_mismatch import SnapshotMismatch
 from ._transactions._ledger import SavedLedger
 
@@ -36,17 +37,17 @@ _ENCODED_ROWS_AT_ONCE: Final = 500
 class StagedSnapshot:
     """Call `read`, then `install` without a turn of the event loop in between, and always `close`."""
 
-    def __init__(self, catalog: Catalog, node: int) -> None:
-        self._catalog = catalog
-        self._targets = catalog.targets
-        self.held: dict[str, Held] = {}
-        """The objects in the snapshot's catalog."""
+    def __init__(self, registry: Registry, node: int) -> None:
+        self._registry = registry
+        self._targets = registry.targets
+        self.registered: dict[str, RegisteredObject] = {}
+        """The objects in the snapshot's registry."""
         self._node = node
-        self._tables = _all_tables(catalog.targets)
+        self._tables = _all_tables(registry.targets)
         self._readers: dict[int, _ObjectReader] = {}
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
-        self.has_mends, self.salt = False, b""
+        self.is_gate_open, self.salt = False, b""
         self.head = todays_head({"nodes": {}})
         self.has_objects = False
         """False if the snapshot is from a node without objects. Its `head` names no entry then."""
@@ -93,27 +94,25 @@ class StagedSnapshot:
             self.head, self.has_objects = todays_head(decoder(Any)(beginning[len(OBJECTS_MAGIC) :])), True
         else:
             self.machine = chain([beginning], data)
-        self.held = self._catalog.stage(catalog := self.head["catalog"])
-        self._targets = self._catalog.targets_with(self.held)
+        self.registered = self._registry.stage(saved := self.head["catalog"])
+        self._targets = self._registry.targets_with(self.registered)
         self._tables += _all_tables(self._targets)
-        described, builds = self.head["types"]["own"], self.head["types"]["nodes"]
+        types, builds = self.head["types"]["own"], self.head["types"]["nodes"]
         # An object can have several names, and the snapshot may know only some of them.
         names = {id(target): name for name, target in self._targets.items()}
-        names |= {id(self._targets[name]): name for name in described if name in self._targets}
+        names |= {id(self._targets[name]): name for name in types if name in self._targets}
         for key, name in names.items():
             target = self._targets[name]
-            if name in self.held:  # its values stay as they are
-                as_it_is = upgrade_of(types_of(target._schema()).described, target._schema())
-                self._readers[key] = _ObjectReader(name, target, as_it_is, self.held[name].tables)
+            if name in self.registered:  # its values stay as they are
+                as_it_is = reader_for(local_types_of(target._schema()).encoded, target._schema())
+                self._readers[key] = _ObjectReader(name, target, as_it_is, self.registered[name].tables)
                 continue
-            reader = self._readers[key] = _ObjectReader(
-                name, target, upgrade_of(described.get(name), target._schema()), {}
-            )
-            later = later_builds(dict(builds.get(name, ())), self._node, types_of(target._schema()).described)
-            reader.links = self.head["originals"].get(name, {})
-            has_catalog = "held" in catalog or catalog["is_new"]
-            reader.keeps_originals = keeps_originals(target._schema(), has_catalog=has_catalog)
-            reader.may_drop = described.get(name) not in later
+            reader = self._readers[key] = _ObjectReader(name, target, reader_for(types.get(name), target._schema()), {})
+            later = later_builds(dict(builds.get(name, ())), self._node, local_types_of(target._schema()).encoded)
+            reader.revisions = self.head["originals"].get(name, {})
+            has_registry = "held" in saved or saved["is_new"]
+            reader.keeps_originals = keeps_originals(target._schema(), has_registry=has_registry)
+            reader.may_drop = types.get(name) not in later
         if self.has_objects:
             yield from self._read_objects(data)
         for reader in self._readers.values():
@@ -127,7 +126,7 @@ class StagedSnapshot:
                     self._reader(name).read_fields(name, changed)
                     yield
                 case ["rows", name, table, keys, values]:
-                    at_once = _ENCODED_ROWS_AT_ONCE if name in self.held else _ROWS_AT_ONCE
+                    at_once = _ENCODED_ROWS_AT_ONCE if name in self.registered else _ROWS_AT_ONCE
                     for start in range(0, max(len(keys), len(values)), at_once):
                         some = slice(start, start + at_once)
                         self._reader(name).read_rows(name, table, keys[some], values[some])
@@ -143,7 +142,7 @@ class StagedSnapshot:
                 case ["unlimited keys"]:
                     self.ledger.receipts.is_limited = False
                 case ["format 7", *salt]:
-                    self.has_mends, self.salt = True, b"".join(salt)
+                    self.is_gate_open, self.salt = True, b"".join(salt)
                 case ["machine", is_single_value]:
                     self.machine, self.is_single_value = chunks, is_single_value
                     return
@@ -167,71 +166,71 @@ def _all_tables(targets: Mapping[str, Replicated]) -> list[Table[Any, Any]]:
 class _ObjectReader:
     """Restores one object, and converts what another build has written."""
 
-    def __init__(self, name: str, target: Replicated, upgrade: Upgrade, encoded: Mapping[str, EncodedValues]) -> None:
+    def __init__(self, name: str, target: Replicated, writer: BuildReader, encoded: Mapping[str, StoredValues]) -> None:
         self.alarm: float | None = None
         self.may_drop = True
         """Whether a field that this build lacks counts as removed."""
         self.keeps_originals = False
-        self.links: Mapping[str, Any] = {}
+        self.revisions: Mapping[str, Any] = {}
         """The shapes of the `Originals` of each table."""
         self._name = name
         self._tables = {table: it._stage(encoded.get(table)) for table, it in tables_of(target).items()}
         self._target = target
-        self._upgrade = upgrade
+        self._writer = writer
         self._fields: Fields = {}
         self._values: dict[str, Any] = {}
         """The fields and tables as builtin types, if the object's class has a migration to run."""
 
     def read_fields(self, name: str, changed: Fields) -> None:
-        self._upgrade.check_version()
+        self._writer.check_version()
         schema = self._target._schema()
         for field, data in changed.items():
-            if field and self._upgrade.migrates_object:
-                self._values[field] = self._upgrade.builtin(field, data)
+            if field and self._writer.migrates_object:
+                self._values[field] = self._writer.for_object_migration(field, data)
             elif field in schema.tables and isinstance(rows := decoder(Any)(data), dict):  # it was a dict
                 found = cast("dict[Any, object]", rows)
                 self.read_rows(name, field, list(found), list(map(encoder(), found.values())))
             else:
                 self._check_known(name, field, ("", *schema.fields))  # "" has the result of `Replicated.save`
-                self._upgrade.check_whole(field, () if self.may_drop else [data])
-                self._fields[field] = self._upgrade.field(field, data)
+                self._writer.check_nothing_is_dropped(field, () if self.may_drop else [data])
+                self._fields[field] = self._writer.field(field, data)
 
     def read_rows(self, name: str, table: str, keys: list[Any], values: list[bytes]) -> None:
-        self._upgrade.check_version()
-        if self._upgrade.migrates_object:
-            rows = {key: self._upgrade.builtin(table, data) for key, data in zip(keys, values, strict=True)}
+        self._writer.check_version()
+        if self._writer.migrates_object:
+            rows = {key: self._writer.for_object_migration(table, data) for key, data in zip(keys, values, strict=True)}
             self._values.setdefault(table, {}).update(rows)
             return
         self._check_known(name, table, self._target._schema().tables)
-        self._upgrade.check_whole(table, () if self.may_drop else values)
-        staged, (keys, converted) = self._tables[table], self._upgrade.rows(table, keys, values)
-        if staged._deriver is not None and self._upgrade.vouches_anew(table):
+        self._writer.check_nothing_is_dropped(table, () if self.may_drop else values)
+        staged, (keys, converted) = self._tables[table], self._writer.rows(table, keys, values)
+        if staged._deriver is not None and self._writer.has_new_deterministic_hooks(table):
             converted = [staged._deriver.derive(it, it) for it in converted]
         staged._restore(
             keys,
             converted,
-            has_new_type=not self._upgrade.keeps_rows(table),
-            is_former=self._upgrade.is_of_former_release,
+            has_new_type=not self._writer.has_same_rows(table),
+            is_former=self._writer.is_before_format_6,
         )
-        if self.keeps_originals and (shape := self._upgrade.richer_rows(table)) is not None:
-            prefix = prefix_of((staged._with_originals(self.links.get(table, ())).number_of(shape),))
+        if self.keeps_originals and (shape := self._writer.richer_rows(table)) is not None:
+            prefix = prefix_of((staged._with_originals(self.revisions.get(table, ())).revision_of(shape),))
             staged._restore_originals(keys, [prefix + it for it in values], renews_rows=False)
 
     def read_originals(self, table: str, keys: list[Any], values: list[bytes]) -> None:
-        if table in self._tables and not self._upgrade.migrates_object:
-            self._tables[table]._with_originals(self.links[table])
-            keys, _ = self._upgrade.rows(table, keys, [])
-            self._tables[table]._restore_originals(keys, values, renews_rows=not self._upgrade.keeps_rows(table))
+        if table in self._tables and not self._writer.migrates_object:
+            self._tables[table]._with_originals(self.revisions[table])
+            keys, _ = self._writer.rows(table, keys, [])
+            self._tables[table]._restore_originals(keys, values, renews_rows=not self._writer.has_same_rows(table))
 
     def prepare_load(self) -> Iterator[None]:
-        return self._target._prepare_load(self._tables, has_new_types=not self._upgrade.is_same)
+        return self._target._prepare_load(self._tables, has_new_types=not self._writer.is_same)
 
     def finish(self, initial: InitialFields) -> Fields:
         """Return the fields that do not have their initial values."""
-        target, upgrade, schema = self._target, self._upgrade, self._target._schema()
+        target, writer, schema = self._target, self._writer, self._target._schema()
         if self._values:
-            stored = initial.builtin(self._name, upgrade.version) | self._values
-            for field, value in upgrade.migrate_object(stored, types_of(schema).version).items():
+            stored = initial.migrated(self._name, writer.version) | self._values
+            for field, value in writer.migrate_object(stored, local_types_of(schema).version).items():
                 if field in schema.fields:
                     [self._fields[field]] = encode_migrated(target, field, [value])
                 elif field in schema.tables:
@@ -253,7 +252,7 @@ class _ObjectReader:
         if field not in known:
             schema = self._target._schema()
             raise TypeChanged(
-                f"the snapshot holds {name}.{field}, which this build of the program does not know: upgrade this node, "
+                f"the snapshot holds {name}.{field}, which this build of the program does not know: writer this node, "
                 "keep the field as it was, or convert the state by a function with "
-                f"@aioraft.migration({schema.cls.__name__}, version={types_of(schema).version + 1})"
+                f"@aioraft.migration({schema.cls.__name__}, version={local_types_of(schema).version + 1})"
             )

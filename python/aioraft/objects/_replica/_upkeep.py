@@ -16,10 +16,11 @@ from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._collections._dict import Caretaker, Dict
 from .._progress import Progress
-from .._transactions._scopes import ready_made_methods, scope_of
+from .._ready_made_bases import ready_made_methods
+from .._site import ObjectSite
+from .._transactions._scopes import scope_of
 from .._wire._transactions import KEY, PREFIX, WHOLE
 from ._drafts._draft import Draft
-from .._site import ObjectSite
 
 _PAUSE_MIN_S: Final = 0.125
 """Dates that follow each other this closely share an entry."""

@@ -4,5 +4,4 @@
 |---|---|
 | `_remote_backend` | owns the objects of a session, encodes their calls for the host, and decodes its answers |
 | `_negotiation`, `_asking` | what follows if the host declines a command |
-| `_generations`, `_queued` | by which number it names its types; the commands that wait for that |
 """

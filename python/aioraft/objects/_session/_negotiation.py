@@ -16,11 +16,10 @@ from ..._binding._runtime._pacing import Deadline, ignore_failure
 from ..._binding._wire._entries import OBJECT
 from ..._binding._wire._status import NO_LEADER
 from ..._core import Core
-from .._evolution._own_classes._argument_losses import describe_unknown_version, why_not_held
 from .._classes._methods import Method
-from .._evolution._own_classes._types import Described
+from .._evolution._own_classes._argument_losses import describe_unknown_version, why_call_must_wait
+from .._evolution._own_classes._types import EncodedTypes
 from .._log._backend import CHECK_AGAIN_S
-from .._wire._registry import STAMP_MIN
 from .._wire._questions import (
     AdmitCall,
     AdmitEntries,
@@ -31,12 +30,13 @@ from .._wire._questions import (
     TryEntries,
     encode_object_question,
 )
+from .._wire._type_ids import ByFingerprint
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
 _TURNS: Final = 8
 """How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
 
-_Builds: TypeAlias = dict[Method, list[tuple[Described, list[int]]]]
+_Builds: TypeAlias = dict[Method, list[tuple[EncodedTypes, list[int]]]]
 
 
 class Negotiation:
@@ -54,7 +54,7 @@ class Negotiation:
         if await batcher.admits(data, deadline.seconds()):
             return newest
         await self.wait_until_held(calls.items(), deadline)
-        kind = TryCall if is_trial and newest.generation >= STAMP_MIN else AdmitCall
+        kind = TryCall if is_trial and isinstance(newest.type_id, ByFingerprint) else AdmitCall
         return await self._wait_for_admission(kind, calls, deadline)
 
     async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
@@ -68,7 +68,7 @@ class Negotiation:
     async def _wait_until_held(self, method: Method, arguments: bytes, known: _Builds, deadline: Deadline) -> None:
         poll, reason = Poll(self._core, CHECK_AGAIN_S), None
         with before_sending(method.signature.what, lambda: reason):
-            while method not in known or (reason := why_not_held(method, arguments, known[method])) is not None:
+            while method not in known or (reason := why_call_must_wait(method, arguments, known[method])) is not None:
                 try:
                     if reason is not None:
                         self._report_wait(method, reason)

@@ -42,12 +42,12 @@ from ..._core import Core
 from .._classes._hidden import hide_state
 from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_object_name, check_objects, check_target
+from .._evolution._rollout._session_type_ids import SessionTypeIds
 from .._log._backend import Answering, Backend, Call, Compound, Request, pause_for_admission
 from .._log._object_log import ObjectLog
 from .._log._remote_wait import RemoteWait
 from .._progress import Progress
 from .._tables._listing import Listing
-from .._wire._registry import Plan
 from .._wire._headers import split_header
 from .._wire._pages import Page
 from .._wire._questions import (
@@ -65,8 +65,9 @@ from .._wire._questions import (
     encode_query,
     encode_reads,
 )
+from .._wire._registry import Plan
 from .._wire._transactions import Ask, Commit, Decision, Read, Reading, Receipt, entry_of, steps_of
-from .._evolution._rollout._session_type_ids import Generations
+from .._wire._type_ids import TypeId
 from ._negotiation import Negotiation
 
 _DECISION: Final[Any] = Decision | bool
@@ -82,7 +83,7 @@ class _SessionHome:
 
     is_frozen = False
     """Always false: `hide_state` refuses every use of a field."""
-    _has_mends = True
+    _is_gate_open = True
 
     def __init__(self, backend: RemoteBackend, session: Session) -> None:
         self._backend, self.route = backend, session
@@ -113,7 +114,7 @@ class RemoteBackend(Backend):
         self.unfinished: set[asyncio.Task[None]] = set()
         self._methods: dict[tuple[int, str], tuple[Method, list[Method]]] = {}
         """The results of `_look_up`, by `id(object)` and the name of the command."""
-        self._generations = Generations(self._introduce, self._forget_methods)
+        self._type_ids = SessionTypeIds(self._introduce, self._forget_methods)
         self._agreed: dict[tuple[int, str], Method] = {}
         """The commands whose newest version was admitted before, by `id(object)` and their names."""
         self._given = frozenset(check_objects(objects))
@@ -194,7 +195,7 @@ class RemoteBackend(Backend):
             arguments = method.signature.encode(args, kwargs)
             if len(arguments) > self.config.max_entry_bytes:
                 self._check_size(self._in_all_versions((method.target, name, args, kwargs), arguments))
-            if self._generations.must_wait(method.target):
+            if self._type_ids.must_wait(method.target):
                 return None
             return method.head + arguments, method, 0, True, False
         return entry_of(request.content), None, 0, True, True
@@ -204,11 +205,11 @@ class RemoteBackend(Backend):
             return await self._admit_record(request, deadline), None, 0, False, True
         arguments = None if declined is None else split_header(declined)[1]
         call = self.own(request[0]), *request[1:]
-        if declined is None and self._generations.queued.is_holding:
+        if declined is None and self._type_ids.queued.is_holding:
             signature = self._look_up(*call[:2])[0].signature
             arguments = signature.encode(*call[2:])  # now, since the caller's values may change meanwhile
             await self._wait_for_introductions(signature.what, deadline)
-            method, _ = self._look_up(*call[:2])  # the introduction may have changed its generation
+            method, _ = self._look_up(*call[:2])  # the introduction may have changed its header
             return method.head + arguments, method, 0, True, False
         method, arguments = await self._choose(call, arguments, deadline, is_trial=False)
         return method.head + arguments, method, 0, False, False
@@ -216,7 +217,7 @@ class RemoteBackend(Backend):
     async def _wait_for_introductions(self, what: str, deadline: Deadline) -> None:
         with before_sending(what, lambda: "no node has answered in time"):
             async with asyncio.timeout(deadline.seconds()):
-                await self._generations.queued.wait()
+                await self._type_ids.queued.wait()
 
     async def _choose(
         self, call: Call, arguments: bytes | None, deadline: Deadline, *, is_trial: bool
@@ -230,7 +231,7 @@ class RemoteBackend(Backend):
                     method = await self._negotiation.choose(calls, deadline, is_trial=is_trial)
                     return method, calls[method]
                 except ConfigError as error:
-                    await self.follow_generation(call[0], newest.generation, error, deadline)
+                    await self.follow_type_id(call[0], newest.type_id, error, deadline)
 
     def _in_all_versions(self, call: Call, arguments: bytes | None) -> dict[Method, bytes]:
         """Return the arguments for each version, newest first. Those of the newest may be encoded already."""
@@ -247,8 +248,8 @@ class RemoteBackend(Backend):
         if (known := self._methods.get((id(target), name))) is not None:
             return known
         versions = target._schema().commands[name].items()
-        generation = self.generation(target)
-        newest, *earlier = (Method(target, name, version, signature, generation) for version, signature in versions)
+        type_id = self.type_id(target)
+        newest, *earlier = (Method(target, name, version, signature, type_id) for version, signature in versions)
         return self._methods.setdefault((id(target), name), (newest, earlier))
 
     def _check_size(self, calls: dict[Method, bytes]) -> None:
@@ -301,7 +302,7 @@ class RemoteBackend(Backend):
             answers = self._answers_here(core, await core.read_barrier_in_task(seconds))
             try:
                 if answers is not None:
-                    result = answers.run_query(target._name, name, arguments, self._generations.of(target))
+                    result = answers.run_query(target._name, name, arguments, self._type_ids.of(target).number)
                     if type(result) is Listing:
                         return result.decoded(signature.read_answer)
                     return signature.read(encode_result(result))
@@ -309,17 +310,17 @@ class RemoteBackend(Backend):
                 pass
             left = Deadline(seconds, began).seconds()
         while True:
-            generation = self._generations.of(target)
-            if self._generations.unjudged:
-                await self._generations.show_defaults(target, left)
-                generation, left = self._generations.of(target), Deadline(seconds, began).seconds()
-            question = encode_query(target._name, name, arguments, generation)
+            type_id = self._type_ids.of(target)
+            if self._type_ids.with_unjudged_defaults:
+                await self._type_ids.introduce_defaults(target, left)
+                type_id, left = self._type_ids.of(target), Deadline(seconds, began).seconds()
+            question = encode_query(target._name, name, arguments, type_id.number)
             try:
                 _, encoded = await core.query_in_task(question, OBJECT, stale, left)
             except ApplyError as error:
                 if not isinstance(cause := error.__cause__ or error, ConfigError):
                     raise revive(cause, signature.raises) from None
-                await self.follow_generation(target, generation, cause, Deadline(seconds, began))
+                await self.follow_type_id(target, type_id, cause, Deadline(seconds, began))
                 left = Deadline(seconds, began).seconds()
             else:
                 break
@@ -346,16 +347,16 @@ class RemoteBackend(Backend):
         """As `query`, for a wait, which has no deadline. Also return the index that the node had applied."""
         signature = target._schema().queries[name]
         while True:
-            generation = self.generation(target)
-            await self._generations.show_defaults(target, None)
+            type_id = self.type_id(target)
+            await self._type_ids.introduce_defaults(target, None)
             try:
-                index, encoded = await send(encode_query(target._name, name, arguments, generation))
+                index, encoded = await send(encode_query(target._name, name, arguments, type_id.number))
             except RemoteError as error:
                 raise revive(error, signature.raises) from None
             except NotCommittedError as error:
                 raise from_node(error) from None
             except ConfigError as error:
-                await self.follow_generation(target, generation, error, Deadline(None))
+                await self.follow_type_id(target, type_id, error, Deadline(None))
             else:
                 return index, signature.read_answer(encoded)
 
@@ -394,11 +395,11 @@ class RemoteBackend(Backend):
     def check_transactions(self) -> None:
         self.route.started_core()
 
-    def generation(self, target: Replicated) -> int:
-        return self._generations.of(target)
+    def type_id(self, target: Replicated) -> TypeId:
+        return self._type_ids.of(target)
 
-    async def follow_generation(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
-        await self._generations.follow(target, sent, error, deadline)
+    async def follow_type_id(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
+        await self._type_ids.follow(target, sent, error, deadline)
 
     def _introduce(self, question: Introduce, seconds: float | None) -> Coroutine[Any, Any, int]:
         return self._ask(question, int, seconds, stale=True)
@@ -413,7 +414,7 @@ class RemoteBackend(Backend):
     async def agree(self, call: Call, deadline: Deadline) -> Method:
         target, command = self.own(call[0]), call[1]
         newest, _ = self._look_up(target, command)
-        if self._generations.must_wait(target):
+        if self._type_ids.must_wait(target):
             await self._wait_for_introductions(newest.signature.what, deadline)
         method, _ = await self._choose((target, *call[1:]), None, deadline, is_trial=True)
         if method.declared_version == max(target._schema().commands[command]):
@@ -434,8 +435,8 @@ class RemoteBackend(Backend):
             least = await core.read_barrier_in_task(deadline.seconds()) if index is None else index
             if (answers := self._answers_here(core, least)) is not None:
                 return answers.read_together(ReadTogether(index, listed, [*asks]))
-        for target in targets if self._generations.unjudged else ():
-            await self._generations.show_defaults(target, deadline.seconds())
+        for target in targets if self._type_ids.with_unjudged_defaults else ():
+            await self._type_ids.introduce_defaults(target, deadline.seconds())
         question = encode_reads(index, listed, asks)
         try:
             _, answer = await core.query_in_task(question, OBJECT, index is not None, deadline.seconds())

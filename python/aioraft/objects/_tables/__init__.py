@@ -5,6 +5,4 @@
 | `_table`, `_scan` | the rows; their pages |
 | `_listing` | results that grow with the rows |
 | `_history` | what entries have changed |
-| `_encoded` | values that stay encoded, in the catalog |
-| `_originals` | the fields that a build lacks, outside of the catalog |
 """

@@ -109,7 +109,7 @@ class History:
 
     def forget_resized(self, entry: Entry) -> None:
         self.resized = Recent(entry.index, entry.timestamp_ns)
-        """The keys that came or went. Snapshots have them once the log has a catalog."""
+        """The keys that came or went. Snapshots have them once the log has a registry."""
 
     def has_changed(self, key: object, index: int) -> bool:
         """Whether the key may have changed after the entry `index`."""

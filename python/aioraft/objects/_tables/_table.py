@@ -13,9 +13,9 @@ from ..._binding._codec._values import decoder, has_floats, writer
 from ..._binding._errors import ConfigError
 from ..._core import RowParts, Rows
 from .._codec._derived import Deriver, deriver_of
-from .._former.digests import UtcDigest, UtcListDigest
-from .._evolution._convert._stored_values import EncodedValues, value_in
 from .._evolution._convert._originals import Originals
+from .._evolution._convert._stored_values import StoredValues, value_in
+from .._former.digests import UtcDigest, UtcListDigest
 
 K = TypeVar("K", bound=str | int)
 V = TypeVar("V")
@@ -96,8 +96,8 @@ class Table(MutableMapping[K, V]):
         self._read: Callable[[bytes], V] = decoder(Any)
         self._write = writer(Any)
         self._hint: Any = Any
-        self._encoded: EncodedValues | None = None
-        """Set if the table has the values of an object in the catalog. It then takes and returns them encoded."""
+        self._encoded: StoredValues | None = None
+        """Set if the table has the values of an object in the registry. It then takes and returns them encoded."""
         self._originals: Originals | None = None
         self._deriver: Deriver | None = None
         self._has_floats = self._is_list = False
@@ -113,7 +113,7 @@ class Table(MutableMapping[K, V]):
         if self._deriver is not None and not self._home.is_frozen:
             self._deriver.origin(self._home._progress.entry, value, data)
         if self._originals is not None and not self._home.is_frozen:
-            self._originals.note_read(self._home._progress.entry, key)
+            self._originals.on_read(self._home._progress.entry, key)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
@@ -129,7 +129,7 @@ class Table(MutableMapping[K, V]):
         if self._utc_digest is not None:
             self._utc_digest.put(self._rows, key, data)
         if self._originals is not None:
-            self._originals.note_put(self._home._progress.entry, key, data)
+            self._originals.on_put(self._home._progress.entry, key, data)
         before = self._rows.get(key) if self._is_undoable else None
         if is_new := self._rows.put(key, data):
             self._keys_version += 1
@@ -189,9 +189,9 @@ class Table(MutableMapping[K, V]):
 
         Raises `UnknownFieldError`, about the key `shown` if that is given.
         """
-        if self._encoded is None or not self._encoded.may_refuse(value) or (row := self._rows.get(key)) is None:
+        if self._encoded is None or not self._encoded.may_need_merge(value) or (row := self._rows.get(key)) is None:
             return value
-        return self._encoded.over(key if shown is None else shown, value_in(self._read(row)), value)
+        return self._encoded.merge(key if shown is None else shown, value_in(self._read(row)), value)
 
     def _equals(self, key: object, stored: Any, expected: Any, *, is_search: bool = False) -> bool:
         if self._encoded is None:
@@ -289,7 +289,7 @@ class Table(MutableMapping[K, V]):
         self._home, self._hint = home, hint
         self._set_encoded(None)
 
-    def _set_encoded(self, encoded: EncodedValues | None) -> None:
+    def _set_encoded(self, encoded: StoredValues | None) -> None:
         """Leave the values encoded from now on; or with None, decode them. The rows stay as they are."""
         self._encoded, self._originals, hint = encoded, None, self._hint
         self._has_floats = encoded is None and hint is not Any and has_floats(hint)
@@ -300,7 +300,7 @@ class Table(MutableMapping[K, V]):
         """Return the present keys and encoded values in parts. These may be read later, and in another thread."""
         return iter(self._rows.snapshot().read, None)
 
-    def _stage(self, encoded: EncodedValues | None = None) -> Table[K, V]:
+    def _stage(self, encoded: StoredValues | None = None) -> Table[K, V]:
         """Return an empty table of the same type, whose rows `_take_staged` will take."""
         staged = copy.copy(self)
         staged._rows, staged._home, staged._record = self._rows.emptied(), _UNFROZEN, None

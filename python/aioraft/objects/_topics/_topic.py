@@ -16,14 +16,14 @@ from ..._core import drop_from_subjects
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
 from .._classes._replicated import Local, Unattached
-from .._evolution._convert._history import NIL
 from .._collections._collection import Collection
 from .._collections._value_signature import V, fills
+from .._evolution._convert._prefix import NIL
 from .._tables._scan import PAGE_ROWS, first_page
 from .._tables._table import Table
 from .._watching._waiting import wait_at
-from .._wire._registry import CATALOG_LEVEL, NO_LIMITS, Limits
 from .._wire._levels import since_level
+from .._wire._registry import NO_LIMITS, REGISTRY_LEVEL, Limits
 from ._audience import Audience, Listening
 from ._feed import Feed, Inbox
 from ._messages import END, ORIGIN, SALT, Heads, Page, check_context, check_position, check_subject, position_after
@@ -73,7 +73,7 @@ class Topic(Collection[V]):
     """The last position with each earlier salt. Those beyond it were lost in a recovery."""
     _declared_limits: Local[Limits] = NO_LIMITS
     _cache_limits: Local[Limits] = NO_LIMITS
-    """Those that hold, from the catalog."""
+    """Those that hold, from the registry."""
     _audience: Local[Audience]
     _feed: Local[Feed[V]]
 
@@ -88,7 +88,7 @@ class Topic(Collection[V]):
         self._audience, self._feed = Audience(self), Feed(self, self._read_page, self._read_news)
 
     @command
-    @since_level(CATALOG_LEVEL)
+    @since_level(REGISTRY_LEVEL)
     @grows(4, unless=_replaces_oldest)
     @fills("context", trace_context)
     def publish(self, value: V, subject: str = "", context: str = "", **_: Unpack[Writes]) -> None:
@@ -134,7 +134,7 @@ class Topic(Collection[V]):
         return Subscription(self, self._feed, inbox)
 
     @command
-    @since_level(CATALOG_LEVEL)
+    @since_level(REGISTRY_LEVEL)
     def clear(self, **_: Unpack[Writes]) -> None:
         """Remove all messages. Subscriptions from an earlier position than the topic's raise `MissedMessagesError`."""
         for table in (self._items, self._by_subject, self._dropped, self._ended):

@@ -28,13 +28,12 @@ from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
 from .._classes._traced import as_submit
-from .._evolution._registry._declaring import ready_made_base
 from .._log._backend import Backend, Call
 from .._log._inside import DIRECT_CALLS
 from .._log._object_log import ObjectLog
 from .._queues._queue import Queue
 from .._queues._state import new_lease
-from .._wire._registry import STAMP_MIN
+from .._ready_made_bases import ready_made_base, ready_made_methods
 from .._wire._ranges import Ranges
 from .._wire._transactions import (
     AS_PARCEL,
@@ -56,9 +55,10 @@ from .._wire._transactions import (
     own_command_error,
     reads_objects,
 )
+from .._wire._type_ids import ByFingerprint, parse_type_number
 from ._marks import STRANGER, Marks
 from ._own_steps import OwnSteps
-from ._scopes import ready_made_methods, scope_of
+from ._scopes import scope_of
 
 _ASK_BYTES: Final = 300
 """What an `Ask` takes in a question besides its data, at most."""
@@ -306,7 +306,9 @@ class Attempt:
                 elif has_draft(asks[0]):
                     self._may_draft = len(asks[0].earlier[0]) != NEW_DRAFT_BYTES
                 elif isinstance(refusal, ConfigError):
-                    await self.backend.follow_generation(call.target, asks[0].generation, refusal, self._deadline)
+                    await self.backend.follow_type_id(
+                        call.target, parse_type_number(asks[0].type_number), refusal, self._deadline
+                    )
                 else:
                     raise
             else:
@@ -341,7 +343,7 @@ class Attempt:
         if step_count:
             step = None if call.is_query else call.data
             earlier = self.steps_of[name].earlier(step_count, call.subject, step, may_draft=self._may_draft)
-        return Ask(name, self.backend.generation(call.target), query, call.data, earlier)
+        return Ask(name, self.backend.type_id(call.target).number, query, call.data, earlier)
 
     def _forget_drafts(self) -> None:
         for steps in self.steps_of.values():
@@ -472,8 +474,8 @@ class _Caller:
     name: str
     signature: Signature
 
-    def in_catalog(self) -> bool:
-        return self.attempt.backend.generation(self.target) >= STAMP_MIN
+    def is_registered(self) -> bool:
+        return isinstance(self.attempt.backend.type_id(self.target), ByFingerprint)
 
     def query(self, name: str, *args: Any) -> Awaitable[Any]:
         [call] = _as_wanted(self.target, name, args, {})

@@ -12,12 +12,12 @@ from ..._binding._errors import ReadTimeoutError, ReentrantCallError
 from ..._binding._runtime._pacing import Deadline, pause_after_failures
 from ..._binding._usage import warn_of_usage
 from .._classes._replicated import Replicated
-from .._evolution._registry._declaring import ready_made_base
 from .._log._backend import Call
 from .._log._object_log import ObjectLog
+from .._ready_made_bases import ready_made_base, ready_made_methods
 from .._wire._transactions import READS_MAX, WHOLE, Read
 from ._attempt import Attempt, Conflict, subject_of
-from ._scopes import may_change, ready_made_methods
+from ._scopes import may_change
 
 _Write: TypeAlias = tuple[Replicated, str, Any]
 """An object, its command, and the first argument."""

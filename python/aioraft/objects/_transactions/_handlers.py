@@ -70,7 +70,7 @@ _takes = functools.lru_cache(256)(takes_arguments)
 async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
     if (direct := DIRECT_CALLS.get()) is not None:
         direct.forget_unwritten()  # the end of the job depends on no read of its queue
-    if job.in_catalog:  # this reads nothing, and fails the transaction if the lease is over
+    if job.is_registered:  # this reads nothing, and fails the transaction if the lease is over
         await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
     elif not await t.on(cast("Queue[Any]", job.queue)).done(job.lease):
         raise NotCommittedError(f"the lease of the job has ended; {t._attempt.denial()}")

@@ -13,10 +13,11 @@ from typing import Any
 from ..._binding._codec._shapes import Shape, shape_of
 from ..._binding._codec._values import decoder, encoder
 from .._classes._replicated import Schema
-from .._evolution._own_classes._types import types_of
-from .._evolution._convert._conversion import Conversion, first_version_of
-from .._evolution._describe._migrations import TypeChanged
 from .._collections._ready_made import Map, Set
+from .._evolution._convert._conversion import Conversion
+from .._evolution._describe._encoding import first_version_of
+from .._evolution._describe._migrations import TypeChanged
+from .._evolution._own_classes._types import local_types_of
 from .._tables._history import shortened
 
 
@@ -33,7 +34,7 @@ def converter_of(target: Any) -> Callable[[Any], Any] | None:
     schema = target._schema()
     if (shape := _shape_unless_plain(schema)) is None:
         return None
-    conversion = Conversion(first_version_of(shape), shape, "a key", types_of(schema).named)
+    conversion = Conversion(first_version_of(shape), shape, "a key", local_types_of(schema).named)
     is_map = issubclass(schema.cls, Map)
     read = decoder(shape.hint if is_map else Any)
 

@@ -22,8 +22,8 @@ from ..._binding._runtime._reaching import SyncObject
 from ..._binding._wire._outcomes import of_error
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
+from .._ready_made_bases import ready_made_methods
 from .._wire._transactions import KEY, RECEIPTS, Read, Receipt
-from ._scopes import ready_made_methods
 
 _ANY: Final = bytes(4)
 NO_MARK: Final = _ANY + _ANY

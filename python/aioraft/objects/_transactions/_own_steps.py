@@ -8,10 +8,10 @@ from ..._binding._runtime import runtime
 from .._classes._replicated import Replicated
 from .._collections._dict import Dict
 from .._collections._ready_made import Set
-from .._evolution._registry._declaring import ready_made_base
+from .._ready_made_bases import ready_made_base, ready_made_methods
 from .._topics._topic import Topic
 from .._wire._transactions import NEW_DRAFT_BYTES, draft_after
-from ._scopes import has_one_key, ready_made_methods
+from ._scopes import has_one_key
 
 _REPEATS_MAX: Final = 8
 """Once reads have taken this many steps along, the node is asked to keep a draft. It then runs each step only once."""

@@ -35,7 +35,7 @@ from ..._binding._runtime._pacing import Deadline
 from ..._binding._runtime._tracing import tracing
 from ..._binding._wire._outcomes import error_of
 from .._classes._guarded import result_of
-from .._evolution._convert._results import Stamped, result_decoder, stamped_shape
+from .._evolution._convert._results import PackedShape, packed_shape_of, result_decoder
 from .._log._backend import Compound
 from .._log._inside import DIRECT_CALLS
 from .._log._lines import Line, Turn
@@ -397,7 +397,7 @@ class Run:
             self._attempt.has_ended = True
 
 
-def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> tuple[bytes | None, Stamped]:
+def _encode_result(function: Callable[..., Any], result: object, room_bytes: int) -> tuple[bytes | None, PackedShape]:
     """Return the result for later calls with the same key; None unless they would get an equal one."""
     write, read, shape = _codec_of(function)
     with contextlib.suppress(Exception):  # a result may be any object
@@ -406,7 +406,7 @@ def _encode_result(function: Callable[..., Any], result: object, room_bytes: int
     return None, b""
 
 
-def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], Stamped]:
+def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedShape]:
     """Return the codec for the declared type of a function's result, or else for builtin types."""
     function = getattr(function, "func", function)  # of a `functools.partial`
     try:
@@ -428,5 +428,5 @@ def _resolved(annotation: str, module: str, _loaded: object) -> Any:
 
 
 @functools.lru_cache(1024)
-def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], Stamped]:
-    return writer(hint), result_decoder(hint), stamped_shape(hint)
+def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedShape]:
+    return writer(hint), result_decoder(hint), packed_shape_of(hint)

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
-import inspect
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
-from .._classes._replicated import Replicated, members_of
+from .._classes._replicated import Replicated
 from .._collections._dict import Dict
 from .._collections._ready_made import Map, Set
-from .._evolution._registry._declaring import ready_made_base
 from .._queues._queue import Queue
 from .._queues._state import key_of_job
+from .._ready_made_bases import ready_made_base, ready_made_methods
 from .._tables._history import shortened
 from .._tables._scan import page_of
 from .._wire._ranges import Range
@@ -52,28 +50,13 @@ _SCOPES: Final[dict[object, _Scopes]] = {
 
 
 _BY_JOB_ID: Final = frozenset({"status", "cancel", "retry", "delete"})
-"""These methods of a `Queue` read one job, once the log has the mends."""
+"""These methods of a `Queue` read one job, once the command gate is open."""
 
 
 def is_about_one_job(target: Replicated, method: str) -> bool:
     """Whether a method concerns only a job that its first argument names, by the id or the lease."""
     is_listed = method in _BY_JOB_ID or method in _SCOPES[Queue].methods or method == "_finish_lease"
     return is_listed and ready_made_base(target.__class__) is Queue
-
-
-def _methods_of(cls: Any) -> frozenset[str]:
-    """Return the commands and queries of a class that do exactly what those of a ready-made class do."""
-    bases = [it for it in (ready_made_base(cls) or object).__mro__ if it not in Replicated.__mro__]
-    inherited, own = members_of(ready_made_base(cls) or object), members_of(cls)
-    members = {name: inherited[name] for base in bases for name in vars(base)}
-    functions = {name: it for name, it in members.items() if inspect.isfunction(it) and not name.startswith("__")}
-    replaced = {name for name, it in functions.items() if own[name] is not it}
-    if any(name.startswith("_") for name in replaced):
-        return frozenset()
-    return frozenset(name for name, it in functions.items() if hasattr(it, "made_by")) - replaced
-
-
-ready_made_methods: Callable[[Any], frozenset[str]] = functools.cache(_methods_of)
 
 
 def keyed_table(target: Replicated) -> Any:
@@ -127,7 +110,7 @@ def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier
     """Return on what the result of a call depends, after the `earlier` commands of its transaction."""
     base, name = ready_made_base(target.__class__), target._name
     scopes = _SCOPES.get(base)
-    if base is Queue and method in _BY_JOB_ID & ready_made_methods(target.__class__) and target._home._has_mends:
+    if base is Queue and method in _BY_JOB_ID & ready_made_methods(target.__class__) and target._home._is_gate_open:
         is_alone = earlier is None or earlier.commands <= {*_BY_JOB_ID, "put", "submit"}
         return (name, KEY, shortened(key_of_job(arguments[0]))) if is_alone else (name, WHOLE, None)
     if scopes is None or method not in scopes.methods or method not in ready_made_methods(target.__class__):

@@ -9,7 +9,7 @@ from typing import Any, ParamSpec, TypeVar
 from ..._binding._errors import ConfigError, describe_type
 from .._classes._commands import Command, CommandCall
 from .._classes._replicated import Replicated, members_of
-from .._evolution._registry._declaring import ready_made_base
+from .._ready_made_bases import ready_made_base
 from ._attempt import Attempt
 
 P = ParamSpec("P")

@@ -12,6 +12,7 @@ from .._classes._guarded import Guards
 from .._classes._methods import Method
 from .._classes._replicated import GUARDS, Replicated, members_of
 from .._log._backend import Call
+from .._wire._type_ids import NO_MIGRATIONS
 from ._marks import digest_fingerprint, mark_of_command
 
 T = TypeVar("T", bound=Replicated)
@@ -65,5 +66,5 @@ def _is_command(method: object) -> bool:
 def _mark(call: Call, fingerprint: bytes | None) -> bytes:
     target, command, args, kwargs = call
     version, signature = next(iter(target._schema().commands[command].items()))
-    method = Method(target, command, version, signature, 0)
+    method = Method(target, command, version, signature, NO_MIGRATIONS)
     return mark_of_command(method, lambda: signature.encode(args, kwargs), fingerprint)

@@ -287,8 +287,10 @@ class Changes(Generic[V]):
         """As `step`, once there is an update. Meanwhile `cursor` advances past the changes of other keys."""
         if not self.is_shared and self._core is not None and (backend := self._owner._home._backend) is not None:
             self.watch()
-            if (note := backend.announce_watch(self._owner)) is not None and cursor.position is None:
-                await asyncio.wait([note])  # so that the reader's first position is one that all replicas can continue
+            if (announced := backend.announce_watch(self._owner)) is not None and cursor.position is None:
+                await asyncio.wait(
+                    [announced]
+                )  # so that the reader's first position is one that all replicas can continue
         await self._owner._home._progress.entry_ended()
         while not (found := self.step(cursor))[0]:
             core = self._core

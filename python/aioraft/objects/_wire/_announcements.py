@@ -1,56 +1,83 @@
-"""`Note`: what a node tells all others through the log."""
+"""`Announcement`: what a node tells all others about its build, in a log entry of the kind `NOTE`."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from ..._binding._codec._hints import msgspec
-from .._former.announcements import todays_note
+from ..._binding._codec._values import encoder
+from .._former.announcements import todays_announcement
 
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Note:
-    """It is encoded as a map. Every release expects the first four keys."""
+class Announcement:
+    """It is encoded as a map. Every release expects the first four attributes, and ignores those that it lacks."""
 
     node: int
-    knows: Versions
-    new: dict[str, Any]
-    """The initial fields of its objects."""
-    asks: bool
-    """Whether the other nodes should repeat their notes."""
+    commands: Versions
+    initial_fields: dict[str, Any]
+    asks_for_repeats: bool
+    """Whether the other nodes should announce their builds again."""
     types: dict[str, bytes | None]
-    """The described types of its objects."""
-    stamps: dict[str, tuple[int, int]]
-    """The stamp and the number of migrations of each object that the catalog can hold."""
+    """The encoded types of each object."""
+    fingerprints: dict[str, tuple[int, int]]
+    """The fingerprint and the number of migrations of each object that the registry can take."""
     defaults: dict[str, int]
     """A digest of the defaults of each of those."""
-    knows_catalog: bool
-    """Whether its release has stamps. This is not encoded."""
+    has_registry: bool
+    """Whether its release has the registry. This is not encoded."""
     limits: dict[str, tuple[int, ...]] = dataclasses.field(default_factory=dict[str, tuple[int, ...]])
     """The `Limits` of its caches and topics."""
-    gone: Sequence[int] = ()
-    """Former members, whose types no longer count."""
+    former_members: Sequence[int] = ()
+    """Their types no longer count."""
     run: int | None = None
-    """Tells this note from those of the node's earlier runs."""
-    compares: int | None = None
-    """A random number, which asks each member for `copy` before a switch."""
-    copy: tuple[int, dict[str, tuple[int, int]]] | None = None
-    """That number, and for each object that would be switched, its stamp and a digest of its content."""
-    lossless: Sequence[str] = ()
-    """Beside `copy`: the objects that keep no fields beside their rows, which a switch would erase. Since format 7."""
-    heeds_uses: bool = False
-    """Whether the node refuses a new class that lacks something in use. Since format 7."""
-    watches: str | None = None
+    """A random number, which tells this announcement from those of the node's earlier runs."""
+    protects_used_features: bool = False
+    """Whether the node refuses a new class that lacks a feature in use. Since format 7."""
+
+    # The rest makes an announcement carry a message of another kind.
+
+    comparison_request: int | None = None
+    """A random number, which asks each member for a `comparison_answer` before a switch."""
+    comparison_answer: tuple[int, dict[str, tuple[int, int]]] | None = None
+    """That number, and for each object that would be switched, its fingerprint and a digest of its content."""
+    without_originals: Sequence[str] = ()
+    """Beside that answer: the objects that keep no fields beside their rows, which a switch would erase."""
+    watched_object: str | None = None
     """The name of a `Dict` whose changes every replica records from now on."""
-    state: bytes | None = None
-    """A `DigestReport`, as JSON."""
+    digest_report: bytes | None = None
+    """A `DigestReport`, as JSON. Of the node's build, such an announcement has only the commands."""
 
 
-def decode_note(data: bytes) -> Note:
-    note: Note = msgspec().convert(todays_note(msgspec().msgpack.decode(data)), Note)
-    return note
+_KEYS_ON_WIRE: Final = {
+    "commands": "knows",
+    "initial_fields": "new",
+    "asks_for_repeats": "asks",
+    "fingerprints": "stamps",
+    "former_members": "gone",
+    "protects_used_features": "heeds_uses",
+    "comparison_request": "compares",
+    "comparison_answer": "copy",
+    "without_originals": "lossless",
+    "watched_object": "watches",
+    "digest_report": "state",
+}
+"""The attributes that released versions know under other names."""
+
+_ATTRIBUTES: Final = {key: attribute for attribute, key in _KEYS_ON_WIRE.items()}
+
+
+def encode_announcement(**attributes: object) -> bytes:
+    """Encode these attributes of an `Announcement`. The others are left out."""
+    return encoder()({_KEYS_ON_WIRE.get(name, name): value for name, value in attributes.items()})
+
+
+def decode_announcement(data: bytes) -> Announcement:
+    attributes = {_ATTRIBUTES.get(key, key): value for key, value in msgspec().msgpack.decode(data).items()}
+    announcement: Announcement = msgspec().convert(todays_announcement(attributes), Announcement)
+    return announcement

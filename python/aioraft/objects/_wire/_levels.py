@@ -1,4 +1,4 @@
-"""Which release of aioraft has added or mended a command of a ready-made object: its level (`engine/level.rs`)."""
+"""Which release of aioraft has added or changed a command of a ready-made object: its level (`engine/level.rs`)."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import inspect
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-MENDS_LEVEL: Final = 7
-BEGIN_MENDS: Final = b"\x08format 7"
-"""The header of the entry after which the `mended` commands do what this level says (rule R2). Former releases stop at
-it. A new version of each command would not do: in the catalog, format 6 skips the versions that it does not know.
+GATE_LEVEL: Final = 7
+OPEN_COMMAND_GATE: Final = b"\x08format 7"
+"""The header of the entry after which the `gated` commands do what this level says (rule R2). Former releases stop at
+it. A new version of each command would not do: in the registry, format 6 skips the versions that it does not know.
 The entry carries the random bytes behind `Home._draw_salt`."""
 
 F = TypeVar("F", bound=Callable[..., object])
 
 _levels: dict[Callable[..., object], int] = {}
-_mended: set[Callable[..., object]] = set()
+_gated: set[Callable[..., object]] = set()
 
 
 def since_level(level: int) -> Callable[[F], F]:
@@ -33,11 +33,11 @@ def level_of(function: Callable[..., object]) -> int:
     return _levels.get(inspect.unwrap(function), 0)  # a command with keyword-only arguments is wrapped
 
 
-def mended(function: F) -> F:
-    """Mark a command, below its `@command`, that depends on `Home._has_mends`. Its first call begins the mends."""
-    _mended.add(function)
+def gated(function: F) -> F:
+    """Mark a command, below its `@command`, that depends on `Home._is_gate_open`. Its first call opens that gate."""
+    _gated.add(function)
     return function
 
 
-def is_mended(function: Callable[..., object]) -> bool:
-    return inspect.unwrap(function) in _mended
+def is_gated(function: Callable[..., object]) -> bool:
+    return inspect.unwrap(function) in _gated

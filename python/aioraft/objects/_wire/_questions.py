@@ -13,9 +13,9 @@ from ..._binding._errors import ConfigError, safe_repr
 from ._registry import Declaration
 from ._transactions import Ask, Read
 
-OTHER_GENERATION: Final = "generation"
-"""The second argument of the `ConfigError` for a client whose types have another generation (see `_catalog`). The
-third is the node's generation."""
+OTHER_TYPES: Final = "generation"
+"""The second argument of the `ConfigError` for a client whose types are not known. The third is the number of
+the node's migrations."""
 
 
 class RunQuery(NamedTuple):
@@ -24,7 +24,7 @@ class RunQuery(NamedTuple):
     target: str
     query: str
     arguments: bytes
-    generation: int = 0
+    type_number: int = 0
     """0 is left out, because the first release knows no other."""
 
 
@@ -38,7 +38,7 @@ class AdmitCall(NamedTuple):
 
 
 class TryCall(NamedTuple):
-    """As `AdmitCall`, but the node reserves no memory. Only nodes that know stamps know this."""
+    """As `AdmitCall`, but the node reserves no memory. Only nodes that know fingerprints know this."""
 
     target: str
     command: str
@@ -68,7 +68,7 @@ class ListBuilds(NamedTuple):
 
 
 class Introduce(NamedTuple):
-    """Answered by the generation that a client with this declaration is to name (see `_catalog`)."""
+    """Answered by the type number that a client with this declaration is to name (see `_type_ids`)."""
 
     target: str
     declaration: Declaration
@@ -191,10 +191,10 @@ def encode_object_question(question: ObjectQuestion) -> bytes:
     return encoder()((*_TAGS[type(question)], *question))
 
 
-def encode_query(target: str, query: str, arguments: bytes, generation: int) -> bytes:
+def encode_query(target: str, query: str, arguments: bytes, type_number: int) -> bytes:
     """Encode a `RunQuery` without making one: each read of a client does this."""
     return encoder()(
-        ("query", target, query, arguments, generation) if generation else ("query", target, query, arguments)
+        ("query", target, query, arguments, type_number) if type_number else ("query", target, query, arguments)
     )
 
 

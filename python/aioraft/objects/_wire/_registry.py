@@ -1,65 +1,41 @@
-"""The entries that change a log's *catalog* of ready-made objects, and the numbers by which callers name their types.
-
-A call names its caller's types by a *generation*. For an object of the catalog that is a *stamp*, a digest of the
-shape of its values. Otherwise it is the number of their migrations, which is all that former releases know.
-"""
+"""The entries that change a log's *registry* of ready-made objects. Their tuples are encoded by positions."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-DECLARE: Final = b"\x01d"
+REGISTER: Final = b"\x01d"
+"""The header of the entry with a list of `Registration`."""
 RELEASE: Final = b"\x01r"
+"""The header of the entry with the name of an object that goes to a class of the application."""
 DROP: Final = b"\x01x"
-"""The headers of the entries with a list of `Registration`, and with the name of an object that leaves the catalog:
-for a class of the application, or for good."""
+"""The header of the entry with the name of an object that is deleted."""
+OPEN_TYPE_GATE: Final = b"\x0eformat 7 types"
+"""The header of the entry with a `TypeGate`. It opens the command gate too, and releases before format 7 stop at it."""
 
-MEND_TYPES: Final = b"\x0eformat 7 types"
-"""The header of the entry with a `Mend`. It also does what `BEGIN_MENDS` does, and former releases stop at it."""
-
-CATALOG_LEVEL: Final = 6
-"""The level (rule R1) that has added the catalog."""
-
-GENERATION: Final = 2**48
-"""An entry names the version of its command plus this number for each migration. So it says which migrations its
-arguments need, and a node that lacks a migration does not know the command."""
-
-STAMP_MIN: Final = 2**39
-_STAMP_FACTOR: Final = 16
+REGISTRY_LEVEL: Final = 6
+"""The level (rule R1) that has added the registry."""
 
 NAME_BYTES_MAX: Final = 220
-"""Beside a longer name, the header of an entry has no room for a stamp."""
+"""Beside a longer name, the header of an entry has no room for a fingerprint."""
 
-
-UNCHECKED: Final = 1
-"""Added to a stamp, which is even, by a caller without types. Its host checks its values."""
-
-
-def version_on_wire(version: int, generation: int) -> int:
-    return version + generation * (_STAMP_FACTOR if generation >= STAMP_MIN else GENERATION)
-
-
-def split_version(on_wire: int) -> tuple[int, int]:
-    """Return the generation, and the version of the command."""
-    return divmod(on_wire, _STAMP_FACTOR if STAMP_MIN * _STAMP_FACTOR <= on_wire < GENERATION else GENERATION)
-
-
-NEEDS_CATALOG: Final = (
+NEEDS_REGISTRY: Final = (
     "needs a ready-made object without fields, commands or other state-changing methods of your own; if the cluster "
     "began with an earlier release of aioraft, or without objects, run `aioraft switch` once all members are upgraded"
 )
 
 
 class Limits(NamedTuple):
-    """Those of a `Dict` that is a cache, or of a `Topic`. 0 is no limit."""
+    """The limits of a `Dict` that is a cache, or of a `Topic`. 0 is no limit."""
 
     maxsize: int
     max_bytes: int
     max_age_ms: int = 0
 
     def widened(self, other: tuple[int, ...]) -> Limits:
+        """Return the limits that keep all that either of the two would keep."""
         pairs = zip(self, Limits(*other), strict=True)
-        return Limits(*(mine and theirs and max(mine, theirs) for mine, theirs in pairs))
+        return Limits(*(0 if 0 in pair else max(pair) for pair in pairs))
 
 
 NO_LIMITS: Final = Limits(0, 0)
@@ -69,45 +45,49 @@ class Declaration(NamedTuple):
     """A ready-made object, as one build declares it."""
 
     kind: str
+    """The name of its class, such as "Dict"."""
     keys: bytes
-    """The shape of the keys of a `Map` or `Set`."""
-    stamp: int
+    """The dumped shape of the keys of a `Map` or `Set`."""
+    fingerprint: int
+    """A digest of the other three, without the values of defaults."""
     values: bytes
-    """The described shape of its values."""
-    generation: int
-    """The number of their migrations."""
-
-
-class Mend(NamedTuple):
-    """From here on, an object follows `added` and `removed`, and its merges keep written defaults."""
-
-    name: str
-    members: tuple[int, ...]
-    """The new `Held.members`, unless it is empty."""
-    noted_at: int
-    """`Catalog.noted_at` of its proposer. A later note may be that of a rollback."""
-    salt: bytes = b""
-    """As in `BEGIN_MENDS`."""
-
-
-class Plan(NamedTuple):
-    """A host's answer to an order: the entries that carry it out, and the objects that they change."""
-
-    names: list[str]
-    entries: list[bytes]
+    """The description of the shape of its values."""
+    migration_count: int
 
 
 class Registration(NamedTuple):
-    """Adds an object to the catalog, or shapes to its lineage."""
+    """Adds an object to the registry, or shapes to its history. It also records that a node has accepted its build."""
 
     name: str
     declarations: list[Declaration]
     """Each is the parent of the next. The last one is that of the build; others are of releases that were skipped."""
-    fields: dict[str, bytes] | None
-    """The object's initial fields. None for a client, which adds no object."""
+    initial_fields: dict[str, bytes] | None
+    """None if the entry is for a client, or only changes the limits. It then adds no object, and accepts no build."""
     takes_rows: bool = False
     """Whether the members have compared their copies, so that an object with rows may be added."""
     limits: Limits | None = None
     """The widest that any member declares."""
-    noted_at: int | None = None
-    """`Catalog.noted_at` of its proposer. A later note may have wider limits."""
+    last_announced_at: int | None = None
+    """`Registry.last_announced_at` of its proposer. A later announcement may have wider limits."""
+
+
+class TypeGate(NamedTuple):
+    """From here on, an object follows `added` and `removed`, and its merges also keep fields that have their defaults.
+
+    The entry is repeated whenever all members have come to declare a removal.
+    """
+
+    name: str
+    member_revisions: tuple[int, ...]
+    """The new `RegisteredObject.member_revisions`, unless it is empty."""
+    last_announced_at: int
+    """`Registry.last_announced_at` of its proposer. A later announcement may be that of a rollback."""
+    salt: bytes = b""
+    """As in `OPEN_COMMAND_GATE`."""
+
+
+class Plan(NamedTuple):
+    """A host's answer to `aioraft drop` or `aioraft switch`: the entries that do it, and the objects they change."""
+
+    names: list[str]
+    entries: list[bytes]

@@ -35,7 +35,7 @@ SIZE: Final = 2
 WHOLE: Final = 3
 RANGE: Final = 4
 KEYS: Final = 5
-"""The items in a `Range`, and only which keys it has. These two need the catalog's level."""
+"""The items in a `Range`, and only which keys it has. These two need the registry's level."""
 
 KEY_CHARS_MAX: Final = 256
 """Only this much of a key counts for conflicts."""
@@ -44,7 +44,7 @@ RECEIPTS: Final = ""
 """In the place of an object's name: the read has found that an idempotency key is unused."""
 
 AS_PARCEL: Final = 1
-"""In the place of a generation, for `RECEIPTS`: the caller takes a result with its shape. Former hosts ignore it."""
+"""In the place of a type number, for `RECEIPTS`: the caller takes a result with its shape. Former hosts ignore it."""
 
 
 class RequestKey(NamedTuple):
@@ -115,7 +115,7 @@ class Ask(NamedTuple):
     """A query, or a command whose result is wanted."""
 
     name: str
-    generation: int
+    type_number: int
     query: str | None
     """None for a command."""
     data: bytes

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from unittest import mock
 
 import pytest
 
@@ -14,6 +13,7 @@ from aioraft.objects import Counter, Dict, Objects, Queue, Topic
 from aioraft.testing import Cluster
 from catalog_archive import First, Last, Paid, Renamed
 from certificates import Authority
+from former_logs import founded_before_the_registry
 from make_archive import Stock
 from processes import DEADLINE_S
 from typed import Typed
@@ -172,7 +172,7 @@ async def test_an_export_after_a_rollback_has_the_newer_field(typed, tmp_path):
 
 @pytest.mark.parametrize("is_switched", [False, True])
 async def test_an_export_from_before_a_rename_is_imported(typed, tmp_path, is_switched):
-    with mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar._is_new", return_value=is_switched):
+    with founded_before_the_registry(is_so=not is_switched):
         file = await export_after(typed, tmp_path, ("a", First(1)))
     assert await imported(typed, file, Renamed) == {"a": Renamed(1)}
 

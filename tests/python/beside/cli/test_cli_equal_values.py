@@ -6,7 +6,6 @@ import enum
 import json
 import uuid
 from typing import Any, Literal, NamedTuple
-from unittest import mock
 
 import msgspec
 import pydantic
@@ -15,6 +14,7 @@ import pytest
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set, Topic
 from aioraft.testing import Cluster
 from deployments import Deployment
+from former_logs import founded_before_the_registry
 from records import BOLT, Item, record, renamed
 from typed import Typed
 
@@ -78,7 +78,7 @@ async def test_every_kind_of_object_of_a_tenant_comes_back_equal(typed, tmp_path
         return found, repr(found)  # times with different offsets are equal
 
     groups = {"tenants": lambda: Objects({it.__name__: it() for it in kinds})}
-    with mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar._is_new", return_value=is_switched):
+    with founded_before_the_registry(is_so=not is_switched):
         async with Cluster(1, objects=dict, groups=groups) as cluster:
             tenants, at = cluster.groups(1, "tenants"), ("--node", cluster.nodes[0].address)
             ann = (await tenants.open("ann")).objects

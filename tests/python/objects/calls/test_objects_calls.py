@@ -99,14 +99,14 @@ async def test_a_timeout_distinguishes_a_voter_that_has_not_reported_from_anothe
     async with Cluster(3, builds(new, old, lambda: Objects({"else": Counter()}))) as cluster:
         one = New.on(cluster.nodes[0], "it")
         knowledge: Any = cluster.nodes[0]._state_machine
-        while len(knowledge._known_commands.nodes) < 3:
+        while len(knowledge._announcements.commands) < 3:
             await asyncio.sleep(0.01)
         with pytest.raises(
             aioraft.ProposalTimeoutError, match="version 1 of it is not known to node 2 and node 3, according"
         ):
             await one.limit(5, timeout=SHORT_S)
         await cluster.nodes[2].aclose()
-        del knowledge._known_commands.nodes[3]  # as if node 3 had ended before it reported its commands
+        del knowledge._announcements.commands[3]  # as if node 3 had ended before it reported its commands
         while cluster.nodes[0].status().peers[1].trouble is None:
             await asyncio.sleep(0.01)
         with pytest.raises(
@@ -175,8 +175,8 @@ async def test_a_leadership_that_changes_while_the_node_ends_leaves_no_traceback
     async with node:
         await counter.add()
     home: Any = counter._home
-    home.agreement._propose_note_after_election()
-    home.agreement._propose_note()
+    home._running.rollout.announcer.announce_when_led()
+    home._running.rollout.announcer.announce()
 
 
 @pytest.mark.parametrize(

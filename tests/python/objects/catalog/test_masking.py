@@ -8,8 +8,8 @@ from pydantic import SecretBytes, SecretStr, create_model
 
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import builtin, writer
-from aioraft.objects._evolution._describe._field_identity import describe, shape_in
 from aioraft.objects._codec._masking import Mask
+from aioraft.objects._evolution._describe._encoding import describe, parse_description
 
 pytestmark = pytest.mark.unit
 
@@ -33,7 +33,7 @@ class Tagged(msgspec.Struct, array_like=True, tag=True):
 
 
 def stored(hint):
-    return shape_in(describe(shape_of(hint)))
+    return parse_description(describe(shape_of(hint)))
 
 
 @pytest.mark.parametrize("is_declared", [True, False])

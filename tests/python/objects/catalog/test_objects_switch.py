@@ -9,6 +9,7 @@ import pytest
 import aioraft
 from aioraft.objects import Counter, Dict, List, Queue
 from aioraft.testing import Cluster
+from former_logs import founded_before_the_registry
 from records import BOLT, Item, doubled, migrated, record
 from waiting import until
 
@@ -21,7 +22,7 @@ aioraft.rename(Renamed, count="amount")
 
 @pytest.fixture
 def founded_before():
-    with mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar._is_new", return_value=False):
+    with founded_before_the_registry():
         yield
 
 
@@ -108,13 +109,13 @@ async def test_first_calls_of_a_client_keep_their_order_before_the_switch(founde
 
 
 async def test_a_client_names_its_shape_after_the_switch(founded_before, monkeypatch):
-    monkeypatch.setattr("aioraft.objects._evolution._rollout._session_type_ids._REVIEW_S", 1)
+    monkeypatch.setattr("aioraft.objects._evolution._rollout._session_type_ids._RETRY_S", 1)
     async with Cluster(1, objects=Builds()) as cluster, cluster.connect() as client:
         items = Dict[Paid].on(client, "items")
         with pytest.raises(TypeError, match="paid"):
             await items.put("a", Paid("bolt", 7, paid=True))
         await switch(cluster.nodes[0])
-        await until(lambda: client._log.route.backend.generation(items) > 0, "the client has asked again")
+        await until(lambda: client._log.route.backend.type_id(items).number > 0, "the client has asked again")
         await items.put("a", Paid("bolt", 7, paid=True))
         assert (await items.get("a")).paid
 

@@ -115,7 +115,7 @@ async def test_times_keep_their_offsets_although_the_log_has_a_note_of_format_5(
         return Objects({"times": Times()})
 
     def former():
-        announced = (machine := present())._known_commands.types.announced
+        announced = (machine := present())._announcements.types.announced
         shapes = decoder(dict)(announced["times"])["shapes"][:3]
         announced["times"] = encoder()({"generation": 0, "version": 1, "shapes": shapes})
         return machine

@@ -11,7 +11,7 @@ from aioraft import FatalError, UnknownFieldError
 from aioraft._binding._codec._values import encoder
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict
-from aioraft.objects._wire._registry import MEND_TYPES, Mend
+from aioraft.objects._wire._registry import OPEN_TYPE_GATE, TypeGate
 from deployments import Deployment
 from records import OwnDict, added, migrated, record, removed, renamed
 from services import played
@@ -188,7 +188,7 @@ async def test_e14_a_replay_after_a_snapshot_drops_the_field_too(service):
 async def test_e14_an_entry_that_a_rollback_has_overtaken_drops_nothing(service):
     await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
     await service.deploy(Dict[Gone], 0)
-    late = MEND_TYPES + encoder()((Mend("it", (1,), noted_at=1),))
+    late = OPEN_TYPE_GATE + encoder()((TypeGate("it", (1,), last_announced_at=1),))
     await service.world.machines[0].call(lambda node: node._log.core().propose(late, 10, OBJECT))
     await service[0].put("a", Gone("b"))
     assert await service[1].get("a") == Noted("b", "gift")

@@ -12,10 +12,10 @@ import aioraft
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import decoder, writer
 from aioraft.objects._evolution._convert._conversion import Conversion
-from aioraft.objects._evolution._describe._field_identity import describe, mended, shape_in
-from aioraft.objects._evolution._convert._history import Lineage
+from aioraft.objects._evolution._convert._history import ShapeHistory
+from aioraft.objects._evolution._convert._results import packed_shape_of, parcel_of_declared, result_decoder
+from aioraft.objects._evolution._describe._encoding import describe, parse_description, with_gate
 from aioraft.objects._evolution._describe._migrations import TypeChanged
-from aioraft.objects._evolution._convert._results import parcel_of_declared, result_decoder, stamped_shape
 from records import added, migrated, record, removed, renamed
 from test_lineage import Builds
 
@@ -25,11 +25,13 @@ pytestmark = pytest.mark.unit
 class Mended(Builds):
     def __init__(self, *hints):
         super().__init__(*hints)
-        self.lineage = Lineage(tuple(it._replace(described=mended(it.described)) for it in self.lineage.links))
+        self.history = ShapeHistory(
+            tuple(it._replace(description=with_gate(it.description, is_open=True)) for it in self.history.revisions)
+        )
 
     def put(self, build, value, members=()):
         written = self.encode(build, value)
-        self.stored = self.lineage.over(self.stored, written, members, keeps_defaults=True) if self.stored else written
+        self.stored = self.history.merge(self.stored, written, members, keeps_defaults=True) if self.stored else written
         return self
 
 
@@ -63,7 +65,7 @@ def within(item):
 
 def converted(value, new):
     """Return a value as an own class reads it."""
-    conversion = Conversion(shape_in(describe(shape_of(type(value)))), shape_of(new), "it", {})
+    conversion = Conversion(parse_description(describe(shape_of(type(value)))), shape_of(new), "it", {})
     return decoder(new)(conversion.convert(writer(type(value))(value)))
 
 
@@ -123,7 +125,7 @@ def test_a_migration_does_not_pass_a_removed_field_on_to_its_name(is_backup):
 
 def test_kept_results_follow_the_declarations():
     old, new = record(note=str), added(removed(record(level=(int, 2), more=(int, 0)), "note"), level=1)
-    for kept in (bare := writer(old)(old("a"))), parcel_of_declared(bare, stamped_shape(old)):
+    for kept in (bare := writer(old)(old("a"))), parcel_of_declared(bare, packed_shape_of(old)):
         assert result_decoder(new)(kept) == new(1)
 
 
@@ -209,4 +211,4 @@ def test_a_migration_keeps_seeing_a_nested_field_whose_name_is_used_again(move, 
 
 def test_a_removal_from_an_open_model_needs_the_mend_since_the_field_would_read_as_an_extra():
     make = STYLES["open model"]
-    assert Builds(make({"note": (str, "")}), removed(make({}), "note")).lineage.needs_mend
+    assert Builds(make({"note": (str, "")}), removed(make({}), "note")).history.needs_open_gate

@@ -8,7 +8,14 @@ import pydantic
 import pytest
 
 from aioraft._binding._codec._values import encoder
-from aioraft.objects._evolution._convert._results import STAMP_BYTES, bare, parcel_of, result_decoder, stamped, stamped_shape
+from aioraft.objects._evolution._convert._results import (
+    SHAPE_ID_BYTES,
+    bare,
+    encode_typed,
+    packed_shape_of,
+    parcel_of,
+    result_decoder,
+)
 from aioraft.objects._replica._transactions._ledger import SavedLedger
 from aioraft.objects._replica._transactions._receipts import Receipts
 from aioraft.objects._wire._transactions import Receipt, RequestKey
@@ -39,8 +46,8 @@ BOOKING = Booking(at="2027-01-01T08:00+09:00", code="1234")
 
 
 def read(result, hint):
-    data, shapes = stamped(result)
-    return result_decoder(hint)(parcel_of(data, {it[:STAMP_BYTES]: it for it in shapes}.get))
+    data, shapes = encode_typed(result)
+    return result_decoder(hint)(parcel_of(data, {it[:SHAPE_ID_BYTES]: it for it in shapes}.get))
 
 
 @pytest.mark.parametrize(
@@ -88,7 +95,7 @@ def test_another_class_runs_only_the_migrations_of_the_types_that_the_result_had
 @pytest.mark.parametrize("size", range(7, 15))
 def test_a_receipt_of_any_length_keeps_its_shape_through_a_snapshot(size):
     receipts, saved, key = Receipts(), SavedLedger(), RequestKey(20 * "k", 9.0)
-    receipts.add(key, bytes(8), 0.0, Receipt(1, encoder()(size * "a")), stamped_shape(str))
+    receipts.add(key, bytes(8), 0.0, Receipt(1, encoder()(size * "a")), packed_shape_of(str))
     for part in receipts.save():
         saved.read(*part)
     assert result_decoder(Loud)(saved.receipts.find(key.digest, 1.0, as_parcel=True).result) == size * "A"
@@ -102,5 +109,5 @@ def test_a_bare_result_follows_renames_and_gets_no_default_in_their_place():
 
 @pytest.mark.parametrize("result", [7, BOLT, [BOLT] * 100, {"a": BOLT, "b": [1]}])
 def test_a_result_grows_by_a_few_bytes_which_former_releases_do_not_get(result):
-    assert bare(data := stamped(result)[0]) == encoder()(result)
+    assert bare(data := encode_typed(result)[0]) == encoder()(result)
     assert len(data) - len(bare(data)) <= 9

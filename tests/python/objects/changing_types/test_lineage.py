@@ -13,9 +13,10 @@ import pytest
 import aioraft
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import argument_writer, decoder
-from aioraft.objects._evolution._describe._field_identity import describe
-from aioraft.objects._evolution._convert._history import Lineage, Link, prefix_of, split
+from aioraft.objects._evolution._convert._history import Revision, ShapeHistory
+from aioraft.objects._evolution._convert._prefix import prefix_of, split_prefix
 from aioraft.objects._evolution._convert._translation import Misfit
+from aioraft.objects._evolution._describe._encoding import describe
 from records import BOLT, Item, doubled, migrated, record, renamed
 from test_objects_changed_types import COMPATIBLE, CONVERSIONS, INCOMPATIBLE, Start, Stop
 
@@ -27,7 +28,9 @@ class Builds:
 
     def __init__(self, *hints):
         self.hints = hints
-        self.lineage = Lineage(tuple(Link(n, describe(shape_of(it)), 0, max(0, n - 1)) for n, it in enumerate(hints)))
+        self.history = ShapeHistory(
+            tuple(Revision(n, describe(shape_of(it)), 0, max(0, n - 1)) for n, it in enumerate(hints))
+        )
         self.stored = None
 
     def encode(self, build, value):
@@ -40,14 +43,14 @@ class Builds:
 
     def over(self, written):
         """Also check that skipping parts of the values, as format 7 does, changes no byte."""
-        merged = self.lineage.over(self.stored, written, keeps_defaults=True)
+        merged = self.history.merge(self.stored, written, keeps_defaults=True)
         with mock.patch("aioraft.objects._evolution._convert._merging._may_keep", return_value=True):
-            assert Lineage(self.lineage.links).over(self.stored, written, keeps_defaults=True) == merged
-        return self.lineage.over(self.stored, written)
+            assert ShapeHistory(self.history.revisions).merge(self.stored, written, keeps_defaults=True) == merged
+        return self.history.merge(self.stored, written)
 
     def get(self, build):
-        (tag, data), hint = split(self.stored), self.hints[build]
-        return decoder(hint)(self.lineage.migrating(tag, build, shape_of(hint)).of(data))
+        (tag, data), hint = split_prefix(self.stored), self.hints[build]
+        return decoder(hint)(self.history.migrating(tag, build, shape_of(hint)).of(data))
 
 
 Paid = record(name=str, count=int, paid=(bool, False))
@@ -68,7 +71,7 @@ def test_no_other_change_is_misread(change):
     if change in TRANSLATED:
         assert TRANSLATED[change] in repr(builds.get(1))
     else:
-        assert builds.lineage.migrating((0,), 1, shape_of(new)).has_doubts
+        assert builds.history.migrating((0,), 1, shape_of(new)).may_fail
         with pytest.raises(Misfit, match=r"migration|newer build|in the union"):
             builds.get(1)
 
@@ -85,8 +88,8 @@ def test_an_overwrite_that_format_6_refuses_is_refused_until_the_mend():
     builds = Builds(old, new).put(0, old([BOLT], "urgent"))
     written = builds.encode(1, new([weighed("nut", 1, 2.0)]))
     with pytest.raises(Misfit):
-        builds.lineage.over(builds.stored, written)
-    builds.stored = builds.lineage.over(builds.stored, written, keeps_defaults=True)
+        builds.history.merge(builds.stored, written)
+    builds.stored = builds.history.merge(builds.stored, written, keeps_defaults=True)
     assert builds.get(0) == old([NUT], "urgent")
 
 
@@ -223,7 +226,7 @@ def test_a_tag_does_not_grow_with_the_releases():
     builds = Builds(Paid, *later).put(0, PAID)
     for number, kind in enumerate(later, 1):
         builds.put(number, kind("nut", 1))
-    assert (split(builds.stored)[0], builds.get(0)) == ((9, 0), KEPT)
+    assert (split_prefix(builds.stored)[0], builds.get(0)) == ((9, 0), KEPT)
 
 
 def test_a_former_build_reads_what_fits_of_a_wider_type():
@@ -246,4 +249,4 @@ def test_a_former_build_reads_what_fits_of_a_wider_type():
 )
 def test_equal_values_may_have_other_bytes(hint, stored, equal, other):
     builds = Builds(hint).put(0, stored)
-    assert [builds.lineage.equals(builds.stored, builds.encode(0, it)) for it in (equal, other)] == [True, False]
+    assert [builds.history.equals(builds.stored, builds.encode(0, it)) for it in (equal, other)] == [True, False]

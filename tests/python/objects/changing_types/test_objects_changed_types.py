@@ -33,7 +33,7 @@ class Stored:
         self._note()
 
     def _note(self) -> None:
-        self._append(self.machine._known_commands.note(1, asks=False), TIME)
+        self._append(self.machine._announcements.encode(1), TIME)
 
     def _append(self, data: bytes, kind: int) -> Any:
         self.log.append(aioraft.Entry(len(self.log) + 1, 1, data, kind=kind))

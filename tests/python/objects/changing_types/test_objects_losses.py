@@ -21,7 +21,7 @@ pytestmark = pytest.mark.unit
 def side_by_side(*hints, first_is_former=False):
     """Return a replica for each type. Their builds were deployed in this order, on nodes 1, 2 and so on."""
     machines = [Objects({"it": Dict[hint]()}) for hint in hints]
-    notes = [it._known_commands.note(number, asks=False) for number, it in enumerate(machines, 1)]
+    notes = [it._announcements.encode(number) for number, it in enumerate(machines, 1)]
     if first_is_former:
         note = decoder(dict)(notes[0])
         types = decoder(dict)(note["types"]["it"])
@@ -40,7 +40,7 @@ def put_of(machine):
 
 def loss(machine, value):
     put = put_of(machine)
-    found = machine._known_commands.types.loss(put, put.signature.encode(("a", value), {}), [1, 2])
+    found = machine._announcements.types.loss(put, put.signature.encode(("a", value), {}), [1, 2])
     return found and found[1]
 
 

@@ -479,7 +479,7 @@ def test_an_object_with_a_second_name_keeps_the_initial_values_of_the_first() ->
     old, replayed, restored = Store(), Store(), Store()
     replayed.count = restored.count = 2  # as if a later build had another default
     machines = [Objects({"a": old}), *(Objects(dict.fromkeys("ab", store)) for store in (replayed, restored))]
-    notes = [machine._known_commands.note(1, asks=False) for machine in machines[:2]]
+    notes = [machine._announcements.encode(1) for machine in machines[:2]]
     for machine in machines[:2]:
         for index, note in enumerate(notes, 1):
             machine.apply(aioraft.Entry(index, 1, note, kind=TIME))

@@ -6,10 +6,10 @@ import pytest
 
 import aioraft
 from aioraft.objects import List, Local
-from aioraft.objects._evolution._announcements import KnownCommands
+from aioraft.objects._evolution._command_gate import CommandGate
 from aioraft.objects._wire import _levels
 from aioraft.testing import World
-from unmended import hold_back_mends
+from former_logs import keep_gates_closed
 
 
 class Steps(List[int]):
@@ -29,7 +29,7 @@ class Site:
     def __init__(self, monkeypatch, make=List[int]):
         self.has_former, self.workers, self.make = False, {}, make
         self.world = World(1, processes=3, main=self.main)
-        hold_back_mends(monkeypatch, lambda: self.has_former, member=3)
+        keep_gates_closed(monkeypatch, lambda: self.has_former, member=3)
 
     async def main(self, process):
         async with aioraft.Node.from_env(objects={"steps": self.make()}) as worker:
@@ -106,8 +106,8 @@ def test_r2_the_way_back_stays_until_a_command_needs_the_mends(monkeypatch):
         assert await site.at(0, pop_in_a_group) == 7
         assert begun
 
-    begun, begin = [], KnownCommands.begin_mends
-    monkeypatch.setattr(KnownCommands, "begin_mends", lambda *args: begun.append(begin(*args)))
+    begun, begin = [], CommandGate.open
+    monkeypatch.setattr(CommandGate, "open", lambda *args: begun.append(begin(*args)))
     site.world.play(script)
 
 
@@ -132,6 +132,6 @@ def test_a_class_with_its_own_new_draws_a_warning(monkeypatch, caplog):
 
 
 def test_r3_no_command_needs_a_level_without_a_gate_entry():
-    """The engine raises the format only at such an entry. A new level needs its own, as `BEGIN_MENDS` is for level 7."""
-    assert max(_levels._levels.values()) == _levels.MENDS_LEVEL
-    assert _levels.BEGIN_MENDS[1:] == b"format %d" % _levels.MENDS_LEVEL
+    """The engine raises the format only at such an entry. A new level needs its own, as `OPEN_COMMAND_GATE` is for level 7."""
+    assert max(_levels._levels.values()) == _levels.GATE_LEVEL
+    assert _levels.OPEN_COMMAND_GATE[1:] == b"format %d" % _levels.GATE_LEVEL

@@ -173,7 +173,7 @@ async def test_e11_a_narrower_limit_that_a_rollback_overtakes_drops_nothing(tmp_
             await cluster.deploy(1, it=cache(maxsize=1))
             entry = await late.get()
         await (await cluster.deploy(1, it=cache(maxsize=9))).put("d", "")
-        await cluster[1]._home.agreement.registrar._propose(*entry)
+        await cluster[1]._home._running.rollout.registrar._propose(*entry)
         assert await cluster[1].size() == 4
 
 

@@ -15,7 +15,7 @@ import pytest
 import aioraft
 from aioraft.objects import Dict, Queue, current_job, wait_until
 from aioraft.testing import World
-from unmended import hold_back_mends
+from former_logs import keep_gates_closed
 
 FULL = aioraft.Config(max_state_bytes=200_000)
 
@@ -225,7 +225,7 @@ def test_j4_a_job_waits_for_memory_without_an_attempt(way, monkeypatch):
         assert (await rows.size(), {it.attempt for it in calls}) == (count, {1})
 
     if "former" in way:
-        hold_back_mends(monkeypatch)
+        keep_gates_closed(monkeypatch)
     play(script, FULL)
 
 
@@ -353,7 +353,7 @@ def test_j5_a_job_from_before_the_upgrade_keeps_its_id(monkeypatch):
         assert seen == [(it, 1 if it < 20 else 2) for it in range(21)]
 
     former = [9]
-    hold_back_mends(monkeypatch, lambda: former)
+    keep_gates_closed(monkeypatch, lambda: former)
     play(script)
 
 
@@ -426,7 +426,7 @@ def test_x1_a_change_from_before_the_upgrade_is_noticed(monkeypatch):
         assert await looking in [(None, "waiting"), ("gone", "cancelled")]
 
     former = [9]
-    hold_back_mends(monkeypatch, lambda: former)
+    keep_gates_closed(monkeypatch, lambda: former)
     play(script)
 
 

@@ -21,7 +21,7 @@ import pytest
 import aioraft
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, Job, Local, Map, Objects, Queue, Table
-from aioraft.objects._evolution._describe._encoding import form
+from aioraft.objects._evolution._describe._encoding import encoding_digest
 from replicas import alone
 
 pytestmark = pytest.mark.unit
@@ -270,9 +270,9 @@ def test_types_that_msgspec_handles_keep_its_bytes_and_its_functions() -> None:
 
 def test_the_digest_of_a_type_is_the_same_in_every_environment() -> None:
     """Nodes compare their states only where these numbers are equal."""
-    forms = [form(hint) for hint in (int, Order, Holder, Renamed, Pair)]
+    forms = [encoding_digest(hint) for hint in (int, Order, Holder, Renamed, Pair)]
     assert forms == [3218785103, 665514922, 2132911534, 502176981, 3260443149]
-    assert form(Start | Stop | None) == form(None | Stop | Start) != form(Start | None)
+    assert encoding_digest(Start | Stop | None) == encoding_digest(None | Stop | Start) != encoding_digest(Start | None)
 
 
 WITHOUT_PYDANTIC = """

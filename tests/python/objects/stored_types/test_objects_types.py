@@ -161,9 +161,9 @@ async def test_a_node_with_other_types_sends_nothing_until_the_former_build_is_g
         for node in cluster.nodes:
             await node.read_barrier()
         first = cluster.nodes[0]
-        await until(lambda: len(first.state_machine._known_commands.nodes) == 3, "all notes")
+        await until(lambda: len(first.state_machine._announcements.commands) == 3, "all notes")
         new = await cluster.add()
-        await until(lambda: len(new.state_machine._known_commands.nodes) == 4, "its note")
+        await until(lambda: len(new.state_machine._announcements.commands) == 4, "its note")
         with pytest.raises(aioraft.ProposalTimeoutError, match=r"node 1 and node 2 and node 3: Item.count is gone"):
             await items_on(new, Renamed).put("a", Renamed("bolt", 7), timeout=0.5)
         await first.promote(new.id)

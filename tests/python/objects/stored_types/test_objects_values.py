@@ -17,9 +17,9 @@ from aioraft._binding._codec._composite import Reading
 from aioraft._binding._codec._shapes import shape_of
 from aioraft._binding._codec._values import decoder, encoder, writer
 from aioraft.objects import Dict, List, Map, Objects, Table
-from aioraft.objects._classes._methods import Methods
-from aioraft.objects._evolution._own_classes._types import types_of
 from aioraft.objects._evolution._describe._losses import losses
+from aioraft.objects._evolution._own_classes._methods import Methods
+from aioraft.objects._evolution._own_classes._types import local_types_of
 from aioraft.objects._replica._checks._digests import ObjectDigests
 from replicas import alone, snapshot
 
@@ -412,4 +412,4 @@ def test_the_refusal_of_an_init_var_names_it():
 
 def test_stored_types_do_not_have_the_default_of_a_secret():
     kind = pydantic.create_model("Account", password=(pydantic.SecretStr, pydantic.SecretStr("hunter2")))
-    assert b"hunter2" not in types_of(alone(Dict[kind]).target("it")._schema()).described
+    assert b"hunter2" not in local_types_of(alone(Dict[kind]).target("it")._schema()).encoded

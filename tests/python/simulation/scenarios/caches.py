@@ -16,7 +16,9 @@ from . import config_of, despite_faults, in_small_steps, node_or_client
 BUGS = {
     "dates-never-checked": (mock.patch.object(Upkeep, "find_dates", lambda *_: None), "outlived"),
     "limit-never-set": (
-        mock.patch("aioraft.objects._evolution._registry._registered_object.Held.set_limits", lambda *_: None),
+        mock.patch(
+            "aioraft.objects._evolution._registry._registered_object.RegisteredObject.set_limits", lambda *_: None
+        ),
         "too many",
     ),
     "half-an-entry-shown": (mock.patch("aioraft.objects._progress.Progress.entry_ended", mock.AsyncMock()), "a part"),

@@ -12,9 +12,15 @@ from . import config_of, despite_faults, node_or_client
 _LOST = r"after \d+ calls|lost an option"
 
 BUGS = {
-    "unknown-fields-erased": (mock.patch("aioraft.objects._evolution._convert._merging._is_unknown", lambda *_: False), _LOST),
+    "unknown-fields-erased": (
+        mock.patch("aioraft.objects._evolution._convert._merging._is_unknown_to_writer", lambda *_: False),
+        _LOST,
+    ),
     "list-items-lose-fields": (
-        mock.patch("aioraft.objects._evolution._convert._merging.Merging._of_list", lambda _, stored, old, written, new: [*written]),
+        mock.patch(
+            "aioraft.objects._evolution._convert._merging.Merging._merge_list",
+            lambda _, stored, old, written, new: [*written],
+        ),
         _LOST,
     ),
     "values-not-translated": (
@@ -22,7 +28,7 @@ BUGS = {
         _LOST,
     ),
     "migrated-values-do-not-wait": (
-        mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar.behind", lambda *_: []),
+        mock.patch("aioraft.objects._evolution._rollout._registrar.Registrar.members_behind", lambda *_: []),
         "cannot use the orders",
     ),
 }

@@ -1,41 +1,39 @@
-"""`Conversion`: reads values that were written with another shape of their type. It runs the migrations in between, and
-refuses values that would be misread.
+"""`Conversion`: converts the state and the arguments of an own class from another build's shape to this build's.
+
+It runs the migrations in between, and refuses values that a decoder would misread. There is no `ShapeHistory` here:
+only the two shapes are known, so a renamed field needs a migration.
+
+The shapes are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
 """
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import itertools
-import traceback
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import Any
 
 from ...._binding._codec._composite import Reading
-from ...._binding._codec._hints import style_of
+from ...._binding._codec._hints import Field
 from ...._binding._codec._lowering import revealing_encoder, unchanged
-from ...._binding._codec._shapes import TAG, UNSET_KEY, VALUE_KEY, Migrations, Origin, Shape, is_labelled, shape_of
+from ...._binding._codec._shapes import TAG, UNSET_KEY, VALUE_KEY, Origin, Shape, is_labelled, shape_of
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
-from ...._binding._errors import ConfigError, safe_repr
-from ...._binding._state_machine import LOCAL_ERRORS
+from .._describe._encoding import dump, first_version_of, load
 from .._describe._migrations import TypeChanged, base_with_migration
-from .._describe._pairing import Place, Step, by_member, change_message, counterpart, is_map, may_fit, moved_members, namesake, over_parts, over_records, paired_parts, remedy_for, remedy_for_added, swap_message, without
-from ._migration_call import Showing, as_subclass, with_beyond, without_shown
-from .._describe._encoding import dump, load
+from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts, present_form
+from .._describe._remedies import (
+    Place,
+    change_message,
+    newer_version_message,
+    remedy_for,
+    remedy_for_added,
+    swap_message,
+)
 from .._describe._traits import declared_fields, traits_in
-
-
-def first_version_of(shape: Shape) -> Shape:
-    """Return the shape to assume for values that were stored without one: the present one, before any migration."""
-    former = load(dump(shape, {}), [])
-    for part in former.walk():
-        part.version = 1
-    return former
-
-
-def newer_version_message(name: str, stored: int, own: int) -> str:
-    return f"{name} was stored in version {stored}, and this build has version {own}: run the newer build"
+from ._former_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields
+from ._migration_call import MigrationCall
+from ._migration_runner import MigrationRunner
+from ._values import Converter, by_member, first_position, is_map, over_parts, over_records, without
 
 
 class Conversion:
@@ -45,375 +43,462 @@ class Conversion:
         self,
         old: Shape,
         new: Shape,
-        what: str,
+        subject: str,
         named: Mapping[str, Shape],
         *,
-        is_sure: bool = True,
-        is_loose: bool = False,
+        is_old_certain: bool = True,
+        is_for_migration: bool = False,
     ) -> None:
-        """`what` names the place of the values, and `named` has this build's types by their names.
+        """`subject` names the values in messages, and `named` has this build's types by their names.
 
-        Unless `is_sure`, the values may also have another shape than `old`. Then only those are refused that show by
-        their own keys that they would be misread. `is_loose`: a migration gets the values afterwards, so they need
-        not fit `new`.
+        Unless `is_old_certain`, a value may also have another shape than `old`: an entry does not name its sender's
+        build. Then only those values are refused whose own keys show that they would be misread.
+
+        `is_for_migration`: an outer migration gets the values next, so they need not fit `new`. Only the classes in
+        them are converted. The methods of the plan take the same flag for each part.
         """
         self.refusals: list[str] = []
         """The changes that are not compatible, each with its remedy."""
-        self._doubts: list[str] = []
+        self._narrowings: list[str] = []
         """The changes that only some values survive, such as the removal of an enum's member."""
-        self._has_steps = False
-        """Whether decoding and encoding is not enough for these values."""
+        self._needs_converter = False
+        """Whether decoding a value as `new`, and encoding it again, is not enough."""
         self._adds_fields = False
-        self._new, self._what, self._named, self._is_sure = new, what, named, is_sure
-        self._is_loose = is_loose
-        self._steps: dict[tuple[Shape, Shape | None, bool], Step] = {}
-        self._checked: set[Step] = set()
-        self._step = self._plan(old, new, (what, None), is_loose=is_loose)
+        self._new, self._subject, self._named = new, subject, named
+        self._is_old_certain, self._is_for_migration = is_old_certain, is_for_migration
+        self._converters: dict[tuple[Shape, Shape | None, bool], Converter] = {}
+        self._runner = MigrationRunner()
+        self._convert = self._plan(old, new, Place(subject), is_for_migration=is_for_migration)
 
     @property
     def is_needed(self) -> bool:
         """False if all values can be read as they are."""
-        return bool(self._has_steps or self._adds_fields or self.refusals or self._doubts)
+        return bool(self._needs_converter or self._adds_fields or self.refusals or self._narrowings)
 
     def convert(self, data: bytes) -> bytes:
         """Return a stored value in its present form. Raises `TypeChanged`."""
         if not self.is_needed:
             return data
         try:
-            return self._write(self._read(encoder()(self.migrated(data)) if self._has_steps else data))
+            if self._needs_converter:
+                data = encoder()(self.migrated(data))
+            return self._write(self._read(data))  # this checks the value, and adds the defaults of new fields
         except TypeChanged:
             raise
         except (TypeError, ValueError, OverflowError) as error:
-            reason = next(iter(self.refusals + self._doubts), "it does not fit after its migration: correct that")
-            raise TypeChanged(f"a stored value of {self._what} cannot be read ({error}): {reason}") from None
+            reason = next(iter(self.refusals + self._narrowings), "it does not fit after its migration: correct that")
+            raise TypeChanged(f"a stored value of {self._subject} cannot be read ({error}): {reason}") from None
 
     def migrated(self, data: bytes) -> Any:
         """Return a stored value as builtin types, after the migrations of the types in it."""
-        return self._step(builtin(data))
+        return self._convert(builtin(data))
 
     @functools.cached_property
     def _read(self) -> Callable[[bytes], Any]:
+        """The decoder of this build's type. It is made late: a conversion between two other builds has no classes."""
         return checked_decoder(self._new.hint)
 
     @functools.cached_property
     def _write(self) -> Callable[[object], bytes]:
+        """The encoder of this build's type. A model keeps the record of its unset fields, which commands may read."""
         return writer(self._new.hint, keeps_unset=True)
 
-    # The plan: a step for each pair of shapes
+    # The plan. Each method returns the converter for one pair of parts, and records in the attributes what it finds.
 
-    def _plan(self, old: Shape, new: Shape | None, place: Place, *, is_loose: bool) -> Step:
-        if is_loose and old.kind != "union":
-            new = namesake(old, new, self._named)
-            is_loose = new is None or not new.name
-        key = old, new, is_loose
-        if key not in self._steps:
-            self._steps[key] = lambda value: self._steps[key](value)  # for the types that contain themselves
-            self._steps[key] = self._plan_pair(old, new, place, is_loose=is_loose)
-        return self._steps[key]
+    def _plan(self, old: Shape, new: Shape | None, place: Place, *, is_for_migration: bool) -> Converter:
+        """Return the converter for a pair of parts, and plan each pair only once. `new` is None if `old` is gone."""
+        if is_for_migration and old.kind != "union":
+            # A class that this build still has gets its present form, even inside a migration's argument.
+            new = present_form(old, new, self._named)
+            is_for_migration = new is None or not new.name
+        key = old, new, is_for_migration
+        if key not in self._converters:
+            # A type may contain itself. Its inner use gets this stand-in, which finds the finished converter later.
+            self._converters[key] = lambda value: self._converters[key](value)
+            if new is None or is_for_migration:
+                self._converters[key] = self._plan_inner_classes(old, new, place)
+            else:
+                self._converters[key] = self._plan_pair(old, new, place)
+        return self._converters[key]
 
-    def _plan_pair(self, old: Shape, new: Shape | None, place: Place, *, is_loose: bool) -> Step:
-        if new is None or is_loose:
-            if old.kind == "union":
-                return by_member(old, {it: self._plan(it, new, place, is_loose=True) for it in old.members})
-            return self._plan_parts(old, new, place, is_loose=True)
+    def _plan_inner_classes(self, old: Shape, new: Shape | None, place: Place) -> Converter:
+        """Plan for a part that stays as it is stored, apart from the classes in it that this build still has."""
+        if old.kind == "union":
+            converters = {member: self._plan(member, new, place, is_for_migration=True) for member in old.members}
+            return by_member(old, converters)
+        return self._plan_parts(old, new, place, is_for_migration=True)
+
+    def _plan_pair(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Choose the plan that suits the kinds and versions of two parts, where the values must fit `new`."""
         if old.kind == "Any" and new.kind != "Any":
-            self._doubts.append(change_message(old, new, place))
-            return self._plan(first_version_of(new), new, place, is_loose=False)
-        if old.kind == "union" or new.kind == "union":
-            return by_member(old, {it: self._plan_member(old, it, new, place) for it in old.members})
-        if new.version != old.version and not self._is_sure:
-            return unchanged
+            # Such values are older than the type, and so older than its migrations. Each may or may not fit.
+            self._narrowings.append(change_message(old, new, place))
+            return self._plan(first_version_of(new), new, place, is_for_migration=False)
+        if "union" in (old.kind, new.kind):
+            return by_member(old, {member: self._plan_member(old, member, new, place) for member in old.members})
+        if new.version != old.version and not self._is_old_certain:
+            return unchanged  # a migration must run exactly once, and so only for the shape that is certain
         if new.version > old.version:
             return self._plan_migration(old, new, place)
         if new.version < old.version:
-            return self._refuse(newer_version_message(old.name, old.version, new.version), lambda _: True)
+            return self._refusing(newer_version_message(old.name, old.version, new.version), lambda _: True)
+        # The kind "other" is a class about which the shape says nothing.
         if new.kind in ("Any", "other") or old.kind == "other" or (old.kind, new.kind) == ("int", "float"):
             return unchanged
         if old.kind != new.kind or (old.kind == "tuple" and len(old.parts) != len(new.parts)):
-            is_doubt = may_fit(old, new)
-            (self._doubts if is_doubt else self.refusals).append(change_message(old, new, place))
-            if not is_doubt:
-                return unchanged
-        checks = self._plan_checks(old, new, place)
-        return _chain(*checks, self._plan_parts(old, new, place, is_loose=False), *self._plan_declared(old, new))
+            if not may_fit(old, new):
+                self.refusals.append(change_message(old, new, place))
+                return unchanged  # the decoder refuses each value
+            self._narrowings.append(change_message(old, new, place))
 
-    def _plan_declared(self, old: Shape, new: Shape) -> list[Step]:
-        """Plan for `aioraft.added` and `aioraft.removed`."""
-        added, removed = declared_fields(new)
-        added = {key: it for key, it in added.items() if key not in old.parts or key in removed}
+        checks = self._plan_checks(old, new, place)
+        convert_parts = self._plan_parts(old, new, place, is_for_migration=False)
+        return _chain(*checks, convert_parts, *self._plan_declared_fields(old, new))
+
+    def _plan_parts(self, old: Shape, new: Shape | None, place: Place, *, is_for_migration: bool) -> Converter:
+        """Plan for the fields of a record, or the items of a container. A part that is gone need not fit anything."""
+        converters = dict[str, Converter]()
+        for key, (part, new_part) in paired_parts(old, new).items():
+            # The item of a container has no name, so messages name the field that has the container.
+            is_field = new is not None and old.name and new.is_record
+            part_place = Place.of_field(new, key) if new is not None and is_field else place
+            converters[key] = self._plan(
+                part, new_part, part_place, is_for_migration=is_for_migration or new_part is None
+            )
+        return over_parts(old, converters)
+
+    def _plan_declared_fields(self, old: Shape, new: Shape) -> list[Converter]:
+        """Plan for `aioraft.added` and `aioraft.removed`. The list is empty if they say nothing about these values."""
+        declared, removed = declared_fields(new)
+        # A field that reuses the name of a removed one is new, although the stored record has that key.
+        added = {key: value for key, value in declared.items() if key not in old.parts or key in removed}
         gone = {key for key in removed if key in old.parts and key not in new.parts}
         if not (added or gone):
             return []
-        self._has_steps = True
+        self._needs_converter = True
 
-        def step(value: Any) -> Any:
+        def add_and_remove(value: Any) -> Any:
             if is_map(value):
-                missing = {key: builtin(it) for key, it in added.items() if key not in value}
-                lost = {key: value[key] for key in gone if key in value}
-                return with_beyond(without(value, *gone) | missing, lost, {})
-            if new.kind != "row" or value.__class__ is not list:
-                return value
-            start, defaults = "tag" in new.detail, traits_in(new)[0].get("defaults", {})
-            rest = [added.get(key, defaults.get(key)) for key in new.parts][len(value) - start :]
-            is_shorter = gone.issuperset([*old.parts][len(new.parts) :])
-            kept = value[: start + len(new.parts)] if is_shorter else value
-            return [*kept, *(builtin(it) for it in itertools.takewhile(bool, rest) if it)]
+                missing = {key: builtin(default) for key, default in added.items() if key not in value}
+                lost = {key: value[key] for key in gone if key in value}  # an outer migration may still ask for them
+                return with_former_fields(without(value, *gone) | missing, lost, {})
+            if new.kind == "row" and value.__class__ is list:
+                return _row_with_declared_fields(value, old, new, added, gone)
+            return value
 
-        return [step]
+        return [add_and_remove]
 
-    def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
-        """Plan for one member of the former type `union`."""
-        found = counterpart(union, old, new)
-        if found is None:
-            if old.kind == "record" and new.records:
-                remedy = f"keep {old} in the union; a migration of it can return an instance of another member"
-                names = [record.name for record in new.records]
-                return self._refuse(
-                    f"{place[0]} was {union} and is {new} now: {remedy}",
-                    lambda it: it[TAG] not in names if is_map(it) and TAG in it else self._is_sure,
-                    sure=False,
-                )
-            is_lost = all(counterpart(union, it, new) is None for it in union.members if it.kind != "None")
-            (self.refusals if is_lost and old.kind != "None" else self._doubts).append(
-                change_message(union, new, place)
-            )
-            return unchanged
-        step = self._plan(old, found, place, is_loose=False)
-        self._has_steps |= union.labels.get(old) != new.labels.get(found)
-        if found in new.labels:
-            return _labelling(step, found, new.labels[found])
-        if not new.is_tagged or found.kind != "record" or (union.is_tagged and old.name == found.name):
-            return step
-        self._has_steps = True
+    def _plan_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+        """Plan for the values of `old`, one member of `old_union`, and mark them as `new_union` marks its members."""
+        new = counterpart(old_union, old, new_union)
+        if new is None:
+            return self._plan_lost_member(old_union, old, new_union, place)
+        convert = self._plan(old, new, place, is_for_migration=False)
 
-        def tag(value: Any) -> Any:
-            if is_map(value) and value.get(TAG, old.name) != old.name:
-                return value  # written by a build that has the union already
-            value = step(value)
-            is_own = is_map(value) and value.get(TAG, old.name) == old.name
-            return {TAG: found.name} | without(value, TAG) if is_own else value
+        # Scalars that are encoded alike, as in `UUID | str`, are wrapped with a label.
+        if old_union.labels.get(old) != new_union.labels.get(new):
+            self._needs_converter = True
+        if new in new_union.labels:
+            return _labelling(convert, new, new_union.labels[new])
+        # Among several records, each value names its class under `TAG`.
+        has_right_tag = old_union.is_tagged and old.name == new.name
+        if new.kind == "record" and new_union.is_tagged and not has_right_tag:
+            self._needs_converter = True
+            return _tagging(convert, old.name, new.name)
+        return convert
 
-        return tag
+    def _plan_lost_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+        """Plan for a member that the union has lost. That is allowed as long as no stored value is of it."""
+        if old.kind == "record" and new_union.records:
+            # The decoder might take such a value for another record, so it is refused here.
+            remaining = [record.name for record in new_union.records]
 
-    def _plan_parts(self, old: Shape, new: Shape | None, place: Place, *, is_loose: bool) -> Step:
-        steps: dict[str, Step] = {}
-        for key, (part, new_part) in paired_parts(old, new).items():
-            if new is not None and old.name and new.is_record:
-                place = f"{new.name}.{key}", new
-            steps[key] = self._plan(part, new_part, place, is_loose=is_loose or new_part is None)
-        return over_parts(old, steps)
+            def is_of_lost_class(value: Any) -> bool:
+                if is_map(value) and TAG in value:
+                    return value[TAG] not in remaining
+                return self._is_old_certain  # otherwise it may be from a build that has only the remaining record
 
-    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
-        self._has_steps = True
-        inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_loose=True)
-        listed = load(dump(old, {}), [])
-        for record in (it for it in listed.walk() if it.is_record):
-            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
-        is_outermost = new is self._new and not (self._is_loose or any(new in it.walk() for it in new.parts.values()))
+            remedy = f"keep {old} in the union; a migration of it can return an instance of another member"
+            message = f"{place.name} was {old_union} and is {new_union} now: {remedy}"
+            return self._refusing(message, is_of_lost_class, affects_all=False)
 
-        def step(value: Any) -> Any:
-            value = inner(value)
+        # If None is all that the two have in common, the type was changed, and not merely narrowed.
+        members = [member for member in old_union.members if member.kind != "None"]
+        are_all_lost = all(counterpart(old_union, member, new_union) is None for member in members)
+        findings = self.refusals if are_all_lost and old.kind != "None" else self._narrowings
+        findings.append(change_message(old_union, new_union, place))
+        return unchanged  # the decoder refuses these values
+
+    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Plan for a type whose stored version is older: convert the classes inside a value,
+        then run the migrations.
+        """
+        self._needs_converter = True
+        convert_inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_for_migration=True)
+        previous = _with_trivial_origins(old)
+        contains_itself = any(new in part.walk() for part in new.parts.values())
+        is_outermost = new is self._new and not self._is_for_migration and not contains_itself
+
+        def migrate(value: Any) -> Any:
+            value = convert_inner(value)
             stored: dict[str, Any] = value if is_map(value) else {}
-            if is_record := old.kind == "record" and is_map(value):
-                value = without(value, TAG, UNSET_KEY)
-            replaced, shown = dict[str, Any](), set[str]()
-            for version in range(old.version, new.version):
-                if version > old.version and is_map(value):
-                    value.pop(TAG, None)
-                if is_record := is_record and is_map(value) and new.kind == "record":
-                    replaced |= value
-                showing = Showing(value, listed, is_exact=version == old.version)
-                is_last = is_outermost and version + 1 == new.version
-                result = migrate_type(showing, new, version, self._checked, is_last=is_last)
-                if is_record and is_map(result) and (base := base_with_migration(new.cls, version + 1)) is not None:
-                    result = as_subclass(result, value, shape_of(base), new)
-                value, shown = result, shown | showing.keys
-            if shown:
-                value = over_records(value, new, functools.partial(without_shown, shown), shown)
+            value, earlier_fields = self._run_migrations(value, previous, new, is_outermost=is_outermost)
             if not is_map(value):
                 return value
-            if UNSET_KEY in stored:  # a new field with its default may be one of these under another name
-                defaults = {it.key: it.default() for it in new.fields if it.default is not None and not it.is_fresh}
-                may_be_unset = [key for key in defaults if key in stored[UNSET_KEY] or key not in stored]
-                value[UNSET_KEY] = [
-                    key for key in may_be_unset if encoder()(value.get(key)) == revealing_encoder()(defaults[key])
-                ]
-            replaced = dict[str, Any]() if is_outermost else without(replaced, *new.parts)
-            return with_beyond({TAG: new.name} | value if TAG in stored else value, replaced, dict.fromkeys(replaced))
+            if UNSET_KEY in stored:
+                value[UNSET_KEY] = _unset_keys(value, stored, new)
+            if TAG in stored:  # it is in a union. The function's own tag wins, since it may return another member.
+                value = {TAG: new.name} | value
+            if is_outermost:
+                return value
+            # The migration of an outer type may still ask for a field that these migrations have replaced.
+            replaced = without(earlier_fields, *new.parts)
+            return with_former_fields(value, replaced, dict.fromkeys(replaced))
 
-        return step
+        return migrate
+
+    def _run_migrations(self, value: Any, old: Shape, new: Shape, *, is_outermost: bool) -> tuple[Any, dict[str, Any]]:
+        """Run the migrations from the version of `old` to that of `new`. Also return the fields of all their arguments.
+
+        `is_outermost`: no other type's migration gets the result.
+        """
+        is_record = old.kind == "record" and is_map(value)
+        if is_record:
+            value = without(value, TAG, UNSET_KEY)
+        earlier_fields, former_keys = dict[str, Any](), set[str]()
+        for version in range(old.version, new.version):
+            if version > old.version and is_map(value):
+                value.pop(TAG, None)  # the function before has returned an instance
+            is_record = is_record and is_map(value) and new.kind == "record"
+            if is_record:
+                earlier_fields |= value
+            # Only the first function's argument has a known shape.
+            call = MigrationCall(value, old, is_previous_exact=version == old.version)
+            is_last = is_outermost and version + 1 == new.version
+            result = self._runner.run_for_type(call, new, version, is_last=is_last)
+            base = base_with_migration(new.cls, version + 1) if is_record and is_map(result) else None
+            if base is not None:  # the function was written for a base class
+                result = with_fields_of_subclass(result, value, shape_of(base), new)
+            value = result
+            former_keys |= call.former_keys
+        if former_keys:
+            value = over_records(value, new, functools.partial(unlist_former_fields, former_keys), former_keys)
+        return value, earlier_fields
 
     # The changes after which a decoder would return a wrong value, and no error
 
-    def _plan_checks(self, old: Shape, new: Shape, place: Place) -> list[Step]:
-        if new.kind == "record" and old.kind == "dict":
-            message = change_message(old, new, place)
-            return [self._refuse(message, lambda it: is_map(it) and not it.keys() <= new.parts.keys(), sure=False)]
+    def _plan_checks(self, old: Shape, new: Shape, place: Place) -> list[Converter]:
+        """Return the converters that refuse the values of `old` which the decoder of `new` would silently misread."""
+        if new.kind == "record" and old.kind == "dict":  # the decoder would drop the keys that are no fields
+
+            def has_other_keys(value: Any) -> bool:
+                return is_map(value) and not value.keys() <= new.parts.keys()
+
+            return [self._refusing(change_message(old, new, place), has_other_keys, affects_all=False)]
         if old.kind != new.kind:
             return []
-        if old.detail != new.detail:
-            self._doubts.append(
-                f"the declaration of {new} has changed: {remedy_for(place[1] if not new.name else new)}"
-            )
-        if new.kind == "enum" and (moved := moved_members(old, new)) is not None and self._is_sure:
-            return [self._refuse(*moved)]
-        return self._plan_field_checks(old, new) if new.is_record else []
+        if old.detail != new.detail:  # the members of an enum or literal, or the options of a Struct
+            self._narrowings.append(f"the declaration of {new} has changed: {remedy_for(place.type_to_migrate(new))}")
+        if new.kind == "enum" and self._is_old_certain:  # a number alone does not show which build has written it
+            moved = moved_members(old, new)
+            if moved is not None:
+                return [self._refusing(moved.message, moved.affects)]
+        if new.is_record:
+            return self._plan_field_checks(old, new)
+        return []
 
-    def _plan_field_checks(self, old: Shape, new: Shape) -> list[Step]:
+    def _plan_field_checks(self, old: Shape, new: Shape) -> list[Converter]:
+        """As `_plan_checks`, for two records: fields that are reused, moved, swapped or new, or have other defaults."""
         declared, removed = declared_fields(new)
-        gone = [key for key in old.parts if key not in new.parts and key not in removed]
-        added = [field for field in new.fields if field.key not in old.parts]
-        checks: list[Step] = []
-        for key in removed if self._is_sure and old.traits else ():
-            if key in old.parts and key in new.parts and key not in declared_fields(old)[1]:
-                message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
-                # A snapshot has one shape. An entry does not name its sender's build, so it could mean either field.
-                refuse = self._refuse(message, lambda _: True)
-                is_reset = key in declared and new.kind == "record"
-                checks.append(functools.partial(_without, key) if is_reset else refuse)
+        checks = self._plan_reused_names(old, new)
         if new.kind == "row":
-            pairs = zip(old.parts, new.parts, strict=False)
-            moved = [
-                one for one, other in pairs if one != other and (one in (*new.parts, *removed) or other in old.parts)
-            ]
-            if moved and self._is_sure:
-                message = f"{new}.{moved[0]} has another position than it was stored with: {remedy_for(new)}"
-                checks.append(self._refuse(message, lambda _: True))
-            if len(new.parts) < len(old.parts):
-                self._doubts.append(f"{new}.{[*old.parts][-1]} is gone: {remedy_for(new)}")
-            added = new.fields[len(old.parts) :]
-        elif gone and added:
-            message = swap_message(new, gone[0], added[0].key)
-            checks.append(self._refuse(message, lambda it: is_map(it) and not it.keys().isdisjoint(gone)))
-        for field in added:
-            self._adds_fields = True
-            if field.key in declared:
-                continue
-            remedy = remedy_for_added(new, field.key)
-            if field.default is None:
-                self.refusals.append(f"{new}.{field.key} is new and has no default: give it one, or {remedy}")
-            elif field.is_fresh:
-                self.refusals.append(
-                    f"{new}.{field.key} is new, and its default_factory may give each node another value: give it a "
-                    f"constant default, or {remedy}"
+            checks += self._plan_positions(old, new)
+            new_fields = new.fields[len(old.parts) :]
+        else:
+            new_fields = [field for field in new.fields if field.key not in old.parts]
+            gone = [key for key in old.parts if key not in new.parts and key not in removed]
+            if gone and new_fields:  # perhaps a rename, after which the decoder would return the default
+                message = swap_message(new, gone[0], new_fields[0].key)
+                checks.append(
+                    self._refusing(message, lambda value: is_map(value) and not value.keys().isdisjoint(gone))
                 )
-        defaults = new.detail.get("defaults", {})
-        for key, default in old.detail.get("defaults", {}).items() if self._is_sure else ():
-            if defaults.get(key, default) != default:
-                message = f"the default of {new}.{key} has changed, and stored values leave it out: {remedy_for(new)}"
-                checks.append(self._refuse(message, functools.partial(_lacks, key)))
+
+        for field in new_fields:
+            self._adds_fields = True
+            if field.key not in declared:
+                self._check_default(new, field)
+        return checks + self._plan_omitted_defaults(old, new)
+
+    def _plan_reused_names(self, old: Shape, new: Shape) -> list[Converter]:
+        """Plan for a field that `new` declares as removed while it has another of that name, unlike `old`."""
+        # Without traits, the release of `old` has not stored whether its field was the new one already.
+        if not (self._is_old_certain and old.traits):
+            return []
+        declared, removed = declared_fields(new)
+        _, removed_before = declared_fields(old)
+        checks = list[Converter]()
+        for key in removed:
+            if key not in old.parts or key not in new.parts or key in removed_before:
+                continue
+            # This always counts among the `refusals`, which keep entries from being proposed and applied: an entry
+            # does not name its sender's build, so it could mean either field.
+            message = f"{new}.{key} is another field now: remove it in a release of its own, or {remedy_for(new)}"
+            refuse = self._refusing(message, lambda _: True)
+            # A snapshot has one shape. Its values lose the former field, and get the value that `added` declares.
+            can_reset = key in declared and new.kind == "record"
+            checks.append(functools.partial(_without_field, key) if can_reset else refuse)
         return checks
 
-    def _refuse(self, message: str, applies: Callable[[Any], bool], *, sure: bool = True) -> Step:
-        """Return a step that refuses the values to which a change `applies`. Unless `sure`, there may be none."""
-        self._has_steps = True
-        (self.refusals if sure else self._doubts).append(message)
+    def _plan_positions(self, old: Shape, new: Shape) -> list[Converter]:
+        """Plan for two rows, which are stored by positions. A field may get another name, but not another position."""
+        _, removed = declared_fields(new)
+        moved = [
+            old_key
+            for old_key, new_key in zip(old.parts, new.parts, strict=False)
+            if old_key != new_key and (old_key in new.parts or old_key in removed or new_key in old.parts)
+        ]
+        checks = list[Converter]()
+        if moved and self._is_old_certain:  # a row has no keys that could show which build has written it
+            message = f"{new}.{moved[0]} has another position than it was stored with: {remedy_for(new)}"
+            checks.append(self._refusing(message, lambda _: True))
+        if len(new.parts) < len(old.parts):
+            self._narrowings.append(f"{new}.{[*old.parts][-1]} is gone: {remedy_for(new)}")
+        return checks
 
-        def step(value: Any) -> Any:
-            if applies(value):
-                raise TypeChanged(f"a stored value of {self._what} cannot be read: {message}")
+    def _check_default(self, record: Shape, field: Field) -> None:
+        """Add a refusal unless a new field has a default that is the same on every node,
+        for the values that lack it.
+        """
+        remedy = remedy_for_added(record, field.key)
+        if field.default is None:
+            self.refusals.append(f"{record}.{field.key} is new and has no default: give it one, or {remedy}")
+        elif field.is_fresh:
+            self.refusals.append(
+                f"{record}.{field.key} is new, and its default_factory may give each node another value: give it a "
+                f"constant default, or {remedy}"
+            )
+
+    def _plan_omitted_defaults(self, old: Shape, new: Shape) -> list[Converter]:
+        """A Struct with `omit_defaults` does not store a default. If that changes, such values would change with it."""
+        if not self._is_old_certain:  # the value may be from this build, and mean the new default
+            return []
+        checks = list[Converter]()
+        new_defaults = new.detail.get("defaults", {})
+        for key, old_default in old.detail.get("defaults", {}).items():
+            if new_defaults.get(key, old_default) != old_default:
+                message = f"the default of {new}.{key} has changed, and stored values leave it out: {remedy_for(new)}"
+                checks.append(self._refusing(message, functools.partial(_lacks_field, key)))
+        return checks
+
+    def _refusing(self, message: str, affects: Callable[[Any], bool], *, affects_all: bool = True) -> Converter:
+        """Return a converter that refuses the values which a change `affects`.
+
+        If it `affects_all` ordinary values, it refuses the whole build. Otherwise no such value may be stored.
+        """
+        self._needs_converter = True
+        findings = self.refusals if affects_all else self._narrowings
+        findings.append(message)
+
+        def refuse_affected(value: Any) -> Any:
+            if affects(value):
+                raise TypeChanged(f"a stored value of {self._subject} cannot be read: {message}")
             return value
 
-        return step
+        return refuse_affected
 
 
-def migrate(
-    showing: Showing,
-    name: str,
-    migrations: Migrations,
-    version: int,
-    checked: set[Step],
-    *,
-    is_secret: bool,
-    is_last: bool,
-) -> Any:
-    """Run the migration from `version` to the next. A function that is not in `checked` runs twice, to find one that
-    would give each node another result, and is added. If `is_secret`, errors have no cause. `is_last`: no further
-    function gets the result.
+def _with_trivial_origins(shape: Shape) -> Shape:
+    """Return a copy of a stored shape in which each field is its own origin.
+
+    `MigrationCall` finds the fields by those.
     """
-    function = migrations.get(version + 1)
-    if function is None:
-        raise TypeChanged(f"{name} was stored in version {version}: declare its migration to version {version + 1}")
-    what = f"the migration of {name} to version {version + 1}"
-    try:
-        data = _encode_result(showing.call(function))
-        is_stable = function in checked or data == _encode_result(showing.call(function))
-    except LOCAL_ERRORS:
-        raise
-    except Exception as error:
-        raise TypeChanged(f"{what} failed with {_failure(error)}: correct it") from None if is_secret else error
-    if not is_stable:
-        raise TypeChanged(
-            f"{what} returns different results for one value, so the nodes would differ: derive new fields from "
-            "the value, for example with uuid.uuid5, and use no clock"
-        )
-    checked.add(function)
-    result = showing.settled(builtin(data), is_last=is_last)
-    if (listing := showing.with_hidden_listed()) is not None:
-        with contextlib.suppress(TypeError, ValueError, OverflowError):  # a hidden value does not fit its new place
-            showing.add_moved(result, builtin(_encode_result(listing.call(function))))
-    return result
+    copy = load(dump(shape, {}), [])
+    for record in copy.walk():
+        if record.is_record:
+            record.origins = {key: Origin(key, None, part) for key, part in record.parts.items()}
+    return copy
 
 
-def migrate_type(showing: Showing, own: Shape, version: int, checked: set[Step], *, is_last: bool) -> Any:
-    return migrate(showing, own.name, own.migrations, version, checked, is_secret=own.has_secrets, is_last=is_last)
+def _unset_keys(migrated: Any, stored: Mapping[str, Any], model: Shape) -> list[str]:
+    """Return the fields of a migrated model that stay out of its `model_fields_set`: those that still have defaults."""
+    unset = list[str]()
+    for field in model.fields:
+        if field.default is None or field.is_fresh:
+            continue
+        # A field that the stored value lacks may be an unset one under a new name.
+        may_be_unset = field.key in stored[UNSET_KEY] or field.key not in stored
+        if may_be_unset and encoder()(migrated.get(field.key)) == revealing_encoder()(field.default()):
+            unset.append(field.key)
+    return unset
 
 
-def _is_of_codec(file: Path) -> bool:
-    """Each floor has a part of the codec."""
-    return file.parent.name == "_codec" and Path(__file__).parents[2] in file.parents
+def _row_with_declared_fields(row: list[Any], old: Shape, new: Shape, added: dict[str, bytes], gone: set[str]) -> Any:
+    """Follow `added` and `removed` in a record that is stored by positions, and so can only change at its end."""
+    start = first_position(new)
+    class_defaults = traits_in(new)[0].get("defaults", {})
+    missing = [added.get(key, class_defaults.get(key)) for key in new.parts][len(row) - start :]
+    further_stored_keys = [*old.parts][len(new.parts) :]
+    if gone.issuperset(further_stored_keys):
+        row = row[: start + len(new.parts)]
+    # A row has no gaps, so it ends before the first field without a default.
+    return [*row, *(builtin(default) for default in itertools.takewhile(bool, missing) if default)]
 
 
-def _failure(error: Exception) -> str:
-    """The message ends up in logs, so it has the place of the error, and not its text: that may quote the value."""
-    frames = [it for it in traceback.extract_tb(error.__traceback__) if not _is_of_codec(Path(it.filename))]
-    if not frames:
-        return safe_repr(error) if isinstance(error, ConfigError | TypeError) else type(error).__name__
-    return f"{type(error).__name__} in line {frames[0].lineno} of {Path(frames[0].filename).name}"
+# Converters. They pass on a value of an unexpected form, which the decoder then refuses.
 
 
-def _encode_result(value: object) -> bytes:
-    """Encode what a migration has returned. An instance gets its `TAG`, since it may be the member of a union."""
-    kind: Any = type(value)
-    if style_of(kind) is None:
-        return revealing_encoder()(value)
-    data = _writer_of(kind)(value)
-    fields = builtin(data)
-    return encoder()({TAG: kind.__name__.partition("[")[0], **fields}) if is_map(fields) else data
-
-
-@functools.cache
-def _writer_of(kind: type) -> Callable[[object], bytes]:
-    return writer(kind)
-
-
-# Steps. They pass on values of an unexpected form, which the decoder then refuses.
-
-
-def _without(key: str, value: Any) -> Any:
+def _without_field(key: str, value: Any) -> Any:
+    """Return a record without one field."""
     return without(value, key) if is_map(value) else value
 
 
-def _lacks(key: str, value: Any) -> bool:
+def _lacks_field(key: str, value: Any) -> bool:
+    """Whether a record may lack a field. One that is stored by positions has no keys to show otherwise."""
     return not is_map(value) or key not in value
 
 
-def _chain(*steps: Step) -> Step:
-    return steps[0] if len(steps) == 1 else lambda value: functools.reduce(lambda it, step: step(it), steps, value)
+def _chain(*converters: Converter) -> Converter:
+    """Return the converter that passes a value through these in turn."""
+    if len(converters) == 1:  # most parts have no checks, and this saves a call for each of their values
+        return converters[0]
+
+    def convert_in_turn(value: Any) -> Any:
+        for convert in converters:
+            value = convert(value)
+        return value
+
+    return convert_in_turn
 
 
-def _labelling(step: Step, member: Shape, label: str) -> Step:
-    """Return the step that labels the values of a member. Others are from a build that has the union already."""
+def _tagging(convert: Converter, old_name: str, new_name: str) -> Converter:
+    """Return a converter that runs `convert` on a record of the class `old_name`, and tags it as `new_name`."""
+
+    def is_of_old_class(value: Any) -> bool:
+        return is_map(value) and bool(value.get(TAG, old_name) == old_name)
+
+    def convert_and_tag(value: Any) -> Any:
+        if is_map(value) and not is_of_old_class(value):
+            return value  # a build that has the new union already has written it
+        value = convert(value)
+        if not is_of_old_class(value):
+            return value  # a migration has returned another member
+        return {TAG: new_name} | without(value, TAG)
+
+    return convert_and_tag
+
+
+def _labelling(convert: Converter, member: Shape, label: str) -> Converter:
+    """Return a converter that runs `convert` on a scalar, and wraps it with the label of this member of a union."""
     read = Reading().of(member)
 
-    def labelled(value: Any) -> Any:
+    def convert_and_label(value: Any) -> Any:
         if is_labelled(value):
-            return value
-        value = step(value)
+            return value  # a build that has the new union already has written it
+        value = convert(value)
         try:
             read(encoder()(value))
         except ValueError:
-            return value
+            return value  # likewise, as the builtin member, which needs no label
         return {TAG: label, VALUE_KEY: value}
 
-    return labelled
+    return convert_and_label

@@ -1,229 +1,278 @@
-"""`Lineage`: the shapes that the values of one ready-made object have had, by their numbers (rule E6).
+"""`ShapeHistory`: the shapes that the values of one registered object have had, each as a numbered *revision*.
 
-A stored value is its writer's bytes, after a *tag* with the number of that writer's shape. If it has kept fields of an
-earlier value, the numbers of their shapes follow. Values of shape 0 need no tag.
+It is replicated, so every replica can translate and merge any stored value, whichever types its build has (rule E6).
 """
 
 from __future__ import annotations
 
 import functools
 import itertools
-import struct
 import zlib
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ...._binding._codec._shapes import Shape
 from ...._binding._codec._values import builtin, encoder
-from .._describe._field_identity import fingerprint, inherit, is_mended, is_removed, matching_keys, matching_records, mended, shape_in, swaps, unmatched_keys
-from ._merging import BlockedEdit, Editing, Merging, combined, removed_by
+from .._describe._encoding import is_gate_open, parse_description, shape_digest, with_gate
+from .._describe._field_identity import (
+    inherit_origins,
+    is_removed,
+    matching_keys,
+    matching_records,
+    possible_renames,
+    unmatched_keys,
+)
+from ._merging import BlockedEdit, EditingEveryItem, Merging, combined_shape, removed_by_all
 from ._migrating import Migrating
-from ._translation import Manner, Translation
+from ._prefix import NIL, Writers, split_prefix, with_prefix
+from ._translation import Mode, Translation
 
-Tag: TypeAlias = tuple[int, ...]
-
-SHAPES_MAX: Final = 4096
-
-NIL: Final = b"\xc0"
-
-_TAGGED: Final = b"\xdc\x00\x02\xc4"
-"""An array of two items, of which the first is `bytes`. msgspec writes a shorter header, so no value begins so."""
+REVISIONS_MAX: Final = 4096
 
 
-def tagged(tag: Tag, data: bytes) -> bytes:
-    return struct.pack(f">4sB{len(tag)}H", _TAGGED, 2 * len(tag), *tag) + data
+class Revision(NamedTuple):
+    """One shape of a history, as snapshots and exports store it."""
 
-
-def prefix_of(tag: Tag) -> bytes:
-    """Return what a stored value with this tag begins with."""
-    return b"" if tag == (0,) else tagged(tag, b"")
-
-
-def is_tagged(stored: bytes) -> bool:
-    return stored.startswith(_TAGGED)
-
-
-def split(stored: bytes) -> tuple[Tag, bytes]:
-    if not stored.startswith(_TAGGED):
-        return (0,), stored
-    return struct.unpack_from(f">{stored[4] // 2}H", stored, 5), stored[5 + stored[4] :]
-
-
-class Link(NamedTuple):
-    """A shape, as snapshots have it."""
-
-    stamp: int
-    """What callers name it by."""
-    described: bytes
-    generation: int
-    """What clients of former releases name it by: the number of its migrations."""
+    fingerprint: int
+    """The digest by which callers name it."""
+    description: bytes
+    migration_count: int
+    """How many migrations its types have had. Clients of releases before format 6 name it by this."""
     parent: int
-    """The number of the shape from which its fields descend; its own if there is none."""
+    """The number of the revision from which its fields descend. The first revision has its own number here."""
 
 
-class Lineage:
-    """It never changes, so the objects of thousands of groups share one, with its translations."""
+class ShapeHistory:
+    """It never changes, so the objects of thousands of groups share one, together with the translations it caches."""
 
-    def __init__(self, links: tuple[Link, ...]) -> None:
-        self.links = links
-        self.numbers = {link.stamp: number for number, link in enumerate(links)}
-        self.shapes = [shape_in(link.described) for link in links]
-        descents = [(self.shapes[it.parent], self.shapes[at]) for at, it in enumerate(links) if it.parent != at]
-        for at, link in enumerate(links):
-            if link.parent != at:
-                inherit(self.shapes[link.parent], self.shapes[at], is_mended=is_mended(link.described))
-        self.is_mended = bool(links) and is_mended(links[0].described)
-        """Whether its object has had the entry `MEND_TYPES`."""
-        unions = {frozenset(it.name for it in part.members if it.name) for root in self.shapes for part in root.walk()}
-        self._rivals = {pair for names in unions for pair in itertools.permutations(names, 2)}
-        self._rivals |= {pair for it in descents for names in swaps(*it) for pair in itertools.permutations(names, 2)}
-        self._merging = functools.cache(self._make_merging)
-        self._editing = functools.cache(self._make_editing)
-        self.lacks_fields = functools.cache(self._lacks_fields)
-        self.has_names = any(unions)
+    def __init__(self, revisions: tuple[Revision, ...]) -> None:
+        self.revisions = revisions
+        self.numbers = {revision.fingerprint: number for number, revision in enumerate(revisions)}
+        """The number of each revision, by its fingerprint."""
+        self.shapes = [parse_description(revision.description) for revision in revisions]
+        self.is_gate_open = bool(revisions) and is_gate_open(revisions[0].description)
+        """Whether its object has had the entry `OPEN_TYPE_GATE`."""
+
+        descents = list[tuple[Shape, Shape]]()
+        for number, revision in enumerate(revisions):
+            if revision.parent != number:
+                parent, child = self.shapes[revision.parent], self.shapes[number]
+                inherit_origins(parent, child, is_gate_open=is_gate_open(revision.description))
+                descents.append((parent, child))
+
+        parts = [part for root in self.shapes for part in root.walk()]
+        classes_in_unions = {frozenset(member.name for member in part.members if member.name) for part in parts}
+        fields_in_doubt = [names for parent, child in descents for names in possible_renames(parent, child)]
+        self._distinct_names = {
+            pair for names in (*classes_in_unions, *fields_in_doubt) for pair in itertools.permutations(names, 2)
+        }
+        self.has_named_types = any(classes_in_unions)
         """False if all values are of builtin types, without migrations."""
-        self.may_have_tags = self.has_names or len(links) > 1
+        self.may_have_prefixes = self.has_named_types or len(revisions) > 1
+
+        # These caches belong to the instance, so that they end with it.
         self.shape = functools.cache(self._shape)
         self.translation = functools.cache(self._translation)
         self.migrating = functools.cache(self._migrating)
-        self._tag_over = functools.cache(self._find_tag_over)
+        self.lacks_fields = functools.cache(self._lacks_fields)
+        self._merging = functools.cache(self._make_merging)
+        self._editing = functools.cache(self._make_editing)
+        self._writers_after_merge = functools.cache(self._find_writers_after_merge)
 
-    def extended(self, link: Link) -> Lineage:
-        return lineage_of((*self.links, link))
-
-    def mended(self) -> Lineage:
-        """Let the declarations count that it has, and mark the first shape. Earlier renames keep their meaning."""
-        return lineage_of(
-            tuple(
-                it._replace(described=mended(it.described)) if not at or _declares(self.shapes[at]) else it
-                for at, it in enumerate(self.links)
-            )
-        )
-
-    @functools.cached_property
-    def needs_mend(self) -> bool:
-        """Whether a declaration has no effect yet, as when a host with format 6 has entered it for a client."""
-        numbers = [at for at, it in enumerate(self.shapes) if _declares(it)]
-        return any(self.meaning(it) != self.mended().meaning(it) for it in numbers)
-
-    def meaning(self, number: int) -> list[object]:
-        """Return all that a mend may change for the callers with one shape."""
-        found = list[object]()
-        for old, new in (pair for it in self.shapes for pair in matching_records(it, self.shapes[number])):
-            keys = matching_keys(old, new)
-            swapped = [it for it in unmatched_keys(old, new) if (f"{old}.{it[0]}", f"{new}.{it[1]}") in self._rivals]
-            found += keys, swapped, [it[:2] for it in new.origins.values()]
-            has_code = new.traits.get("derives") or new.version > 1  # a hook or migration, which may set a field too
-            found += new.past.targets & (old.parts.keys() - keys), has_code and new.past.added
-            if new.traits.get("unknown") == "kept":
-                found += (it for it in old.parts if it not in keys and is_removed(old, it, new))
-        return found
-
-    @functools.cached_property
-    def removing(self) -> frozenset[int]:
-        """The numbers of the shapes that declare the removal of a field which another one has."""
-        shapes = self.mended().shapes if any(map(_declares, self.shapes)) else []
-        declaring = [at for at, root in enumerate(shapes) if any(it.past.removed for it in root.walk())]
-        return frozenset(at for at in declaring if any(removed_by([shapes[at]], it) for it in shapes))
-
-    def takes_back(self, number: int) -> bool:
-        """Whether the last shape continues a field of its parent whose removal the shape `number` declares."""
-        parent = self.shapes[self.links[-1].parent]
-        kept = {(old, key) for old, new in matching_records(parent, self.shapes[-1]) for key in matching_keys(old, new)}
-        return not kept.isdisjoint(removed_by([self.shapes[number]], parent))
-
-    def _lacks_fields(self, writer: int) -> bool:
-        return any(self.translation((it,), writer).drops_fields for it in range(len(self.links)))
-
-    def may_block_edits(self, writer: int) -> bool:
-        """Whether a shape lacks a field within the items of a list, and does not declare its removal."""
-        root = self.shapes[writer]
-        listed = {part for it in root.walk() if it.kind == "list" for part in it.walk() if part.is_record}
-        return bool(listed) and any(
-            new in listed and key not in matching_keys(old, new) and not is_removed(old, key, new)
-            for shape in self.shapes
-            for old, new in matching_records(shape, root)
-            for key in old.parts
-        )
-
-    def blocks_edits(self, stored: bytes, writer: int) -> str | None:
-        """Return such a field, if it would refuse an edit of this value."""
-        tag, data = split(stored)
-        try:
-            if self.translation(tag, writer).drops_fields:
-                self._editing(tag, writer).check(builtin(data), self.shape(tag), self.shapes[writer])
-        except (TypeError, ValueError) as problem:
-            return problem.field if isinstance(problem, BlockedEdit) else None
-        return None
-
-    def _make_editing(self, tag: Tag, writer: int) -> Editing:
-        return Editing(self._rivals, removed_by([self.shapes[writer]], self.shape(tag)))
-
-    def _make_merging(self, tag: Tag, members: tuple[int, ...], *, keeps_defaults: bool) -> Merging:
-        removed = removed_by([self.shapes[it] for it in members], self.shape(tag))
-        return Merging(self._rivals, removed, keeps_defaults=keeps_defaults)
+    def extended(self, revision: Revision) -> ShapeHistory:
+        return history_of((*self.revisions, revision))
 
     @functools.cached_property
     def packed(self) -> bytes:
-        """For a reader that has to convert values itself."""
-        return zlib.compress(encoder()(self.links))
+        """The history as bytes, for a reader that has to convert values itself."""
+        return zlib.compress(encoder()(self.revisions))
 
-    def _shape(self, tag: Tag) -> Shape:
-        first = self.shapes[tag[0]]
-        return first if len(tag) == 1 else combined(first, self.shape(tag[1:]), self._rivals)
+    # Reading
 
-    def _translation(self, tag: Tag, reader: int, manner: Manner = Manner.PLAIN) -> Translation:
-        return Translation(self.shape(tag), self.shapes[reader], self._rivals, manner)
+    def _shape(self, writers: Writers) -> Shape:
+        """Return the shape of the values with this prefix: their writer's, with the fields that they have kept."""
+        written = self.shapes[writers[0]]
+        if len(writers) == 1:
+            return written
+        return combined_shape(written, self.shape(writers[1:]), self._distinct_names)
+
+    def _translation(self, writers: Writers, reader: int, mode: Mode = Mode.PLAIN) -> Translation:
+        """Return what shows the values of `writers` in the revision `reader`, as far as that needs no migration."""
+        return Translation(self.shape(writers), self.shapes[reader], self._distinct_names, mode)
 
     def _migrating(
-        self, tag: Tag, reader: int, own: Shape, manner: Manner = Manner.PLAIN, kind: type[Migrating] = Migrating
+        self, writers: Writers, reader: int, local: Shape, mode: Mode = Mode.PLAIN, kind: type[Migrating] = Migrating
     ) -> Migrating:
-        """`own` is the type of this build that has the number `reader`."""
-        declared = dict(zip(self.shapes[reader].walk(), own.walk(), strict=True))
-        return kind(self.shape(tag), self.shapes[reader], self._rivals, declared, manner)
-
-    def over(
-        self, stored: bytes, written: bytes, members: tuple[int, ...] = (), *, keeps_defaults: bool = False
-    ) -> bytes:
-        """Return what to store when a value is overwritten. `members` is `Held.members`. Raises `Misfit`."""
-        (old, before), (new, after) = split(stored), split(written)
-        if len(new) == 1:
-            translation = self.translation(old, new[0])
-            if not (translation.drops_fields or translation.lacks_migration):
-                return written
-        value: Any = builtin(after)
-        merging = self._merging(old, members, keeps_defaults=keeps_defaults)
-        merged = merging.merge(builtin(before), self.shape(old), value, self.shape(new))
-        return written if merged is value else tagged(self._tag_over(old, new[0]), encoder()(merged))
-
-    def _find_tag_over(self, old: Tag, writer: int) -> Tag:
-        """Leave out the shapes that add no field, so that a tag does not grow with every release."""
-        tag = writer, *old
-        for position in range(len(old), 0, -1):
-            shorter = tag[:position] + tag[position + 1 :]
-            if fingerprint(self.shape(shorter)) == fingerprint(self.shape(tag)):
-                tag = shorter
-        return tag
+        """As `_translation`, with migrations. `local` is this build's type, which the revision `reader` describes."""
+        local_parts = dict(zip(self.shapes[reader].walk(), local.walk(), strict=True))
+        return kind(self.shape(writers), self.shapes[reader], self._distinct_names, local_parts, mode)
 
     def equals(self, stored: bytes, expected: bytes) -> bool:
         """Whether the writer of `expected` reads `stored` as an equal value. Raises `Misfit`."""
         if stored == expected:
             return True
-        (old, before), (new, after) = split(stored), split(expected)
-        if NIL in (before, after):
-            return before == after
-        if new[1:]:  # the fields that it lacks do not count
-            new, after = split(self.over(stored, expected))
-        seen = self.translation(old, new[0], Manner.CANONICAL).builtin(before)
-        return bool(seen == self.translation(new, new[0], Manner.CANONICAL).builtin(after))
+        stored_writers, stored_data = split_prefix(stored)
+        expected_writers, expected_data = split_prefix(expected)
+        if NIL in (stored_data, expected_data):
+            return stored_data == expected_data
+        if len(expected_writers) > 1:
+            # A client of a former release has left out the fields that it does not know. They must not count, so they
+            # are filled in from the stored value.
+            expected_writers, expected_data = split_prefix(self.merge(stored, expected))
+        reader = expected_writers[0]
+        seen = self.translation(stored_writers, reader, Mode.CANONICAL).builtin(stored_data)
+        return bool(seen == self.translation(expected_writers, reader, Mode.CANONICAL).builtin(expected_data))
+
+    # Overwriting
+
+    def merge(
+        self, stored: bytes, written: bytes, member_revisions: tuple[int, ...] = (), *, keeps_defaults: bool = False
+    ) -> bytes:
+        """Return what to store when `written` replaces `stored`: with the fields that its writer lacks (rule E7).
+
+        A field is dropped only if all `member_revisions` declare its removal. Raises `Misfit`.
+        """
+        stored_writers, stored_data = split_prefix(stored)
+        writers, written_data = split_prefix(written)
+        if len(writers) == 1:  # with more, a client of a former release has sent it, which may lack any field
+            translation = self.translation(stored_writers, writers[0])
+            if not (translation.drops_fields or translation.lacks_migration):
+                return written
+        value: Any = builtin(written_data)
+        merging = self._merging(stored_writers, member_revisions, keeps_defaults=keeps_defaults)
+        merged = merging.merge(builtin(stored_data), self.shape(stored_writers), value, self.shape(writers))
+        if merged is value:
+            return written
+        return with_prefix(self._writers_after_merge(stored_writers, writers[0]), encoder()(merged))
+
+    def _make_merging(self, stored: Writers, member_revisions: tuple[int, ...], *, keeps_defaults: bool) -> Merging:
+        """Return what merges writes into the values with the prefix `stored`. See `merge` for the other arguments."""
+        removed = removed_by_all([self.shapes[number] for number in member_revisions], self.shape(stored))
+        return Merging(self._distinct_names, removed, keeps_defaults=keeps_defaults)
+
+    def _find_writers_after_merge(self, stored: Writers, writer: int) -> Writers:
+        """Return the prefix of a value that `writer` has written over one with the prefix `stored`.
+
+        The revisions that add no field to the others are left out, so that a prefix does not grow with every release.
+        """
+        writers = writer, *stored
+        for position in range(len(stored), 0, -1):
+            shorter = writers[:position] + writers[position + 1 :]
+            if shape_digest(self.shape(shorter)) == shape_digest(self.shape(writers)):
+                writers = shorter
+        return writers
+
+    def _lacks_fields(self, writer: int) -> bool:
+        """Whether any revision has a field that the revision `writer` lacks, so that its writes may need a merge."""
+        return any(self.translation((number,), writer).drops_fields for number in range(len(self.revisions)))
+
+    # Lists, whose items have no keys: an item that a writer changes cannot keep the fields that the writer lacks
+
+    def may_block_edits(self, writer: int) -> bool:
+        """Whether a revision lacks a field within the items of a list, and does not declare its removal."""
+        root = self.shapes[writer]
+        lists = [part for part in root.walk() if part.kind == "list"]
+        records_in_lists = {part for outer in lists for part in outer.walk() if part.is_record}
+        return bool(records_in_lists) and any(
+            new in records_in_lists and key not in matching_keys(old, new) and not is_removed(old, key, new)
+            for shape in self.shapes
+            for old, new in matching_records(shape, root)
+            for key in old.parts
+        )
+
+    def field_blocking_edits(self, stored: bytes, writer: int) -> str | None:
+        """Return the name of a field for which an edit of a list in this value would be refused."""
+        writers, data = split_prefix(stored)
+        try:
+            if self.translation(writers, writer).drops_fields:
+                self._editing(writers, writer).check(builtin(data), self.shape(writers), self.shapes[writer])
+        except BlockedEdit as blocked:
+            return blocked.field
+        except (TypeError, ValueError):  # the writer cannot even read this value, which its reads will report
+            pass
+        return None
+
+    def _make_editing(self, stored: Writers, writer: int) -> EditingEveryItem:
+        """Return what tries the edits of `writer`, once all members declare the removals that it declares."""
+        return EditingEveryItem(self._distinct_names, removed_by_all([self.shapes[writer]], self.shape(stored)))
+
+    # Declared removals (rule E14)
+
+    @functools.cached_property
+    def removing_revisions(self) -> frozenset[int]:
+        """The revisions that declare the removal of a field which another revision has."""
+        if not any(map(_declares_added_or_removed, self.shapes)):
+            return frozenset()
+        shapes = self.with_open_gate().shapes
+        return frozenset(
+            number
+            for number, root in enumerate(shapes)
+            if any(part.field_history.removed for part in root.walk())
+            and any(removed_by_all([root], other) for other in shapes)
+        )
+
+    def last_keeps_field_removed_by(self, number: int) -> bool:
+        """Whether the last revision continues a field of its parent whose removal the revision `number` declares."""
+        parent, last = self.shapes[self.revisions[-1].parent], self.shapes[-1]
+        continued = {(old, key) for old, new in matching_records(parent, last) for key in matching_keys(old, new)}
+        return not continued.isdisjoint(removed_by_all([self.shapes[number]], parent))
+
+    # The type gate (rule R2)
+
+    def with_open_gate(self) -> ShapeHistory:
+        """Return this history after the entry `OPEN_TYPE_GATE`.
+
+        The first revision is marked, to record that entry, and so are those that declare `added` or `removed`. The
+        others stay as they are, so that their renames keep the meaning with which values were stored.
+        """
+        revisions = list(self.revisions)
+        for number, revision in enumerate(revisions):
+            if number == 0 or _declares_added_or_removed(self.shapes[number]):
+                revisions[number] = revision._replace(description=with_gate(revision.description, is_open=True))
+        return history_of(tuple(revisions))
+
+    @functools.cached_property
+    def needs_open_gate(self) -> bool:
+        """Whether an `added` or `removed` has no effect yet, as when a host of format 6 has entered it for a client."""
+        return any(
+            self.gated_behaviour(number) != self.with_open_gate().gated_behaviour(number)
+            for number, shape in enumerate(self.shapes)
+            if _declares_added_or_removed(shape)
+        )
+
+    def gated_behaviour(self, number: int) -> list[object]:
+        """Return all that opening the gate may change for the callers of one revision.
+
+        It serves only to be compared.
+        """
+        found = list[object]()
+        for shape in self.shapes:
+            for old, new in matching_records(shape, self.shapes[number]):
+                keys = matching_keys(old, new)
+                refused_as_renames = [
+                    (gone, added)
+                    for gone, added in unmatched_keys(old, new)
+                    if (f"{old}.{gone}", f"{new}.{added}") in self._distinct_names
+                ]
+                origins = [(origin.first_key, origin.default) for origin in new.origins.values()]
+                taken_by_renames = new.field_history.rename_targets & (old.parts.keys() - keys)
+                # A hook or a migration may set a missing field too, unless `added` declares its value.
+                has_code = new.traits.get("derives") or new.version > 1
+                found += keys, refused_as_renames, origins, taken_by_renames, has_code and new.field_history.added
+                if new.traits.get("unknown") == "kept":  # such a record shows a removed field as an extra one
+                    found += (key for key in old.parts if key not in keys and is_removed(old, key, new))
+        return found
 
 
-def _declares(root: Shape) -> bool:
-    return any("added" in it.traits or "removed" in it.traits for it in root.walk())
+def _declares_added_or_removed(root: Shape) -> bool:
+    """Whether any record in a shape has `aioraft.added` or `aioraft.removed`, which count only behind the type gate."""
+    return any("added" in part.traits or "removed" in part.traits for part in root.walk())
 
 
-lineage_of: Final = functools.lru_cache(256)(Lineage)
+history_of: Final = functools.lru_cache(256)(ShapeHistory)
+"""Use this instead of the constructor, so that equal histories share their caches."""
 
 
 @functools.lru_cache(64)
-def unpack_lineage(packed: bytes) -> Lineage:
-    return lineage_of(tuple(Link(*it) for it in builtin(zlib.decompress(packed))))
+def unpack_history(packed: bytes) -> ShapeHistory:
+    """Reverse `ShapeHistory.packed`."""
+    return history_of(tuple(Revision(*revision) for revision in builtin(zlib.decompress(packed))))

@@ -1,7 +1,9 @@
 """`Merging`: when a value is overwritten, the fields that its writer does not know stay (rule E7).
 
-A removal and a rollback look alike, so only a declared field counts as removed. Every replica does this in `apply`:
-later releases must give the same results.
+A removal and a rollback look alike, so only a declared field counts as removed. Every replica merges in `apply`: later
+releases must give the same results.
+
+In this module, `old` is the shape of the stored value, and `new` that of the written one, whichever build is younger.
 """
 
 from __future__ import annotations
@@ -13,260 +15,383 @@ from collections.abc import Sequence, Set
 from typing import Any, TypeAlias
 
 from ...._binding._codec._lowering import as_key
-from ...._binding._codec._shapes import TAG, UNSET_KEY, Past, Shape
+from ...._binding._codec._shapes import TAG, UNSET_KEY, FieldHistory, Shape
 from ...._binding._codec._values import builtin, encoder
-from .._describe._field_identity import fields_in, is_removed, matching_keys, matching_records, record_of
-from .._describe._pairing import counterpart, is_map, member_of
-from .._describe._encoding import SPARE
-from ._translation import Manner, Misfit, Rivals, Translation
+from .._describe._field_identity import is_removed, matching_keys, matching_records
+from .._describe._pairing import counterpart
+from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation
+from ._values import fields_in, is_map, member_of, record_of
 
 FieldSet: TypeAlias = Set[tuple[Shape, str]]
+"""Fields, each as its record and its key."""
 
 
 class BlockedEdit(Misfit):
+    """The writer has changed an item of a list, and it is not known which item should keep the fields that it lacks."""
+
     def __init__(self, field: str) -> None:
         super().__init__(f"this build has no field {field}, and has changed an item of a list that has it", field)
 
 
-def removed_by(members: Sequence[Shape], stored: Shape) -> FieldSet:
-    """Return the fields in a stored shape whose removal each of these shapes declares (rule E14)."""
-    found = list[set[tuple[Shape, str]]]()
-    for member in members:
-        removed, others = set[tuple[Shape, str]](), set[tuple[Shape, str]]()  # a class may have been split in two
-        for old, new in matching_records(stored, member):
-            for key in old.parts:
-                is_gone = key not in matching_keys(old, new) and is_removed(old, key, new)
-                (removed if is_gone else others).add((old, key))
-        found.append(removed - others)
-    return found[0].intersection(*found) if found else frozenset()
+def removed_by_all(shapes: Sequence[Shape], stored: Shape) -> FieldSet:
+    """Return the fields of the shape `stored` whose removal each of `shapes` declares (rule E14)."""
+    if not shapes:
+        return frozenset()
+    return set[tuple[Shape, str]].intersection(*(_removed_by(shape, stored) for shape in shapes))
 
 
-def combined(new: Shape, old: Shape, rivals: Rivals) -> Shape:
-    """Return the shape of a value that was written as `new` over one of the shape `old`."""
-    made: dict[tuple[Shape, Shape], Shape] = {}
+def _removed_by(shape: Shape, stored: Shape) -> set[tuple[Shape, str]]:
+    """Return the fields of the shape `stored` whose removal one shape declares."""
+    removed, remaining = set[tuple[Shape, str]](), set[tuple[Shape, str]]()
+    for old, new in matching_records(stored, shape):
+        for key in old.parts:
+            if key not in matching_keys(old, new) and is_removed(old, key, new):
+                removed.add((old, key))
+            else:
+                remaining.add((old, key))
+    # A class that was used in two places may have been split into two, of which only one has removed the field.
+    return removed - remaining
+
+
+def combined_shape(new: Shape, old: Shape, distinct_names: DistinctNames) -> Shape:
+    """Return the shape of a value that was written as `new` over one of the shape `old`: it has the fields of both."""
+    made: dict[tuple[Shape, Shape], Shape] = {}  # for the types that contain themselves
 
     def combine(new: Shape, old: Shape) -> Shape:
         if (new, old) in made:
             return made[new, old]
         if "union" in (new.kind, old.kind):
-            members = {found: combine(found, it) for it in old.members if (found := counterpart(old, it, new))}
-            parts = {key: members.get(it, it) for key, it in new.parts.items()}
-            return dataclasses.replace(new, parts=parts) if new.kind == "union" else members.get(new, new)
-        if not _continues(old, new, rivals):
+            return combine_members(new, old)
+        if not _continues(old, new, distinct_names):
             return new
+
         both = made[new, old] = dataclasses.replace(new, parts=dict(new.parts), origins=dict(new.origins))
         keys = matching_keys(old, new)
         for key, part in old.parts.items():
             if key in keys:
                 both.parts[keys[key]] = combine(new.parts[keys[key]], part)
-            elif (spare := _spare_key(key, old, new)) not in both.parts:
-                both.parts[spare], both.origins[spare] = part, old.origins[key]
+                continue
+            kept_key = _key_to_keep_under(key, old, new)
+            if kept_key not in both.parts:
+                both.parts[kept_key], both.origins[kept_key] = part, old.origins[key]
         if new.is_record:
-            own, kept = new.past, old.past
-            both.past = Past(own.lost | kept.lost, own.removed | kept.removed, own.targets | kept.targets, own.added)
-            both.traits = {**new.traits, "is_partial": True}
+            of_new, of_old = new.field_history, old.field_history
+            both.field_history = FieldHistory(
+                of_new.lost | of_old.lost,
+                of_new.removed | of_old.removed,
+                of_new.rename_targets | of_old.rename_targets,
+                of_new.added,
+            )
+            both.traits = {**new.traits, "is_partial": True}  # an item that the writer has added lacks the kept fields
             if old.traits.get("unknown") == "kept":
                 both.traits["unknown"] = "kept"
         return both
 
+    def combine_members(new: Shape, old: Shape) -> Shape:
+        combined = dict[Shape, Shape]()
+        for old_member in old.members:
+            new_member = counterpart(old, old_member, new)
+            if new_member is not None:
+                combined[new_member] = combine(new_member, old_member)
+        if new.kind != "union":
+            return combined.get(new, new)
+        return dataclasses.replace(new, parts={key: combined.get(member, member) for key, member in new.parts.items()})
+
     return combine(new, old)
 
 
-def _spare_key(key: str, old: Shape, new: Shape) -> str:
-    """Return the key under which a field stays that `new` lacks. Another field may have taken its name."""
-    is_taken = key in new.parts and any(key in it.past.removed or key in it.past.targets for it in (old, new))
-    return f"{old.origins[key].key}{SPARE}" if is_taken else key
+def _key_to_keep_under(key: str, old: Shape, new: Shape) -> str:
+    """Return the key under which a field of the record `old` stays in a value of `new`, which lacks that field."""
+    # By `removed` or `rename`, either build may have given the name to another field, which needs the key for itself.
+    histories = old.field_history, new.field_history
+    is_reused = any(key in history.removed or key in history.rename_targets for history in histories)
+    if key in new.parts and is_reused:
+        return f"{old.origins[key].first_key}{KEPT_SUFFIX}"
+    return key
 
 
-def _continues(old: Shape, new: Shape, rivals: Rivals) -> bool:
-    """Whether the parts of a value of `old` have places in one of `new`."""
-    if old.version != new.version or (old.name, new.name) in rivals:
+def _continues(old: Shape, new: Shape, distinct_names: DistinctNames) -> bool:
+    """Whether the parts of a value of `old` have places in one of `new`. Otherwise the write replaces it whole."""
+    if old.version != new.version:  # only the migration knows where the fields have gone
         return False
-    if old.is_record and new.is_record:
+    if (old.name, new.name) in distinct_names:
+        return False
+    if old.is_record and new.is_record:  # a class under another name is the same one if they share a field
         return old.name == new.name or bool(matching_keys(old, new))
-    return old.kind == new.kind and len(old.parts) == len(new.parts) > 0
+    return old.kind == new.kind and len(old.parts) == len(new.parts) > 0  # a scalar has no parts to keep
 
 
-def _may_keep(old: Shape, new: Shape, rivals: Rivals) -> bool:
-    """False if `Merging.merge` returns the written value for all values of these shapes."""
+def _may_keep(old: Shape, new: Shape, distinct_names: DistinctNames) -> bool:
+    """Whether `Merging.merge` can do anything but return the written value, for any values of these shapes.
+
+    It follows the branches of that method on the shapes alone, so that a merge can skip the parts that have not
+    changed.
+    """
     pairs = [(old, new)]
-    for one, other in pairs:
-        if "union" in (one.kind, other.kind):
-            parts = [(it, counterpart(one, it, other)) for it in one.members]
-        elif one.version > other.version:
-            return True
-        elif not _continues(one, other, rivals):
+    for old_part, new_part in pairs:  # the list grows meanwhile
+        if "union" in (old_part.kind, new_part.kind):
+            inner = [(member, counterpart(old_part, member, new_part)) for member in old_part.members]
+        elif old_part.version > new_part.version:
+            return True  # the merge refuses the write
+        elif not _continues(old_part, new_part, distinct_names):
             continue
-        elif other.is_record:
-            keys = matching_keys(one, other)
-            if one.parts.keys() - keys or "is_partial" in other.traits or one.traits.get("unknown") == "kept":
+        elif new_part.is_record:
+            keys = matching_keys(old_part, new_part)
+            writer_lacks_fields = bool(old_part.parts.keys() - keys) or "is_partial" in new_part.traits
+            if writer_lacks_fields or old_part.traits.get("unknown") == "kept":
                 return True
-            parts = [(one.parts[stored], other.parts[key]) for stored, key in keys.items()]
+            inner = [(old_part.parts[old_key], new_part.parts[new_key]) for old_key, new_key in keys.items()]
         else:
-            parts = [*zip(one.parts.values(), other.parts.values(), strict=True)]
-        pairs.extend((it, found) for it, found in parts if found is not None and (it, found) not in pairs)
+            inner = [*zip(old_part.parts.values(), new_part.parts.values(), strict=True)]
+        for old_inner, new_inner in inner:
+            if new_inner is not None and (old_inner, new_inner) not in pairs:
+                pairs.append((old_inner, new_inner))
     return False
 
 
 class Merging:
-    """Its methods take a stored and a written value as builtin types, each with its shape. They return the written
-    value itself if nothing has to stay.
+    """Its methods take a stored and a written value as builtin types, each with its shape.
+
+    They return the written value itself, and no copy, if nothing has to stay. Callers test that with `is`.
     """
 
-    def __init__(self, rivals: Rivals, removed: FieldSet = frozenset(), *, keeps_defaults: bool = False) -> None:
-        """`keeps_defaults`: a field also stays if it has its default, which a later build may declare otherwise."""
-        self._rivals, self._removed, self._keeps_defaults = rivals, removed, keeps_defaults
-        self._strict = Merging(rivals, removed) if keeps_defaults else self
-        """Keeps only the fields whose loss refuses a write."""
-        self._views: dict[tuple[Shape, Shape], Translation] = {}
-        self._may_keep = functools.cache(functools.partial(_may_keep, rivals=rivals))
-        self._last_kept = ""
+    def __init__(
+        self, distinct_names: DistinctNames, removed: FieldSet = frozenset(), *, keeps_defaults: bool = False
+    ) -> None:
+        """The fields in `removed` are dropped. With `keeps_defaults`, a field also stays if it has its default, since a
+        later build may declare another one. That is so from the type gate on.
+        """
+        self._distinct_names, self._removed, self._keeps_defaults = distinct_names, removed, keeps_defaults
+        self._without_defaults = Merging(distinct_names, removed) if keeps_defaults else self
+        """Keeps only the fields whose loss is a reason to refuse a write."""
+        self._translations: dict[tuple[Shape, Shape], Translation] = {}
+        self._may_keep = functools.cache(functools.partial(_may_keep, distinct_names=distinct_names))
+        self._last_kept_field = ""
+        """Its name, for the message of a refusal."""
 
     def merge(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
-        """Raises `Misfit` if it is not clear where a stored part belongs."""
-        # Only after the mend: format 6 visits every part, and refuses the write if it cannot translate one.
+        """Return `written` with the stored fields that its writer lacks. Raises `Misfit` if their place is unclear."""
+        # Only behind the type gate: format 6 visits every part, and refuses the write if it cannot translate one.
         if self._keeps_defaults and not self._may_keep(old, new):
             return written
         if "union" in (old.kind, new.kind):
-            (before, stored), (after, bare) = member_of(old, stored), member_of(new, written)
-            if before is None or after is None or counterpart(old, before, new) is not after:
-                return written
-            merged = self.merge(stored, before, bare, after)
-            return written if merged is bare else merged  # only scalars have labels
-        if old.version > new.version and new.kind != "Any" and (old.name, new.name) not in self._rivals:
+            return self._merge_members(stored, old, written, new)
+        is_other_class = new.kind == "Any" or (old.name, new.name) in self._distinct_names
+        if old.version > new.version and not is_other_class:
             raise Misfit(f"it has version {old.version} of {old}, and this build has version {new.version}", old.name)
-        if not _continues(old, new, self._rivals):
+        if not _continues(old, new, self._distinct_names):
             return written
         if new.is_record:
-            return self._of_record(stored, old, written, new)
+            return self._merge_record(stored, old, written, new)
         if new.kind == "dict":
-            return self._of_dict(stored, old, written, new)
+            return self._merge_dict(stored, old, written, new)
         if new.kind == "list":
-            items = self._of_list(stored, old.parts["0"], written, new.parts["0"])
-        else:
+            items = self._merge_list(stored, old.parts["0"], written, new.parts["0"])
+        else:  # a tuple, whose positions serve as keys
             items = [*map(self.merge, stored, old.parts.values(), written, new.parts.values())]
-        return written if all(it is own for it, own in zip(items, written, strict=True)) else items
+        is_unchanged = all(item is written_item for item, written_item in zip(items, written, strict=True))
+        return written if is_unchanged else items
 
-    def _seen(self, value: Any, old: Shape, new: Shape) -> Any:
-        """Return a value as a reader with the shape `new` gets it."""
-        if (old, new) not in self._views:
-            self._views[old, new] = Translation(old, new, self._rivals, Manner.CANONICAL | Manner.LENIENT)
-        return self._views[old, new].step(value)
+    def _merge_members(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+        """Merge two values of unions. If the writer has chosen another member, nothing of the stored value stays."""
+        old_member, stored = member_of(old, stored)
+        new_member, unlabelled = member_of(new, written)
+        if old_member is None or new_member is None or counterpart(old, old_member, new) is not new_member:
+            return written
+        merged = self.merge(stored, old_member, unlabelled, new_member)
+        # Only scalars have labels, and they keep nothing. So a merged value never needs its label back.
+        return written if merged is unlabelled else merged
 
-    def _of_record(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
-        keys, before, after = matching_keys(old, new), fields_in(old, stored), fields_in(new, written)
-        if "defaults" in old.detail:  # they were left out
-            before = {key: builtin(it) for key, it in old.traits.get("defaults", {}).items() if it} | before
+    def _as_read(self, value: Any, old: Shape, new: Shape) -> Any:
+        """Return a value of the shape `old` as a reader with the shape `new` gets it,
+        in a form that can be compared.
+        """
+        if (old, new) not in self._translations:
+            self._translations[old, new] = Translation(old, new, self._distinct_names, Mode.CANONICAL | Mode.LENIENT)
+        return self._translations[old, new].convert(value)
+
+    def _merge_record(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+        """Merge the fields that both values have, and add the stored ones that the writer does not know."""
+        keys = matching_keys(old, new)
+        stored_fields, written_fields = fields_in(old, stored), fields_in(new, written)
+        if "defaults" in old.detail:  # a Struct with `omit_defaults` has left out the fields that had their defaults
+            omitted = {key: builtin(default) for key, default in old.traits.get("defaults", {}).items() if default}
+            stored_fields = omitted | stored_fields
+
         kept = dict[str, Any]()
-        for key, item in before.items():
-            own = keys.get(key)
-            if own is not None and own in after:
-                if (merged := self.merge(item, old.parts[key], after[own], new.parts[own])) is not after[own]:
-                    kept[own] = merged
-            elif _is_unknown(key, old, own, new) and (old, key) not in self._removed:
-                spare = key if own is not None else _spare_key(key, old, new)
-                has_place = own is not None or spare not in new.parts
-                if not (self._keeps_defaults and has_place) and _is_default(item, old, key):
-                    continue
-                self._last_kept = f"{old}.{key.removesuffix(SPARE)}"
-                if own is not None:
-                    seen = self._seen(item, old.parts[key], new.parts[own])
-                    kept[own] = self.merge(item, old.parts[key], seen, new.parts[own])
-                elif not has_place:
-                    raise Misfit(f"{old}.{key} is another field than in this build", self._last_kept)
-                elif spare not in after:
-                    kept[spare] = item
-        if kept and new.kind == "row":  # it has no gaps
-            seen = fields_in(new, self._seen(stored, old, new)) if "is_partial" in new.traits else {}
-            rest = {_spare_key(key, old, new): before[key] for key in old.parts if key in before and key not in keys}
-            after = fields_in(new, self._seen(written, new, new)) | seen | after | rest
-        return record_of(new, after | kept) if kept else written
+        for key, item in stored_fields.items():
+            new_key = keys.get(key)
+            if new_key is not None and new_key in written_fields:
+                merged = self.merge(item, old.parts[key], written_fields[new_key], new.parts[new_key])
+                if merged is not written_fields[new_key]:
+                    kept[new_key] = merged
+            elif _is_unknown_to_writer(key, old, new_key, new) and (old, key) not in self._removed:
+                kept |= self._keep_field(key, item, old, new_key, new, written_fields)
+        if not kept:
+            return written
 
-    def _of_dict(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
-        (old_key, old_item), (new_key, new_item), encode = old.parts.values(), new.parts.values(), encoder()
-        before = {encode(self._seen(key, old_key, new_key)): (key, item) for key, item in stored.items()}
+        if new.kind == "row":
+            # It is stored by positions, so all fields before a kept one must be present, and in their order.
+            left_out = fields_in(new, self._as_read(stored, old, new)) if "is_partial" in new.traits else {}
+            further = {
+                _key_to_keep_under(key, old, new): stored_fields[key]
+                for key in old.parts
+                if key in stored_fields and key not in keys
+            }
+            with_defaults = fields_in(new, self._as_read(written, new, new))
+            written_fields = with_defaults | left_out | written_fields | further
+        return record_of(new, written_fields | kept)
+
+    def _keep_field(
+        self, key: str, item: Any, old: Shape, new_key: str | None, new: Shape, written_fields: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Return what to add to the written record for one stored field that its writer does not know: it, or nothing.
+
+        `new_key` is the field's key in `new`. That has it only if a client of a former release has left it out.
+        """
+        kept_key = key if new_key is not None else _key_to_keep_under(key, old, new)
+        has_place = new_key is not None or kept_key not in new.parts
+        # Dropping a default changes nothing for today's readers, and is better than refusing the write.
+        if _is_default(item, old, key) and not (self._keeps_defaults and has_place):
+            return {}
+        self._last_kept_field = f"{old}.{key.removesuffix(KEPT_SUFFIX)}"
+        if new_key is not None:
+            # It gets the writer's shape, and itself keeps the inner fields that this shape lacks.
+            translated = self._as_read(item, old.parts[key], new.parts[new_key])
+            return {new_key: self.merge(item, old.parts[key], translated, new.parts[new_key])}
+        if not has_place:
+            raise Misfit(f"{old}.{key} is another field than in this build", self._last_kept_field)
+        if kept_key in written_fields:  # the writer has set it as an extra field of its model
+            return {}
+        return {kept_key: item}
+
+    def _merge_dict(self, stored: Any, old: Shape, written: Any, new: Shape) -> Any:
+        """Merge the items with equal keys. A stored key that the written dict lacks was deleted by the writer."""
+        old_key_shape, old_item_shape = old.parts.values()
+        new_key_shape, new_item_shape = new.parts.values()
+        encode = encoder()
+        # Keys are compared as the writer reads them, since a key may be a record with unknown fields too.
+        stored_pairs = {
+            encode(self._as_read(key, old_key_shape, new_key_shape)): (key, item) for key, item in stored.items()
+        }
         merged, has_kept = dict[Any, Any](), False
         for key, item in written.items():
-            pair = key, item
-            if (found := before.get(encode(self._seen(key, new_key, new_key)))) is not None:
-                pair = self.merge(found[0], old_key, key, new_key), self.merge(found[1], old_item, item, new_item)
-                has_kept |= pair[0] is not key or pair[1] is not item
-            merged[as_key(pair[0])] = pair[1]
+            merged_key, merged_item = key, item
+            stored_pair = stored_pairs.get(encode(self._as_read(key, new_key_shape, new_key_shape)))
+            if stored_pair is not None:
+                stored_key, stored_item = stored_pair
+                merged_key = self.merge(stored_key, old_key_shape, key, new_key_shape)
+                merged_item = self.merge(stored_item, old_item_shape, item, new_item_shape)
+                has_kept |= merged_key is not key or merged_item is not item
+            merged[as_key(merged_key)] = merged_item
         return merged if has_kept else written
 
-    def _of_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
-        """Items have no keys. So an item keeps its fields only if the writer has left it as it has read it."""
-        if not written or not any(it.name for it in old.walk()):
+    def _merge_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
+        """Merge the items of two lists. `old` and `new` are the shapes of the items. Raises `BlockedEdit`.
+
+        Items have no keys, and an edit may have moved them. So an item keeps its unknown fields only if the writer has
+        left it exactly as it has read it.
+        """
+        if not written or not any(part.name for part in old.walk()):  # all were removed, or none has fields
             return [*written]
         encode = encoder()
-        known = _keys_in(written) if any("is_partial" in it.traits for it in new.walk()) else None
+        # The shape of a former release's client is not known. It is taken to know the fields that it has written.
+        has_unknown_writer = any("is_partial" in part.traits for part in new.walk())
+        known_keys = _all_keys_in(written) if has_unknown_writer else None
 
-        def as_read(item: Any, shape: Shape) -> Any:
-            seen = self._seen(item, shape, new)
-            return seen if known is None else _only(known, seen)
+        def as_writer_reads(item: Any, shape: Shape) -> Any:
+            read = self._as_read(item, shape, new)
+            return read if known_keys is None else _with_only(known_keys, read)
 
-        alike = defaultdict[bytes, list[Any]](list)
+        # Stored items that the writer cannot tell apart are twins.
+        twins_by_look = defaultdict[bytes, list[Any]](list)
         for item in stored:
-            alike[encode(as_read(item, old))].append(item)
-        merged, taken, has_new = list[Any](), Counter[bytes](), False
+            twins_by_look[encode(as_writer_reads(item, old))].append(item)
+
+        merged, matched_counts, has_new_items = list[Any](), Counter[bytes](), False
         for item in written:
-            if taken[seen := encode(as_read(item, new))] < len(alike[seen]):
-                merged.append(self.merge(alike[seen][taken[seen]], old, item, new))
-                taken[seen] += 1
+            look = encode(as_writer_reads(item, new))
+            if matched_counts[look] < len(twins_by_look[look]):
+                merged.append(self.merge(twins_by_look[look][matched_counts[look]], old, item, new))
+                matched_counts[look] += 1
             else:
                 merged.append(item)
-                has_new = True
-        # An item that is left over was removed, unless a new one is its edit, or one of its twins was removed instead.
-        for seen, twins in alike.items():
-            for item in twins if taken[seen] < len(twins) else ():
-                read = as_read(item, old)
-                if self._strict.merge(item, old, read, new) is not read and (has_new or taken[seen]):
-                    raise BlockedEdit(self._strict._last_kept)
+                has_new_items = True
+
+        # A stored item without a match was removed, and its fields may go. But a new item may be an edit of it, and of
+        # twins it is not known which one was removed. In these two cases, no field may be at stake.
+        for look, twins in twins_by_look.items():
+            if matched_counts[look] == len(twins):
+                continue
+            for item in twins:
+                read = as_writer_reads(item, old)
+                has_unknown_fields = self._without_defaults.merge(item, old, read, new) is not read
+                if has_unknown_fields and (has_new_items or matched_counts[look]):
+                    raise BlockedEdit(self._without_defaults._last_kept_field)
         return merged
 
 
-class Editing(Merging):
+class EditingEveryItem(Merging):
     """Tries what would happen if a writer changed every item of every list."""
 
     def check(self, stored: Any, old: Shape, new: Shape) -> None:
         """Raises `BlockedEdit`."""
-        self.merge(stored, old, self._seen(stored, old, new), new)
+        self.merge(stored, old, self._as_read(stored, old, new), new)
 
-    def _of_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
-        if any(self.merge(item, old, read, new) is not read for item, read in zip(stored, written, strict=True)):
-            raise BlockedEdit(self._last_kept)
+    def _merge_list(self, stored: Any, old: Shape, written: Any, new: Shape) -> list[Any]:
+        """Raise `BlockedEdit` if any item has a field to keep. `written` is the same list, as the writer reads it."""
+        for item, read in zip(stored, written, strict=True):
+            if self.merge(item, old, read, new) is not read:
+                raise BlockedEdit(self._last_kept_field)
         return [*written]
 
 
-def _is_unknown(key: str, old: Shape, own: str | None, new: Shape) -> bool:
-    """Whether the writer does not know a stored field that its value lacks. `own` is its key in the writer's shape."""
-    if own is not None:
-        may_omit = "defaults" in new.detail or new.traits.get("defaults", {}).get(own, b"") is None
+def _is_unknown_to_writer(key: str, old: Shape, new_key: str | None, new: Shape) -> bool:
+    """Whether a written record lacks the stored field `key` because its writer does not know it, and not on purpose.
+
+    `new_key` is the field's key in the writer's shape `new`, if that has the field.
+    """
+    if new_key is not None:
+        # A writer's own encoding may omit a field: a Struct its defaults, and any record a default that cannot be
+        # encoded, such as `UNSET`. Otherwise only the partial value of a former release's client lacks one.
+        has_default_without_encoding = new.traits.get("defaults", {}).get(new_key, b"") is None
+        may_omit = "defaults" in new.detail or has_default_without_encoding
         return "is_partial" in new.traits and not may_omit
     if key in old.parts:
         return True
+    # Neither shape has it, so it is an extra field of a model. A writer whose model has extra fields too has read it.
     is_extra = old.traits.get("unknown") == "kept" and key not in (TAG, UNSET_KEY, *new.parts)
     return is_extra and new.kind == "record" and new.traits.get("unknown") != "kept"
 
 
 def _is_default(item: Any, record: Shape, key: str) -> bool:
-    """Whether readers get the same without this field."""
+    """Whether readers get the same value for a stored field if it is left out."""
     origin = record.origins.get(key)
-    if origin is None or record.traits.get("derives") or encoder()(item) != origin.default:
+    if origin is None:  # an extra field of a model has no default
         return False
-    return item is None or [it.version for it in origin.part.members] == [
-        it.version for it in record.parts[key].members
-    ]
+    if record.traits.get("derives"):  # the class's `__post_init__` may compute another value for a missing field
+        return False
+    if encoder()(item) != origin.default:
+        return False
+    # Equal bytes mean something else if the field's type has had a migration since. None is never migrated.
+    versions_then = [member.version for member in origin.default_shape.members]
+    versions_now = [member.version for member in record.parts[key].members]
+    return item is None or versions_then == versions_now
 
 
-def _keys_in(value: Any) -> set[Any]:
-    """Return the keys of all maps in a value: the fields that a writer of unknown shape is seen to know."""
+def _all_keys_in(value: Any) -> set[Any]:
+    """Return the keys of all maps in a value, at any depth."""
     if is_map(value):
-        return set(value).union(*map(_keys_in, value.values()))
-    return set[Any]().union(*map(_keys_in, value)) if value.__class__ is list else set()
+        return set(value).union(*map(_all_keys_in, value.values()))
+    if value.__class__ is list:
+        return set[Any]().union(*map(_all_keys_in, value))
+    return set()
 
 
-def _only(keys: set[Any], value: Any) -> Any:
+def _with_only(keys: set[Any], value: Any) -> Any:
+    """Return a copy of a value whose maps, at any depth, have only these keys."""
     if is_map(value):
-        return {key: _only(keys, it) for key, it in value.items() if key in keys}
-    return [_only(keys, it) for it in value] if value.__class__ is list else value
+        return {key: _with_only(keys, item) for key, item in value.items() if key in keys}
+    if value.__class__ is list:
+        return [_with_only(keys, item) for item in value]
+    return value

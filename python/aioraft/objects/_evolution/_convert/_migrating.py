@@ -1,4 +1,4 @@
-"""`Migrating`: the translation of a reader, which has the functions that replicas lack."""
+"""`Migrating`: the `Translation` of a reader, which has the application's migrations, unlike a replica."""
 
 from __future__ import annotations
 
@@ -8,231 +8,365 @@ from collections.abc import Mapping
 from typing import Any
 
 from ...._binding._codec._lowering import unchanged
-from ...._binding._codec._shapes import TAG, UNSET_KEY, Shape, shape_of
+from ...._binding._codec._shapes import TAG, UNSET_KEY, Origin, Shape, shape_of
 from ...._binding._codec._values import builtin
-from ._conversion import migrate_type
-from .._describe._field_identity import fields_in, fingerprint, matching_keys
+from .._describe._encoding import shape_digest
+from .._describe._field_identity import former_names, matching_keys
 from .._describe._migrations import TypeChanged, base_with_migration, retired
-from .._describe._pairing import Place, Step, change_message, counterpart, is_map, moved_members, namesake, over_records, paired_parts, remedy_for, without
-from ._migration_call import Showing, as_subclass, former_names, with_beyond, with_present_keys, without_shown
-from .._describe._encoding import SPARE
-from ._translation import Manner, Misfit, Rivals, Translation, values_of
+from .._describe._pairing import counterpart, moved_members, paired_parts, present_form
+from .._describe._remedies import Place, change_message, missing_migration_message, remedy_for
+from ._former_fields import unlist_former_fields, with_fields_of_subclass, with_former_fields, with_present_keys
+from ._migration_call import MigrationCall
+from ._migration_runner import MigrationRunner
+from ._translation import KEPT_SUFFIX, DistinctNames, Misfit, Mode, Translation, values_of
+from ._values import Converter, fields_in, is_map, over_records, without
 
 
 class Migrating(Translation):
-    """A function gets a value as the last build before it has declared it, with its inner types as they are today.
+    """A migration gets a value as the last build before it has declared it, with its inner types as they are today.
 
-    It also finds the stored fields that those have lost: see `_stored_fields`.
+    Those still find the stored fields that they have lost since: see `_former_fields`.
     """
 
     def __init__(
-        self, old: Shape, new: Shape, rivals: Rivals, declared: Mapping[Shape, Shape], manner: Manner = Manner.PLAIN
+        self,
+        old: Shape,
+        new: Shape,
+        distinct_names: DistinctNames,
+        local_parts: Mapping[Shape, Shape],
+        mode: Mode = Mode.PLAIN,
     ) -> None:
-        """`declared` has this build's own shape for each part of `new`."""
-        self._declared = declared
-        self._named = {it.name: it for it in declared if it.name}
-        self._checked: set[Step] = set()
+        """`new` is parsed from the log, and has no classes.
+
+        `local_parts` has this build's type for each of its parts.
+        """
+        self._local_parts = local_parts
+        self._named = {part.name: part for part in local_parts if part.name}
+        self._runner = MigrationRunner()
         self.narrowings: list[str] = []
-        """The changes that some values of `old` do not survive, and that a migration would mend."""
-        super().__init__(old, new, rivals, manner)
+        """The changes that some values of `old` do not survive, and for which a migration is the remedy. A queue is
+        refused for these, because its stored jobs do not show which values other members will still write."""
+        super().__init__(old, new, distinct_names, mode)
 
     def _between(self, old: Shape, new: Shape) -> Translation:
-        return type(self)(old, new, self._rivals, self._declared)
+        """As in `Translation`, with the migrations. It converts defaults and former fields, which no mode is about."""
+        return type(self)(old, new, self._distinct_names, self._local_parts)
 
-    def _leave_to_reader(self, problem: str, place: Place) -> Step:
-        self.has_doubts = True
-        return unchanged  # its decoder judges the value
+    def _left_to_reader(self, problem: str, place: Place) -> Converter:
+        """This is the reader. Its decoder gets the value next, and judges it."""
+        self.may_fail = True
+        return unchanged
 
-    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Step:
-        if old.kind == new.kind == "enum" and (moved := moved_members(old, new)) is not None:
-            self.narrowings.append(moved[0])
-        elif new.kind in ("enum", "literal") and not set() < values_of(old) <= values_of(new):
-            self.narrowings.append(f"{place[0]} takes fewer values now: {remedy_for(new if new.name else place[1])}")
-        elif old.kind in ("str", "float") and new.kind not in (old.kind, "Decimal"):
+    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """As in `Translation`, and record in `narrowings` if the type takes fewer values now."""
+        moved = moved_members(old, new) if old.kind == new.kind == "enum" else None
+        old_values = values_of(old)  # empty unless it was an enum or literal too
+        if moved is not None:
+            self.narrowings.append(moved.message)
+        elif new.kind in ("enum", "literal") and not (old_values and old_values <= values_of(new)):
+            self.narrowings.append(f"{place.name} takes fewer values now: {remedy_for(place.type_to_migrate(new))}")
+        elif old.kind in ("str", "float") and new.kind not in (old.kind, "Decimal"):  # such as str to UUID
             self.narrowings.append(change_message(old, new, place))
         return super()._plan_scalar(old, new, place)
 
-    def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
-        if counterpart(union, old, new) is None and not old.is_record:  # a record could never leave its union
-            self.narrowings.append(change_message(union, new, place))
-        return super()._plan_member(union, old, new, place)
+    def _plan_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+        """As in `Translation`, and record in `narrowings` if the union has lost this member."""
+        # A record does not count, or it could never leave the union of a queue: no migration can stand in for it.
+        if counterpart(old_union, old, new_union) is None and not old.is_record:
+            self.narrowings.append(change_message(old_union, new_union, place))
+        return super()._plan_member(old_union, old, new_union, place)
 
-    def _plan_record(self, old: Shape, new: Shape) -> Step:
-        translate, keys = super()._plan_record(old, new), matching_keys(old, new)
-        lost = {key: self._plan_lost(part) for key, part in old.parts.items() if key not in keys}
-        names = {name: key for key in new.parts for name in former_names(new, key)} | keys
-        renamed: dict[str, Any] = {name: key for name, key in names.items() if name not in new.parts}
-        has_extra = old.traits.get("unknown") == "kept"
-        if new.kind != "record" or not (lost or renamed or has_extra):
+    def _plan_record(self, old: Shape, new: Shape) -> Converter:
+        """As in `Translation`. The result also finds its former fields, in case an outer migration asks for them."""
+        translate = super()._plan_record(old, new)
+        keys = matching_keys(old, new)
+        lost = {key: self._plan_lost_field(part) for key, part in old.parts.items() if key not in keys}
+        present_keys = {name: key for key in new.parts for name in former_names(new, key)} | keys
+        renamed: dict[str, Any] = {name: key for name, key in present_keys.items() if name not in new.parts}
+        has_extra_fields = old.traits.get("unknown") == "kept"
+        if new.kind != "record" or not (lost or renamed or has_extra_fields):  # a row is a list, and has no names
             return translate
 
-        def step(value: Any) -> Any:
+        def translate_with_former_fields(value: Any) -> Any:
             stored, result = fields_in(old, value), translate(value)
-            beyond: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra else {}
+            former_fields: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra_fields else {}
             for key in lost.keys() & stored:
-                beyond[key] = beyond[old.origins[key].key] = lost[key](stored[key])
-                if key in new.parts and new.past.disowns(key, old.origins[key].key):
-                    beyond[old.origins[key].key + SPARE] = beyond[key]
-            present = {name: key for name, key in renamed.items() if key in result}
-            return with_beyond(result, beyond | {name: result[key] for name, key in present.items()}, present)
+                first_key = old.origins[key].first_key
+                former_fields[key] = former_fields[first_key] = lost[key](stored[key])
+                if key in new.parts and new.field_history.excludes(key, first_key):
+                    # Another field has its name now, and would hide it.
+                    former_fields[first_key + KEPT_SUFFIX] = former_fields[key]
+            successors = {name: key for name, key in renamed.items() if key in result}
+            former_fields |= {name: result[key] for name, key in successors.items()}
+            return with_former_fields(result, former_fields, successors)
 
-        return step
+        return translate_with_former_fields
 
-    def _plan_lost(self, old: Shape) -> Step:
-        """A function may move such a field to another record, so the types in it get today's form too."""
-        if not any(it.name in self._named for it in old.walk()):
+    def _plan_lost_field(self, old: Shape) -> Converter:
+        """Plan for a field that today's record lacks. A migration may move it elsewhere,
+        so it gets today's form too.
+        """
+        if not any(part.name in self._named for part in old.walk()):  # it contains none of today's classes
             return unchanged
         present = self._named.get(old.name) or self._with_present_parts(old, None, {})
+        # Planned apart, and only when it is needed, since its problems must not refuse the whole value.
         translation = functools.cache(lambda: self._between(old, present))
 
-        def step(value: Any) -> Any:
+        def translate_if_possible(value: Any) -> Any:
             try:
-                return translation().step(value)
-            except Misfit:  # most functions do not use it
+                return translation().convert(value)
+            except Misfit:  # most migrations do not use the field at all
                 return value
 
-        return step
+        return translate_if_possible
 
-    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
-        own, versions = self._declared.get(new, new), range(old.version, new.version)
-        for version in versions:
-            if own.migrations.get(version + 1, retired) is retired:
-                message = f"{new} was stored in version {version}: declare its migration to version {version + 1}"
+    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Plan for a type whose stored version is older: bring a value into the first migration's form, and run all."""
+        local = self._local_parts.get(new, new)
+        for version in range(old.version, new.version):
+            if local.migrations.get(version + 1, retired) is retired:
+                message = missing_migration_message(new, version)
                 self.refusals.append(message)
-                return self._refuse(message, place)
-        self.has_doubts = True  # a function may fail
-        last = {new.version: new}
-        while (earlier := last[min(last)].earlier) is not None and earlier.version < min(last):
-            last[earlier.version] = _with_additions(earlier, last[min(last)])
-        given = _with_stray_fields(last.get(old.version, old), old, new)
-        prepare = self._plan(old, self._with_present_parts(given, new if new.kind == given.kind else None, {}), place)
+                return self._refusing(message, place)
+        self.may_fail = True  # a migration may raise
 
-        is_outermost = not any(
-            new in part.walk() for it in self._declared if it.version > 1 for part in it.parts.values()
-        )
-        has_renames = any(former_names(it, key) for it in new.walk() for key in it.origins)
-        may_reuse = any(it.parts.keys() & (it.past.removed | it.past.targets) for it in new.walk() if it is not new)
-        is_strict = any(it.is_tagged or "unknown" in it.traits for it in new.walk())
-        bases = {version: base_with_migration(own.cls, version + 1) for version in versions}
+        last_shapes = _last_shape_of_each_version(new)
+        expected = _with_stray_fields(last_shapes.get(old.version, old), old, new)
+        beside = new if new.kind == expected.kind else None
+        prepare = self._plan(old, self._with_present_parts(expected, beside, {}), place)
+        migrated_types = [part for part in self._local_parts if part.version > 1]
+        is_outermost = not any(new in inner.walk() for outer in migrated_types for inner in outer.parts.values())
+        chain = _MigrationChain(self._runner, old, expected, new, local, last_shapes, is_outermost=is_outermost)
 
-        def step(value: Any) -> Any:
+        def migrate(value: Any) -> Any:
             try:
-                return run_all(value)
+                return chain.run(prepare(value))
             except TypeChanged as error:
-                raise Misfit(str(error), own.name) from error.__cause__
+                raise Misfit(str(error), local.name) from error.__cause__
 
-        def run_all(value: Any) -> Any:
-            value, replaced, shown = prepare(value), dict[str, Any](), set[str]()
-            for version in versions:
-                if is_record := is_map(value) and last.get(version, old).kind == "record":
-                    replaced |= (value := without(value, TAG, UNSET_KEY))
-                showing = Showing(value, last.get(version, old), is_exact=version in (*last, old.version))
-                result = migrate_type(
-                    showing, own, version, self._checked, is_last=is_outermost and version == versions[-1]
-                )
-                if may_reuse and (former := showing.with_former_fields()) is not None:
-                    meant = migrate_type(former, own, version, self._checked, is_last=False)
-                    result = showing.with_present_fields(meant, result, last.get(version + 1, new))
-                if new.past.added and is_map(result):
-                    result = without(result, *_left_out(showing.returned, value if is_record else {}, own, new))
-                if is_record and is_map(result) and (base := bases[version]) is not None:
-                    result = as_subclass(result, value, shape_of(base), last.get(version + 1, new))
-                if is_map(result) and TAG not in result and version + 1 in last:
-                    for key in _former_fields(result, value if is_record else {}, given, last[version + 1]):
-                        del result[key]
-                value = _completed(result, last.get(version + 1))
-                shown |= showing.keys
-            if has_renames or (shown and (is_strict or not is_outermost)):
-                value = over_records(value, new, functools.partial(without_shown, shown), shown)
-            if is_outermost:  # no further function gets it
-                return value
-            replaced = without(replaced, *new.parts)
-            return with_beyond(value, replaced, dict.fromkeys(replaced)) if new.kind == "record" else value
-
-        return step
+        return migrate
 
     def _with_present_parts(self, old: Shape, new: Shape | None, made: dict[Shape, Shape]) -> Shape:
-        if old not in made:
-            made[old] = dataclasses.replace(old, parts={})
-            for key, (part, paired) in paired_parts(old, new).items():
-                beside = new if old.kind == "union" else paired
-                if part.kind != "union":
-                    beside = namesake(part, beside, self._named)
-                is_named = beside is not None and beside.name and part.kind != "union"
-                made[old].parts[key] = beside if beside and is_named else self._with_present_parts(part, beside, made)
-        return made[old]
+        """Return a copy of `old` in which each inner class, at any depth, is replaced by today's form of that class.
+
+        `new` is today's type at the place of `old`, if that is known. `made` ends types that contain themselves.
+        """
+        if old in made:
+            return made[old]
+        copy = made[old] = dataclasses.replace(old, parts={})
+        for key, (part, paired) in paired_parts(old, new).items():
+            beside = new if old.kind == "union" else paired  # the members of a union have no fixed places
+            if part.kind != "union":
+                beside = present_form(part, beside, self._named)
+                if beside is not None and beside.name:
+                    copy.parts[key] = beside
+                    continue
+            # A union, a container, or a class that is gone: the classes inside it may still exist.
+            copy.parts[key] = self._with_present_parts(part, beside, made)
+        return copy
 
 
-def _with_additions(earlier: Shape, later: Shape) -> Shape:
-    """Let `aioraft.added` also correct the default that a field had before a migration."""
-    declared = {
-        former: later.origins[key]._replace(key=earlier.origins[former].key)
-        for former, key in matching_keys(earlier, later).items()
-        if key in later.past.added and former in earlier.origins.keys() - earlier.past.added
-        if fingerprint(earlier.parts[former]) == fingerprint(later.parts[key])
-    }
-    past = earlier.past._replace(added=earlier.past.added.union(declared))
-    return dataclasses.replace(earlier, origins=earlier.origins | declared, past=past) if declared else earlier
+class _MigrationChain:
+    """Runs the migrations of one type in turn, from the version of the stored shape `old` to that of today's `new`."""
+
+    def __init__(
+        self,
+        runner: MigrationRunner,
+        old: Shape,
+        expected: Shape,
+        new: Shape,
+        local: Shape,
+        last_shapes: Mapping[int, Shape],
+        *,
+        is_outermost: bool,
+    ) -> None:
+        """`expected` is the shape of the first migration's argument, and `local` this build's type for `new`.
+
+        `last_shapes` lacks the versions that the cluster has skipped. `is_outermost`: no type with a migration contains
+        this one, so no other migration gets the result.
+        """
+        self._runner, self._old, self._expected, self._new, self._local = runner, old, expected, new, local
+        self._last_shapes, self._is_outermost = last_shapes, is_outermost
+        self._versions = range(old.version, new.version)
+        self._bases = {version: base_with_migration(local.cls, version + 1) for version in self._versions}
+
+        parts = [*new.walk()]
+        self._has_renames = any(former_names(part, key) for part in parts for key in part.origins)
+        self._has_reused_names = any(
+            part.parts.keys() & (part.field_history.removed | part.field_history.rename_targets)
+            for part in parts
+            if part is not new
+        )
+        self._minds_unknown_fields = any(part.is_tagged or "unknown" in part.traits for part in parts)
+
+    def run(self, value: Any) -> Any:
+        """Return a value in today's version. Raises `TypeChanged`."""
+        earlier_fields, former_keys = dict[str, Any](), set[str]()
+        for version in self._versions:
+            previous = self._last_shapes.get(version, self._old)
+            is_record = is_map(value) and previous.kind == "record"
+            if is_record:
+                value = without(value, TAG, UNSET_KEY)
+                earlier_fields |= value
+            is_exact = version in self._last_shapes or version == self._old.version
+            call = MigrationCall(value, previous, is_previous_exact=is_exact)
+            value = self._run_one(call, version, value if is_record else None)
+            former_keys |= call.former_keys
+
+        # Most decoders drop unknown keys by themselves, which saves this walk.
+        if self._has_renames or (former_keys and (self._minds_unknown_fields or not self._is_outermost)):
+            value = over_records(value, self._new, functools.partial(unlist_former_fields, former_keys), former_keys)
+        if self._is_outermost or self._new.kind != "record":
+            return value
+        # The migration of an outer type may still ask for a field that these migrations have replaced.
+        replaced = without(earlier_fields, *self._new.parts)
+        return with_former_fields(value, replaced, dict.fromkeys(replaced))
+
+    def _run_one(self, call: MigrationCall, version: int, argument: Any) -> Any:
+        """Run the migration from `version` to the next, and give its result the last shape of that next version.
+
+        `argument` has the fields that the function gets. It is None if the type was no record in `version`.
+        """
+        next_shape = self._last_shapes.get(version + 1, self._new)
+        is_last = self._is_outermost and version == self._versions[-1]
+        result = self._runner.run_for_type(call, self._local, version, is_last=is_last)
+
+        # If an inner record has given a name to another field since, the function means the former field.
+        second_call = call.with_former_meanings() if self._has_reused_names else None
+        if second_call is not None:
+            second_result = self._runner.run_for_type(second_call, self._local, version, is_last=False)
+            result = call.with_present_meanings(second_result, result, next_shape)
+        if not is_map(result):  # all that follows is about fields
+            return result
+
+        given_fields: Any = {} if argument is None else argument
+        if self._new.field_history.added:
+            result = without(result, *_left_to_class_defaults(call.returned, given_fields, self._local, self._new))
+        base = self._bases[version]
+        if base is not None and argument is not None:  # the function was written for a base class
+            result = with_fields_of_subclass(result, argument, shape_of(base), next_shape)
+        if version + 1 not in self._last_shapes:  # the cluster has skipped that version, so its fields are not known
+            return result
+        if TAG not in result:  # an instance, which has a tag, has only the fields of today's class
+            for key in _keys_of_former_fields(result, given_fields, self._expected, next_shape):
+                del result[key]
+        return _with_later_fields(result, next_shape)
 
 
-def _with_stray_fields(last: Shape, stored: Shape, new: Shape) -> Shape:
-    """Add the stored fields that the last build before a migration has never had: those of a client, or of a release
-    that was rolled back. Also those that the migration brings back.
+def _last_shape_of_each_version(new: Shape) -> dict[int, Shape]:
+    """Return the last shape that a type has had in each version that the cluster has run, up to today's `new`."""
+    last_shapes = {new.version: new}
+    later = new
+    while later.before_migration is not None and later.before_migration.version < later.version:
+        later = _with_declared_additions(later.before_migration, later)
+        last_shapes[later.version] = later
+    return last_shapes
+
+
+def _with_declared_additions(earlier: Shape, later: Shape) -> Shape:
+    """Return the record `earlier`, with the defaults that `aioraft.added` declares only in `later`, after a migration.
+
+    So that line also corrects what the migration gets for a value that lacks the field.
     """
-    if not last.kind == stored.kind == "record":
-        return last
-    known = {*matching_keys(stored, last), *last.parts}
+    corrected = dict[str, Origin]()
+    for earlier_key, key in matching_keys(earlier, later).items():
+        if key not in later.field_history.added:
+            continue
+        if earlier_key not in earlier.origins or earlier_key in earlier.field_history.added:
+            continue  # it is no field, or had a declaration of its own
+        # If the migration has changed the field's type, the declared value is no valid argument for it.
+        if shape_digest(earlier.parts[earlier_key]) == shape_digest(later.parts[key]):
+            corrected[earlier_key] = later.origins[key]._replace(first_key=earlier.origins[earlier_key].first_key)
+    if not corrected:
+        return earlier
+    field_history = earlier.field_history._replace(added=earlier.field_history.added.union(corrected))
+    return dataclasses.replace(earlier, origins=earlier.origins | corrected, field_history=field_history)
+
+
+def _with_stray_fields(previous: Shape, stored: Shape, new: Shape) -> Shape:
+    """Return the shape of a migration's argument: `previous`, the last before it, with further fields of `stored`.
+
+    Those are the fields of a client, or of a release that was rolled back. A field that `previous` has dropped stays
+    out, unless today's shape `new` has it again.
+    """
+    if not previous.kind == stored.kind == "record":
+        return previous
+    known = {*matching_keys(stored, previous), *previous.parts}
     stray = {
         key: origin
         for key, origin in stored.origins.items()
-        if key not in known and (origin.key not in last.removed or key in new.parts)
+        if key not in known and (origin.first_key not in previous.lost_first_keys or key in new.parts)
     }
     if not stray:
-        return last
+        return previous
+    optional = previous.traits.get("defaults", {}) | dict.fromkeys(stray)  # a value may lack them
     return dataclasses.replace(
-        last,
-        parts=last.parts | {key: stored.parts[key] for key in stray},
-        origins=last.origins | stray,
-        traits={**last.traits, "defaults": last.traits.get("defaults", {}) | dict.fromkeys(stray)},
+        previous,
+        parts=previous.parts | {key: stored.parts[key] for key in stray},
+        origins=previous.origins | stray,
+        traits={**previous.traits, "defaults": optional},
     )
 
 
-def _left_out(instance: Any, argument: Any, own: Shape, record: Shape) -> list[str]:
-    """Return the declared fields for which a function's result has its class's default, which is for new values."""
-    if instance.__class__ not in own.cls.__mro__:
+def _left_to_class_defaults(instance: Any, argument: Any, local: Shape, record: Shape) -> list[str]:
+    """Return the fields with `aioraft.added` that a migration has not set in the `instance` that it has returned.
+
+    The instance has the class's default for them, which is meant for new values. They must get the declared value
+    instead. `local` is this build's type for `record`.
+    """
+    if instance.__class__ not in local.cls.__mro__:  # it is a dict, or of another class
         return []
-    given = getattr(instance, "model_fields_set", None)
-    return [
-        it.key
-        for it in own.fields
-        if it.key in record.past.added and it.default and hasattr(instance, it.name)
-        if argument.keys().isdisjoint((it.key, *former_names(record, it.key)))
-        if (getattr(instance, it.name) == it.default() if given is None else it.name not in given)
-    ]
+    fields_set = getattr(instance, "model_fields_set", None)  # only pydantic records which fields were given
+    found = list[str]()
+    for field in local.fields:
+        # The instance of a base class lacks the fields of the subclass.
+        if field.key not in record.field_history.added or not field.default or not hasattr(instance, field.name):
+            continue
+        if not argument.keys().isdisjoint((field.key, *former_names(record, field.key))):
+            continue  # the stored value has had the field, so the function's result counts
+        if fields_set is None:
+            is_unset = getattr(instance, field.name) == field.default()
+        else:
+            is_unset = field.name not in fields_set
+        if is_unset:
+            found.append(field.key)
+    return found
 
 
-def _former_fields(result: Any, argument: Any, given: Shape, record: Shape) -> set[str]:
-    """Return the keys in a function's result that stand for former fields, whose names `record` uses again."""
-    if not (record.past.removed or record.past.targets):
+def _keys_of_former_fields(result: Any, argument: Any, expected: Shape, record: Shape) -> set[str]:
+    """Return the keys in a migration's result that stand for former fields, whose names `record` has given to others.
+
+    `expected` is the shape of `argument`. The new fields must not get these values.
+    """
+    history = record.field_history
+    if not (history.removed or history.rename_targets):  # only these two declarations free a name
         return set()
     listed = result.keys() & record.parts.keys()
-    passed = {(key, it.key) for key, it in given.origins.items() if key in listed and argument.get(key) == result[key]}
+    # A former field is one that `record` has lost after the migration, or one that the function has merely passed on.
+    passed_on = {
+        (key, origin.first_key)
+        for key, origin in expected.origins.items()
+        if key in listed and argument.get(key) == result[key]
+    }
     return {
         key
-        for key, first in record.past.lost | passed
-        if key in listed and first != record.origins[key].key and record.past.disowns(key, first)
+        for key, first_key in history.lost | passed_on
+        if key in listed and first_key != record.origins[key].first_key and history.excludes(key, first_key)
     }
 
 
-def _completed(value: Any, record: Shape | None) -> Any:
-    """Add to a function's result what its version of the record has gained or renamed since it was written."""
-    if record is None or not is_map(value) or value.get(TAG, record.name) != record.name:
-        return value
-    if value.keys() >= record.origins.keys():
-        return value
-    listed = with_present_keys(value, record).keys()
+def _with_later_fields(result: Any, record: Shape) -> Any:
+    """Give a migration's result the fields that `record` has gained or renamed since that was written.
+
+    Works in place.
+    """
+    if result.get(TAG, record.name) != record.name:  # it has returned another member of the union
+        return result
+    if result.keys() >= record.origins.keys():  # nothing is missing, which is the usual case
+        return result
+    listed = with_present_keys(result, record).keys()
     for key, origin in record.origins.items():
-        is_derived = record.traits.get("derives") and key not in record.past.added
-        if key not in listed and origin.default is not None and not is_derived:
-            value[key] = builtin(origin.default)
-    return value
+        is_left_to_hook = record.traits.get("derives") and key not in record.field_history.added
+        if key not in listed and origin.default is not None and not is_left_to_hook:
+            result[key] = builtin(origin.default)
+    return result

@@ -1,4 +1,12 @@
-"""What a migration sees beyond today's types: the stored fields that were removed, renamed or migrated away."""
+"""`MigrationCall`: builds the argument of one migration for one value, and carries the result on to the next one.
+
+The function was written for the *previous* build: the last one before the migration. Its inner records may have lost
+fields since, and each such former field is in one of two states:
+
+- *Listed*: it was removed. The function sees it as an ordinary key, also in a loop or a copy.
+- *Hidden*: it was renamed, or an inner migration has replaced it. The function finds it by its name only, because a
+  loop over its record would otherwise meet the value twice.
+"""
 
 from __future__ import annotations
 
@@ -6,267 +14,244 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ...._binding._codec._lowering import encoder
-from ...._binding._codec._shapes import TAG, Shape
+from ...._binding._codec._shapes import Shape
 from ...._binding._codec._values import builtin
 from .._describe._migrations import TypeChanged
-from .._describe._pairing import is_map, over_records, without
-from .._describe._encoding import SPARE
+from ._former_fields import deep_copy, former_fields_of, successors_of, with_former_fields
+from ._translation import KEPT_SUFFIX
+from ._values import is_map, over_records
 
 _UNKNOWN: Final = Shape("Any")
 
 
-class _Record(dict[Any, Any]):
-    """A record in today's form. The keys `beyond` that are found by name, but are neither listed nor encoded."""
-
-    __slots__ = ("beyond", "successors")
-
-    beyond: dict[str, Any]
-    successors: dict[str, str | None]
-    """Today's key for each renamed one. None for a key that a migration has replaced."""
-
-    def __missing__(self, key: Any) -> Any:
-        return self.beyond[key]
-
-    def __contains__(self, key: object) -> bool:
-        return super().__contains__(key) or key in self.beyond
-
-    def __delitem__(self, key: Any) -> None:
-        self.pop(key)
-
-    def __ror__(self, other: Any) -> Any:
-        return with_beyond({**other, **self}, self.beyond, self.successors)
-
-    def copy(self) -> Any:
-        return self.__ror__({})
-
-    def get(self, key: Any, default: Any = None, /) -> Any:
-        return super().get(key, self.beyond.get(key, default))
-
-    def pop(self, key: Any, /, *default: Any) -> Any:
-        return super().pop(key, *([self.beyond.pop(key)] if key in self.beyond else default))
-
-
-def with_beyond(record: Any, beyond: dict[str, Any], successors: dict[str, str | None]) -> Any:
-    """Return a record that also finds these keys."""
-    if not (beyond and is_map(record)):
-        return record
-    fields = _Record(record)
-    fields.beyond = getattr(record, "beyond", {}) | beyond
-    fields.successors = getattr(record, "successors", {}) | successors
-    return fields
-
-
-class Showing:
-    """One call of a migration. Its records also list the removed fields that they had in `last`, the build before it.
-
-    A field that was renamed, or replaced by an inner migration, is *hidden*: a loop over its record would meet its
-    value twice.
-    """
-
-    def __init__(self, value: Any, last: Shape = _UNKNOWN, *, is_exact: bool = True, hides: bool = True) -> None:
-        """Unless `is_exact`, the build before it was skipped, and `last` is an earlier one."""
-        self._value, self._last, self._is_exact, self._hides = value, last, is_exact, hides
-        self._hidden: dict[str, list[Any]] = {}
-        """The values of each hidden key."""
+class MigrationCall:
+    def __init__(
+        self, value: Any, previous: Shape = _UNKNOWN, *, is_previous_exact: bool = True, lists_hidden: bool = False
+    ) -> None:
+        """`previous` is the value's shape in the previous build. If the cluster has skipped that build, it is an
+        earlier shape, and not `is_previous_exact`: which fields the function expects is not known then.
+        """
+        self._value, self._previous = value, previous
+        self._is_previous_exact, self._lists_hidden = is_previous_exact, lists_hidden
+        self._hidden_values: dict[str, list[Any]] = {}
+        """Copies of the values that each hidden key has had, in any record."""
         self._successors: dict[frozenset[str], dict[str, str | None]] = {}
-        """Those of the hidden keys, by the other keys of their record, which identify it in the function's copies."""
+        """What has become of the hidden fields of each record. The function may copy and move a record, so that is
+        recognised by its present keys."""
         self._replaced: list[tuple[str, Any, Any]] = []
-        """A key without a successor, the value that the function may edit in place, and a copy of that."""
-        self._reused: dict[str, set[str]] = {}
-        """The keys that stand for another field than in `last`, by the name of their record."""
-        self.keys: set[str] = set()
-        """Those that some record has only for this call."""
+        """For each field that an inner migration has replaced: its key, the value that the function got, and a copy."""
+        self._reused_keys: dict[str, set[str]] = {}
+        """The keys that stand for another field than in the previous build, by the name of their record."""
+        self.former_keys: set[str] = set()
+        """The keys of all former fields that the argument has had, listed or hidden."""
         self.returned: Any = None
         """The function's result, before it is encoded."""
 
+    # Calling the function
+
     def call(self, function: Callable[[Any], Any]) -> Any:
-        self.returned = self._result_of(function)
+        self.returned = self._call_with_fallbacks(function)
         return self.returned
 
-    def _result_of(self, function: Callable[[Any], Any]) -> Any:
+    def _call_with_fallbacks(self, function: Callable[[Any], Any]) -> Any:
+        """Call the function with the removed fields listed. If it raises, try two other forms of its argument."""
         try:
-            return function(over_records(_copied(self._value), self._last, self._show))
+            return function(over_records(deep_copy(self._value), self._previous, self._add_former_fields))
         except Exception:
-            if not self.keys:
+            if not self.former_keys:  # the other forms would be the same
                 raise
         try:
-            return function(_copied(self._value))  # it may take only today's fields, as `Address(**fields)` does
+            # It may take only today's fields, as `Address(**old["address"])` does.
+            return function(deep_copy(self._value))
         except Exception:
-            if not (self._hides and self._hidden):
+            if self._lists_hidden or not self._hidden_values:  # there is nothing more to list
                 raise
-        self._hides = False
-        return self._result_of(function)
+        # It may need a hidden field in a copy, as `dict(old["address"])["phone"]` does.
+        self._lists_hidden = True
+        return self._call_with_fallbacks(function)
 
-    def with_hidden_listed(self) -> Showing | None:
-        """Return the call in which a copy such as `dict(record)` has the hidden keys too. None if there are none."""
-        if not (self._hides and self._hidden):
-            return None
-        return Showing(self._value, self._last, is_exact=self._is_exact, hides=False)
-
-    def add_moved(self, result: Any, listed: Any, *, is_whole: bool = True) -> None:
-        """Give this call's `result` the hidden values that the function has found only in that call."""
-        if result.__class__ is listed.__class__ is list:
-            for pair in zip(result, listed, strict=False):
-                self.add_moved(*pair, is_whole=False)
-        elif is_map(result) and is_map(listed):
-            found = dict(result)
-            for key, it in listed.items():
-                if is_whole or key in found:
-                    sources = [self._hidden.get(key, [])] if found.get(key) else self._hidden.values()
-                    if any(it in values for values in sources):
-                        result[key] = it
-                    else:
-                        self.add_moved(found.get(key), it, is_whole=False)
-
-    def with_former_fields(self) -> Showing | None:
-        """Return the call in which a name that is used again has its field of `last`. None if there is no such name."""
-
-        def reveal(fields: Any, record: Shape) -> Any:
-            for key, origin in record.origins.items():
-                if (spare := origin.key + SPARE) in fields:
-                    fields[key] = fields[spare]
-                    self._reused.setdefault(record.name, set()).add(key)
-            return fields
-
-        value = over_records(_copied(self._value), self._last, reveal)
-        return Showing(value, self._last, is_exact=self._is_exact) if self._reused else None
-
-    def with_present_fields(self, result: Any, own: Any, shape: Shape) -> Any:
-        """Give such names in that call's `result` their values in this call's `own`. Raises `TypeChanged`."""
-
-        def records(value: Any) -> list[tuple[Any, str]]:
-            found = list[tuple[Any, str]]()
-
-            def note(fields: Any, record: Shape) -> Any:
-                found.extend((fields, key) for key in self._reused.get(record.name, ()))
-                return fields
-
-            over_records(value, shape, note, self.keys)
-            return found
-
-        if len(former := records(result)) != len(present := records(own)):
-            raise TypeChanged(
-                f"a migration of {self._last} depends on a former field of {min(self._reused)}, whose name is used "
-                "again: call rewrite() in the former build, or use another name"
-            )
-        for (fields, key), (todays, _) in zip(former, present, strict=True):
-            if key in todays.keys():  # noqa: SIM118 (`in` also finds those that are not listed)
-                fields[key] = todays[key]
-            else:
-                fields.pop(key, None)
-        return result
-
-    def _show(self, fields: Any, record: Shape) -> Any:
-        listed, beyond, successors = fields.keys(), getattr(fields, "beyond", {}), getattr(fields, "successors", {})
+    def _add_former_fields(self, fields: Any, record: Shape) -> Any:
+        """Give one record of the argument the fields that it had as `record`, in the previous build. Works in place."""
+        listed = fields.keys()
+        former_fields, successors = former_fields_of(fields), successors_of(fields)
         hidden = dict[str, str | None]()
-        for key, (first, default, _) in record.origins.items():
-            if key in listed or not (self._is_exact or key in successors):
+        for key, (first_key, default, _) in record.origins.items():
+            if key in listed:
                 continue
-            self.keys.add(key)
-            if (source := key if key in beyond else first) not in beyond:
+            if not self._is_previous_exact and key not in successors:
+                continue  # the skipped build may have removed this field already
+            self.former_keys.add(key)
+            stored_key = key if key in former_fields else first_key  # the value may be older than a rename
+            if stored_key not in former_fields:
+                # The value is older than the field, and the previous build has read its default. If the class computes
+                # missing fields in a hook, the default is not what that build has read.
                 if default is not None and not record.traits.get("derives"):
                     fields[key] = builtin(default)
-            elif source not in successors:
-                fields[key] = _copied(beyond[source])
+            elif stored_key not in successors:
+                fields[key] = deep_copy(former_fields[stored_key])
             else:
-                hidden[key], beyond[key] = successors[source], beyond[source]
-                self._hidden.setdefault(key, []).append(copy := _copied(beyond[key]))
+                hidden[key], former_fields[key] = successors[stored_key], former_fields[stored_key]
+                copy = deep_copy(former_fields[key])
+                self._hidden_values.setdefault(key, []).append(copy)
                 if hidden[key] is None:
-                    self._replaced.append((key, beyond[key], copy))
+                    self._replaced.append((key, former_fields[key], copy))
         if hidden:
-            self._successors.setdefault(frozenset(listed - self.keys), {}).update(hidden)
-            fields.update({} if self._hides else {key: beyond[key] for key in hidden})
+            self._successors.setdefault(frozenset(listed - self.former_keys), {}).update(hidden)
+            if self._lists_hidden:
+                fields.update({key: former_fields[key] for key in hidden})
         return fields
 
-    def settled(self, result: Any, *, is_last: bool) -> Any:
-        """Return the function's result, with all that the next migration must see. Raises `TypeChanged`."""
+    # Hidden fields that the function moves by copying their record, as `{**old, **old["address"]}` does
+
+    def with_hidden_listed(self) -> MigrationCall | None:
+        """Return a second call, in which a copy of a record has the hidden fields too. None if there are none."""
+        if self._lists_hidden or not self._hidden_values:
+            return None
+        return MigrationCall(self._value, self._previous, is_previous_exact=self._is_previous_exact, lists_hidden=True)
+
+    def add_moved_values(self, result: Any, second_result: Any, *, is_outermost: bool = True) -> None:
+        """Give this call's `result` the hidden values that only the second call has found. Works in place.
+
+        All else in the second result is ignored, because a loop has met those values twice. Only the outermost record
+        may gain keys: in an inner one, a hidden key is just that record's own former field.
+        """
+        if result.__class__ is second_result.__class__ is list:
+            for item, second_item in zip(result, second_result, strict=False):
+                self.add_moved_values(item, second_item, is_outermost=False)
+            return
+        if not (is_map(result) and is_map(second_result)):
+            return
+        listed = dict(result)
+        for key, second_item in second_result.items():
+            if not is_outermost and key not in listed:
+                continue
+            # An empty field may take any hidden value. One with a value gives way only to the field of its own name.
+            candidates = [self._hidden_values.get(key, [])] if listed.get(key) else self._hidden_values.values()
+            if any(second_item in values for values in candidates):
+                result[key] = second_item
+            else:
+                self.add_moved_values(listed.get(key), second_item, is_outermost=False)
+
+    # A name that an inner record has given to another field since the previous build
+
+    def with_former_meanings(self) -> MigrationCall | None:
+        """Return a second call, in which such a name has its former field's value. None if there is no such name."""
+
+        def restore_former_fields(fields: Any, record: Shape) -> Any:
+            for key, origin in record.origins.items():
+                kept_key = origin.first_key + KEPT_SUFFIX
+                if kept_key in fields:
+                    fields[key] = fields[kept_key]
+                    self._reused_keys.setdefault(record.name, set()).add(key)
+            return fields
+
+        value = over_records(deep_copy(self._value), self._previous, restore_former_fields)
+        if not self._reused_keys:
+            return None
+        return MigrationCall(value, self._previous, is_previous_exact=self._is_previous_exact)
+
+    def with_present_meanings(self, second_result: Any, result: Any, shape: Shape) -> Any:
+        """Return the second call's result, in which each reused name has its present field's value from `result` again.
+
+        `shape` is that of both results. Raises `TypeChanged` if they do not have the same records.
+        """
+
+        def reused_fields_in(value: Any) -> list[tuple[Any, str]]:
+            found = list[tuple[Any, str]]()
+
+            def collect(fields: Any, record: Shape) -> Any:
+                found.extend((fields, key) for key in self._reused_keys.get(record.name, ()))
+                return fields
+
+            over_records(value, shape, collect, self.former_keys)
+            return found
+
+        former, present = reused_fields_in(second_result), reused_fields_in(result)
+        if len(former) != len(present):
+            raise TypeChanged(
+                f"a migration of {self._previous} depends on a former field of {min(self._reused_keys)}, whose name is "
+                "used again: call rewrite() in the former build, or use another name"
+            )
+        for (fields, key), (present_fields, _) in zip(former, present, strict=True):
+            if key in present_fields.keys():  # noqa: SIM118 (`in` also finds the former fields)
+                fields[key] = present_fields[key]
+            else:
+                fields.pop(key, None)
+        return second_result
+
+    # The result
+
+    def finish(self, result: Any, *, is_last: bool) -> Any:
+        """Return the function's decoded result, with all that the next migration must see. Raises `TypeChanged`.
+
+        `is_last`: no further migration gets it.
+        """
         for key, value, copy in self._replaced:
             if self._is_changed(copy, value):
                 raise self._lost_edit_error(key)
-        return result if is_last and not self._hidden else self._settle(result, self._value)
+        if is_last and not self._hidden_values:
+            return result
+        return self._carry_over(result, self._value)
 
-    def _settle(self, after: Any, before: Any) -> Any:
+    def _carry_over(self, after: Any, before: Any) -> Any:
+        """Return `after`, a part of the result, with the former fields that `before` had at that place of the argument.
+
+        Encoding the result has dropped them, and a later migration may still need them.
+        """
         if after.__class__ is list:
-            items: Any = before if before.__class__ is list and len(before) == len(after) else [None] * len(after)
-            return [*map(self._settle, after, items)]
+            # If the length has changed, it is not known which item was which.
+            is_same_length = before.__class__ is list and len(before) == len(after)
+            items_before: Any = before if is_same_length else [None] * len(after)
+            return [*map(self._carry_over, after, items_before)]
         if not is_map(after):
             return after
-        hidden = {} if before is self._value else self._take_back(after)
-        if not (is_map(before) and (before is self._value or self._agree(before, after))):
-            before = {}
-        after = {key: self._settle(it, before.get(key)) for key, it in after.items()}
-        renamed = {key: it for key, it in hidden.items() if it in after}
-        beyond = getattr(before, "beyond", {}) | {key: after[it] for key, it in renamed.items()}
-        return with_beyond(after, beyond, getattr(before, "successors", {}) | renamed)
 
-    def _take_back(self, record: Any) -> dict[str, str | None]:
-        """Follow what the function has written under the hidden keys of a record, and return their successors."""
-        hidden = next(
-            (it for keys, it in self._successors.items() if record.keys() - self.keys == keys - self.keys),
+        # The outermost record is the migrated one itself: it has no hidden fields, and is the same however it changes.
+        is_outermost = before is self._value
+        successors = {} if is_outermost else self._apply_edits_of_hidden_fields(after)
+        if not (is_map(before) and (is_outermost or self._agree(before, after))):
+            before = {}  # it may be another record, which must not get this one's former fields
+        after = {key: self._carry_over(item, before.get(key)) for key, item in after.items()}
+        renamed = {former_key: key for former_key, key in successors.items() if key in after}
+        former_fields = former_fields_of(before) | {former_key: after[key] for former_key, key in renamed.items()}
+        return with_former_fields(after, former_fields, successors_of(before) | renamed)
+
+    def _apply_edits_of_hidden_fields(self, record: Any) -> dict[str, str | None]:
+        """Move what the function has written under a former name in one record of its result to the present name.
+
+        Works in place, and returns the successors of that record's hidden fields. Raises `TypeChanged`.
+        """
+        present_keys = record.keys() - self.former_keys
+        successors = next(
+            (found for keys, found in self._successors.items() if keys - self.former_keys == present_keys),
             dict[str, Any](),
         )
-        for key in hidden.keys() & record.keys():
-            if (successor := hidden[key]) is not None:
-                record[successor] = record.pop(key)
-            elif record.pop(key) not in (None, *self._hidden[key]):
+        for key in successors.keys() & record.keys():
+            value, successor = record.pop(key), successors[key]
+            if successor is not None:
+                record[successor] = value
+            elif value not in (None, *self._hidden_values[key]):
+                # An inner migration has replaced the field, so an edit has no place. Passing it on unchanged is none.
                 raise self._lost_edit_error(key)
-        return hidden
+        return successors
 
     def _lost_edit_error(self, key: str) -> TypeChanged:
+        """Return the error for a function that edits a field which no longer exists, so that the edit would be lost."""
         return TypeChanged(
-            f"a migration of {self._last} changes the field {key} of an inner record, whose own migration has run "
+            f"a migration of {self._previous} changes the field {key} of an inner record, whose own migration has run "
             "first and has replaced it: change the new field instead"
         )
 
     def _agree(self, before: Any, after: Any) -> bool:
-        """Whether a record of the result is the argument's record at that place, as far as its values show."""
+        """Whether two records have the same values under all keys that they share, and so count as the same record."""
         return not any(self._is_changed(before[key], after[key]) for key in before.keys() & after.keys())
 
     def _is_changed(self, before: Any, after: Any) -> bool:
+        """Whether two values differ in more than the former fields that this call has listed in them."""
         if is_map(before) and is_map(after):
-            return bool((before.keys() ^ after.keys()) - self.keys) or not self._agree(before, after)
+            has_other_keys = bool((before.keys() ^ after.keys()) - self.former_keys)
+            return has_other_keys or not self._agree(before, after)
         if before.__class__ is after.__class__ is list:
             return len(before) != len(after) or any(map(self._is_changed, before, after))
-        return bool(before != after) and encoder()(before) != encoder()(after)  # NaN is unequal to itself
-
-
-def _copied(value: Any) -> Any:
-    if value.__class__ is list:
-        return [*map(_copied, value)]
-    if not is_map(value):
-        return value
-    copy = {key: _copied(it) if isinstance(it, (dict, list)) else it for key, it in value.items()}
-    if value.__class__ is not _Record:
-        return copy
-    renamed = {key: copy[it] for key, it in value.successors.items() if it in copy}  # an edit in place counts for both
-    return with_beyond(copy, _copied(value.beyond) | renamed, value.successors)
-
-
-def former_names(record: Shape, key: str) -> list[str]:
-    first = record.origins[key].key if record.origins else key
-    return [it for it in (*record.traits.get("renames", {}).get(key, ()), first) if it not in record.parts]
-
-
-def with_present_keys(fields: Any, record: Shape) -> Any:
-    """Follow the renames of a record, in a map whose shape is not known."""
-    listed = fields.keys()
-    for key in record.parts:
-        if key not in listed and (former := [it for it in former_names(record, key) if it in listed]):
-            fields[key] = fields.pop(former[0])
-    return fields
-
-
-def without_shown(shown: set[str], fields: Any, record: Shape) -> Any:
-    """Take back the former fields that a function has passed on: some classes would refuse or keep them."""
-    if fields.get(TAG, record.name) != record.name:
-        return fields
-    passed = (shown & with_present_keys(fields, record).keys()) - record.parts.keys()
-    return with_beyond(fields, {key: fields.pop(key) for key in passed}, {})
-
-
-def as_subclass(result: Any, argument: Any, base: Shape, record: Shape) -> Any:
-    """The function of a base class may return only the fields that it knows, or an instance of that class."""
-    if result.get(TAG, base.name) != base.name:
-        return result
-    further = {name for key in record.parts.keys() - base.parts for name in (key, *former_names(record, key))}
-    return {key: it for key, it in argument.items() if key in further} | without(result, TAG)
+        # NaN is unequal to itself, so unequal values are compared again by their bytes.
+        return bool(before != after) and encoder()(before) != encoder()(after)

@@ -1,7 +1,11 @@
-"""The kept results of jobs and of idempotency keys. `Migrating` reads them, as it reads the values of objects.
+"""Keeps the results of jobs and of idempotency keys with their shapes, so that a later build can read them.
 
-A result is *bare*, as former releases have it, or *stamped*: then each typed part has the stamp of its writer's shape.
-Replicas store each shape once. A reader gets a *parcel*, which is a stamped result with its shapes.
+A result has no declared type in its object, so each record or enum in it is described on its own. It has three forms:
+
+- *Bare*: plain MessagePack, as releases before format 7 keep it.
+- *Typed*: each record or enum is wrapped in an extension of MessagePack, with the *id* of its shape. Replicas store
+  each shape once, beside the results.
+- A *parcel*: a typed result together with its shapes, as a reader gets it. `Migrating` then converts each typed part.
 """
 
 from __future__ import annotations
@@ -18,190 +22,262 @@ from ...._binding._codec._hints import msgspec, style_of
 from ...._binding._codec._lowering import unchanged
 from ...._binding._codec._shapes import TAG, UNSET_KEY, Shape, shape_of
 from ...._binding._codec._values import PLAIN, builtin, decoder, encoder, raw, untyped_writer, writer
-from .._describe._field_identity import describe, fingerprint, mended, shape_in
-from ._history import Link, lineage_of
+from .._describe._encoding import describe, parse_description, shape_digest, with_gate
+from .._describe._remedies import WHOLE_VALUE, Place
+from ._former_fields import with_present_keys
+from ._history import Revision, ShapeHistory, history_of
 from ._migrating import Migrating
-from .._describe._pairing import Place, Step, is_map, member_of, places_in
-from ._migration_call import with_present_keys
-from ._translation import WHOLE, Manner
+from ._translation import Mode
+from ._values import Converter, is_map, member_of, parts_in
 
-Stamped: TypeAlias = bytes
-"""A stamp, followed by its compressed shape."""
+_log: Final = logging.getLogger("aioraft.objects")
 
-STAMP_BYTES: Final = 4
+PackedShape: TypeAlias = bytes
+"""The id of a shape, followed by its compressed description."""
 
-_STAMPED: Final = b"\xc1"
-"""No MessagePack begins with this byte."""
+SHAPE_ID_BYTES: Final = 4
 
+_TYPED_MARKER: Final = b"\xc1"
+"""Begins a typed result or a parcel. No MessagePack begins with this byte."""
+
+# The codes of the extensions. Each holds the id of a shape, and then the encoded value.
 _DECLARED: Final = 0x64
+"""A whole result, whose shape is its function's annotation."""
 _INSTANCE: Final = 0x69
+"""An instance that a job's handler has returned, whose shape is its class."""
 _INSTANCES: Final = 0x6C
-"""The codes of the typed parts, as extensions of MessagePack: a whole result with its function's annotation, an
-instance that a handler has returned, and a list of such instances of one class."""
+"""A list of instances of one class, which is the shape."""
+
+
+# Writing
 
 
 @functools.lru_cache(1024)
-def _stamped(shape: Shape) -> Stamped:
-    return fingerprint(shape_in(described := describe(shape)))[:STAMP_BYTES] + zlib.compress(described)
+def _pack(shape: Shape) -> PackedShape:
+    """Return one of this build's types as replicas store it. The id leaves out defaults, which may vary by process."""
+    description = describe(shape)
+    return shape_digest(parse_description(description))[:SHAPE_ID_BYTES] + zlib.compress(description)
 
 
-def stamped_shape(hint: Any) -> Stamped:
-    """Return the shape to keep with the results of this declared type; empty if that says nothing."""
-    return b"" if (shape := shape_of(hint)).kind in ("Any", "None", "other") else _stamped(shape)
+def packed_shape_of(hint: Any) -> PackedShape:
+    """Return the shape to keep with the results of this declared type. Empty if the type says nothing about them."""
+    shape = shape_of(hint)
+    return b"" if shape.kind in ("Any", "None", "other") else _pack(shape)
 
 
-def is_stamped(kept: bytes) -> bool:
-    return kept.startswith(_STAMPED)
+def is_typed(kept: bytes) -> bool:
+    return kept.startswith(_TYPED_MARKER)
 
 
-def stamped(result: object) -> tuple[bytes, set[Stamped]]:
-    """Encode each record and enum in a result by its own class. Also return their shapes; without any it is bare."""
-    shapes = set[Stamped]()
+def encode_typed(result: object) -> tuple[bytes, set[PackedShape]]:
+    """Encode each record and enum in a result by its own class, and return their shapes too. Without any it is bare."""
+    shapes = set[PackedShape]()
 
-    def with_stamps(value: Any) -> Any:
+    def wrap(value: Any, kind: type, code: int) -> Any:
+        shape, write = _codec_of(kind, code)
+        shapes.add(shape)
+        return msgspec().msgpack.Ext(code, shape[:SHAPE_ID_BYTES] + write(value))
+
+    def with_typed_parts(value: Any) -> Any:
         kind = value.__class__
-        if (codec := _codec_of(kind, False)) is None:
-            if not issubclass(kind, (dict, list, tuple, set, frozenset)):
-                return value
-            if (kinds := {*map(type, value.values() if is_map(value) else value)}) <= PLAIN:
-                return value
-            if is_map(value):
-                return {key: with_stamps(it) for key, it in value.items()}
-            if kind is not list or len(kinds) > 1 or (codec := _codec_of(kinds.pop(), True)) is None:
-                return [*map(with_stamps, value)]
-        shapes.add(codec[0])
-        return msgspec().msgpack.Ext(
-            _INSTANCES if kind is list else _INSTANCE, codec[0][:STAMP_BYTES] + codec[1](value)
-        )
+        if _has_shape(kind):
+            return wrap(value, kind, _INSTANCE)
+        if not issubclass(kind, (dict, list, tuple, set, frozenset)):
+            return value
+        item_kinds = {*map(type, value.values() if is_map(value) else value)}
+        if item_kinds <= PLAIN:  # this saves a call for each item of a long list of numbers
+            return value
+        if is_map(value):
+            return {key: with_typed_parts(item) for key, item in value.items()}
+        if kind is list and len(item_kinds) == 1 and _has_shape(value[0].__class__):
+            return wrap(value, value[0].__class__, _INSTANCES)
+        return [*map(with_typed_parts, value)]
 
-    data = untyped_writer()(with_stamps(result))
-    return _STAMPED + data if shapes else data, shapes
+    data = untyped_writer()(with_typed_parts(result))
+    return (_TYPED_MARKER + data if shapes else data), shapes
 
 
 @functools.lru_cache(1024)
-def _codec_of(kind: type, is_list: bool) -> tuple[Stamped, Callable[[object], bytes]] | None:
-    if style_of(kind) is None and not issubclass(kind, enum.Enum):
-        return None
-    hint = types.GenericAlias(list, kind) if is_list else kind
-    return _stamped(shape_of(kind)), writer(hint)
+def _has_shape(kind: type) -> bool:
+    """Whether a class is a record or an enum: one whose next build may read its values differently."""
+    return style_of(kind) is not None or issubclass(kind, enum.Enum)
 
 
-def _is_part(value: Any) -> bool:
+@functools.lru_cache(1024)
+def _codec_of(kind: type, code: int) -> tuple[PackedShape, Callable[[object], bytes]]:
+    """Return the shape of a class, and the encoder for one instance, or by the code `_INSTANCES` for a list of them."""
+    hint = types.GenericAlias(list, kind) if code == _INSTANCES else kind
+    return _pack(shape_of(kind)), writer(hint)
+
+
+# On a replica
+
+
+def _is_typed_part(value: Any) -> bool:
+    """Whether a decoded value is one of this module's extensions, and not one that the application has returned."""
     return value.__class__ is msgspec().msgpack.Ext and value.code in (_DECLARED, _INSTANCE, _INSTANCES)
 
 
-def _over_parts(value: Any, change: Callable[[bytes], Any]) -> Any:
+def _over_typed_parts(value: Any, change: Callable[[bytes], Any]) -> Any:
+    """Return a copy of a decoded result, with `change(content)` in the place of each extension."""
     if value.__class__ is list:
-        return [_over_parts(it, change) for it in value]
+        return [_over_typed_parts(item, change) for item in value]
     if is_map(value):
-        return {key: _over_parts(it, change) for key, it in value.items()}
-    return change(value.data) if _is_part(value) else value
+        return {key: _over_typed_parts(item, change) for key, item in value.items()}
+    return change(value.data) if _is_typed_part(value) else value
 
 
-def _without_stamps(value: Any) -> bytes:
-    return encoder()(_over_parts(value, lambda part: raw()(part[STAMP_BYTES:])))
+def _encode_bare(value: Any) -> bytes:
+    """Encode a decoded result without its extensions: each is replaced by the value in it, without the shape's id."""
+    return encoder()(_over_typed_parts(value, lambda content: raw()(content[SHAPE_ID_BYTES:])))
 
 
 def bare(kept: bytes) -> bytes:
     """Return a result as readers of former releases take it."""
-    return _without_stamps(builtin(kept[1:])) if is_stamped(kept) else kept
+    return _encode_bare(builtin(kept[1:])) if is_typed(kept) else kept
 
 
-def parcel_of(kept: bytes, find: Callable[[bytes], Stamped | None]) -> bytes:
-    """`find` returns the shape with a stamp. A bare result stays as it is."""
-    if not is_stamped(kept):
+def parcel_of(kept: bytes, find_shape: Callable[[bytes], PackedShape | None]) -> bytes:
+    """Return a typed result with its shapes, which `find_shape` returns by their ids. A bare result stays as it is."""
+    if not is_typed(kept):
         return kept
-    stamps = set[bytes]()
-    _over_parts(builtin(kept[1:]), lambda part: stamps.add(part[:STAMP_BYTES]))
-    return _STAMPED + encoder()(([*filter(None, map(find, sorted(stamps)))], raw()(kept[1:])))
+    shape_ids = set[bytes]()
+    _over_typed_parts(builtin(kept[1:]), lambda content: shape_ids.add(content[:SHAPE_ID_BYTES]))
+    shapes = [*filter(None, map(find_shape, sorted(shape_ids)))]
+    return _TYPED_MARKER + encoder()((shapes, raw()(kept[1:])))
 
 
-def parcel_of_declared(data: bytes, shape: Stamped) -> bytes:
-    return _STAMPED + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:STAMP_BYTES] + data)))
+def parcel_of_declared(data: bytes, shape: PackedShape) -> bytes:
+    """Return the parcel for a bare result whose function has declared this shape."""
+    return _TYPED_MARKER + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:SHAPE_ID_BYTES] + data)))
+
+
+# Reading
 
 
 @functools.lru_cache(1024)
 def result_decoder(hint: Any) -> Callable[[bytes], Any]:
-    """As `decoder`, for a parcel or a bare result."""
-    own, decode = shape_of(hint), decoder(hint)
-    has_records = any(it.kind == "record" for it in own.walk())
+    """Return the decoder of a parcel or a bare result, for a reader that expects the type `hint`."""
+    local, decode = shape_of(hint), decoder(hint)
+    has_records = any(part.kind == "record" for part in local.walk())
 
     def read(data: bytes) -> Any:
-        if not (is_stamped(data) or has_records):
+        if is_typed(data):
+            shapes, value = builtin(data[1:])
+        elif has_records:  # even a bare result follows the renames of their fields
+            shapes, value = (), builtin(data)
+        else:
             return decode(data)
-        shapes, value = builtin(data[1:]) if is_stamped(data) else ((), builtin(data))
-        return decode(_without_stamps(_fitted(value, own, {it[:STAMP_BYTES]: it for it in shapes})))
+        shapes_by_id = {shape[:SHAPE_ID_BYTES]: shape for shape in shapes}
+        return decode(_encode_bare(_fit(value, local, shapes_by_id)))
 
     return read
 
 
-def _fitted(value: Any, own: Shape, shapes: Mapping[bytes, Stamped]) -> Any:
-    """Translate the typed parts. The rest counts as written in this build's version, perhaps before a rename."""
-    if _is_part(value):
-        stamp, data = value.data[:STAMP_BYTES], value.data[STAMP_BYTES:]
-        if stamp not in shapes:
+def _fit(value: Any, local: Shape, shapes: Mapping[bytes, PackedShape]) -> Any:
+    """Return a decoded result, or a part of one, in the form of this build's type `local`. Works in place.
+
+    A typed part is translated from its shape. The rest counts as written in this build's version, perhaps before a
+    rename. Raises ValueError.
+    """
+    if _is_typed_part(value):
+        shape_id, data = value.data[:SHAPE_ID_BYTES], value.data[SHAPE_ID_BYTES:]
+        if shape_id not in shapes:  # the replica no longer has it, so the part counts as bare
             value = builtin(data)
-        elif value.code == _INSTANCES:
-            if own.kind == "list" and _translator(shapes[stamp], own.parts["0"], _INSTANCE) is unchanged:
-                return value
-            items = decoder(types.GenericAlias(list, raw()))(data)
-            value = [msgspec().msgpack.Ext(_INSTANCE, stamp + bytes(it)) for it in items]
+        elif value.code != _INSTANCES:
+            return raw()(_translator(shapes[shape_id], local, value.code)(data))
+        elif local.kind == "list" and _translator(shapes[shape_id], local.parts["0"], _INSTANCE) is unchanged:
+            return value  # this saves splitting the list
         else:
-            return raw()(_translator(shapes[stamp], own, value.code)(data))
-    member = member_of(own, value)[0]
+            items = decoder(types.GenericAlias(list, raw()))(data)
+            value = [msgspec().msgpack.Ext(_INSTANCE, shape_id + bytes(item)) for item in items]
+
+    member, _ = member_of(local, value)
     if member is not None and member.kind == "record" and is_map(value):
-        with_present_keys(value, stored := _as_stored(member))
-        for key in {*stored.traits.get("removed", ())} - member.parts.keys():
-            value.pop(key, None)
-        value.update({key: builtin(it) for key, it in stored.traits.get("added", {}).items() if key not in value})
-        missing = member.parts.keys() - value
-        if missing and value.keys() - {*member.parts, member.detail.get("tag", [TAG])[0], UNSET_KEY}:
-            raise ValueError(
-                f"it lacks {member}.{min(missing)} and has an unknown field, as after a rename by another build"
-            )
-    for at, part in places_in(value, member):
-        if part.parts or part.name:
-            value[at] = _fitted(value[at], part, shapes)
+        _fit_bare_record(value, member)
+    for index, part in parts_in(value, member):
+        if part.parts or part.name:  # a scalar of a builtin type has nothing to translate
+            value[index] = _fit(value[index], part, shapes)
     return value
 
 
-@functools.lru_cache(1024)
-def _as_stored(own: Shape) -> Shape:
-    return shape_in(describe(own))
+def _fit_bare_record(fields: Any, record: Shape) -> None:
+    """Follow this build's `rename`, `removed` and `added` in a map of unknown shape. Works in place."""
+    parsed = _parsed(record)
+    with_present_keys(fields, parsed)
+    for key in {*parsed.traits.get("removed", ())} - record.parts.keys():
+        fields.pop(key, None)
+    fields.update({key: builtin(value) for key, value in parsed.traits.get("added", {}).items() if key not in fields})
+
+    # One key missing and another unknown may be a rename. The decoder would silently return the default then.
+    tag_key = record.detail.get("tag", [TAG])[0]
+    missing = record.parts.keys() - fields
+    unknown = fields.keys() - {*record.parts, tag_key, UNSET_KEY}
+    if missing and unknown:
+        raise ValueError(
+            f"it lacks {record}.{min(missing)} and has an unknown field, as after a rename by another build"
+        )
 
 
 @functools.lru_cache(1024)
-def _translator(shape: Stamped, own: Shape, code: int) -> Callable[[bytes], bytes]:
-    if own.kind == "Any" or shape[:STAMP_BYTES] == _stamped(own)[:STAMP_BYTES]:
+def _parsed(local: Shape) -> Shape:
+    """Return one of this build's types as if it came from the log: only such a shape has traits and origins."""
+    return parse_description(describe(local))
+
+
+@functools.lru_cache(1024)
+def _translator(packed: PackedShape, local: Shape, code: int) -> Callable[[bytes], bytes]:
+    """Return what converts a typed part from its writer's shape to this build's type.
+
+    `code` is that of its extension.
+    """
+    if local.kind == "Any" or packed[:SHAPE_ID_BYTES] == _pack(local)[:SHAPE_ID_BYTES]:
         return unchanged
-    lineage = lineage_of(
-        (Link(0, mended(zlib.decompress(shape[STAMP_BYTES:])), 0, 0), Link(1, mended(describe(own)), 0, 0))
+    # A history of two revisions: the writer's, and as its child the reader's.
+    descriptions = zlib.decompress(packed[SHAPE_ID_BYTES:]), describe(local)
+    history = history_of(
+        tuple(Revision(number, with_gate(text, is_open=True), 0, 0) for number, text in enumerate(descriptions))
     )
-    written = lineage.shapes[0]
-    if code == _DECLARED or any(it.name == written.name for it in own.members):
-        return lineage.migrating((0,), 1, own, Manner.PLAIN, _OfResult).of
-    # `Queue.result` takes any class with fitting fields, whose versions say nothing about those of the writer's.
-    names = {it.name for it in written.walk()}
-    if skipped := sorted({it.name for it in own.walk() if it.version > 1} - names):
-        logging.getLogger("aioraft.objects").warning(
+    is_same_class = any(member.name == history.shapes[0].name for member in local.members)
+    if code == _DECLARED or is_same_class:  # a function's annotation is the same type, whatever its name
+        return history.migrating((0,), 1, local, Mode.PLAIN, _ResultMigrating).of
+    return _translator_to_other_class(history, local)
+
+
+def _translator_to_other_class(history: ShapeHistory, local: Shape) -> Callable[[bytes], bytes]:
+    """Return what converts an instance of revision 0 for a reader that expects a class of another name, `local`.
+
+    `Queue.result` takes any class with fitting fields. Its version says nothing about the version of the writer's
+    class, so only the inner classes that both have are migrated.
+    """
+    written = history.shapes[0]
+    not_migrated = {part.name for part in local.walk() if part.version > 1} - {part.name for part in written.walk()}
+    if not_migrated:
+        _log.warning(
             "a result of the class %s is read as %s, without the migrations of %s: if that class was renamed, and its "
             "results need them, keep its former name until those have expired",
-            *(written, own, " and ".join(skipped)),
+            *(written, local, " and ".join(sorted(not_migrated))),
         )
-    has_versions = any(it.version > 1 for it in (*own.walk(), *written.walk()))
-    read = lineage.migrating((0,), 1, own, Manner.PLAIN, _OfOtherClass).builtin if has_versions else builtin
-    return lambda data: encoder()(_fitted(read(data), own, {}))
+    read: Callable[[bytes], Any] = builtin
+    if any(part.version > 1 for part in (*local.walk(), *written.walk())):  # otherwise there is nothing to migrate
+        read = history.migrating((0,), 1, local, Mode.PLAIN, _InnerClassesMigrating).builtin
+    return lambda data: encoder()(_fit(read(data), local, {}))
 
 
-class _OfResult(Migrating):
-    def _plan_untyped(self, new: Shape, place: Place) -> Step:
-        """Today's build may have written it: an instance of a generic class does not name its parameters."""
-        return functools.partial(_fitted, own=self._declared[new], shapes={}) if new in self._declared else unchanged
+class _ResultMigrating(Migrating):
+    def _plan_untyped(self, new: Shape, place: Place) -> Converter:
+        """Treat a part that was written as `Any` like a bare result, and run no migration on it.
+
+        Today's build may have written it: an instance of a generic class does not name its parameters.
+        """
+        if new not in self._local_parts:  # it is a part of a former shape, on the way to a migration
+            return unchanged
+        return functools.partial(_fit, local=self._local_parts[new], shapes={})
 
 
-class _OfOtherClass(_OfResult):
-    """Converts only the inner types that the reader's class has too."""
+class _InnerClassesMigrating(_ResultMigrating):
+    """Converts only the inner classes that the reader's type has too, and leaves the outer record as it is."""
 
     def __init__(self, old: Shape, *rest: Any) -> None:
         super().__init__(old, *rest)
-        self.step = self._plan(old, self._with_present_parts(old, None, {}), (WHOLE, None))
+        self.convert = self._plan(old, self._with_present_parts(old, None, {}), Place(WHOLE_VALUE))

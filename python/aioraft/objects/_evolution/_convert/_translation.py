@@ -1,5 +1,9 @@
-"""`Translation`: shows a value in another shape of its type. It needs only the two stored shapes, and none of the
-application's code. Entries depend on its results, so later releases must give the same ones.
+"""`Translation`: shows a value in another shape of its type.
+
+It needs only the two described shapes, and none of the application's code, so every replica can do it. Entries depend
+on its results: later releases must give the same ones.
+
+The shapes are compared once. That makes a *plan*: a converter for each pair of parts, which each value then passes.
 """
 
 from __future__ import annotations
@@ -13,20 +17,32 @@ from ...._binding._codec._lowering import unchanged
 from ...._binding._codec._offsets import Zoned
 from ...._binding._codec._shapes import TAG, UNSET_KEY, VALUE_KEY, Shape
 from ...._binding._codec._values import builtin, decoder, encoder
-from ._conversion import first_version_of, newer_version_message
-from .._describe._field_identity import fields_in, fingerprint, is_removed, matching_keys, record_of, unmatched_keys
+from .._describe._encoding import first_version_of, shape_digest
+from .._describe._field_identity import is_removed, matching_keys, unmatched_keys
 from .._describe._losses import SCALARS, losses
-from .._describe._pairing import Place, Step, by_member, change_message, counterpart, may_fit, moved_members, over_parts, paired_parts, remedy_for, remedy_for_added, swap_message, without
-from .._describe._encoding import SPARE
+from .._describe._pairing import counterpart, may_fit, moved_members, paired_parts
+from .._describe._remedies import (
+    WHOLE_VALUE,
+    Place,
+    change_message,
+    newer_version_message,
+    remedy_for,
+    remedy_for_added,
+    swap_message,
+)
+from ._values import Converter, by_member, fields_in, over_parts, record_of, without
 
-WHOLE: Final = "the value"
-"""The place of a value that is no field."""
+DistinctNames: TypeAlias = Set[tuple[str, str]]
+"""Pairs of names of which one must not be taken for a new name of the other: two classes that some union has had
+together, or two fields of which a release has dropped one and added the other, without a declaration."""
 
-Rivals: TypeAlias = Set[tuple[str, str]]
-"""The names of classes that some union has had together. So one is not a new name of the other. Also those of
-two fields of which that is not known: see `swaps`."""
+KEPT_SUFFIX: Final = " (kept)"
+"""Ends the key of a field that an overwrite has kept, if its writer has another field of that name."""
 
 _ANY: Final = Shape("Any")
+
+_FieldPlan: TypeAlias = tuple[str, str | None, Converter, Converter | None]
+"""A field's new key, its stored key, the converter of its value, and what makes its value if it is missing."""
 
 
 class Misfit(ValueError):
@@ -37,267 +53,376 @@ class Misfit(ValueError):
         self.field = field
 
 
-class NeedsReader(Misfit):
-    """Only the reader's code can convert the value."""
+class NeedsReadersCode(Misfit):
+    """The value may fit, but only the reader can convert it, by a migration or a parser that replicas lack."""
 
 
 class LosesField(Misfit):
-    """See `Manner.LOSSLESS`."""
+    """See `Mode.LOSSLESS`."""
 
 
-class Manner(enum.Flag):
+class Mode(enum.Flag):
     PLAIN = 0
     CANONICAL = enum.auto()
     """Equal values give equal results, whoever has encoded them."""
     LENIENT = enum.auto()
-    """A part that does not fit stays as it is."""
-    GENEROUS = enum.auto()
+    """A part that does not fit stays as it is, and nothing raises."""
+    ALL_FIELDS = enum.auto()
     """For a reader of unknown shape: all stored fields stay, and a renamed one also has its first name."""
     LOSSLESS = enum.auto()
     """A field that the other shape lacks is refused, unless it has its default."""
 
 
 class Translation:
-    """From the shape `old` to the shape `new`, both of one `Lineage`."""
+    """From the shape `old` to the shape `new`, both of one `ShapeHistory`.
 
-    def __init__(self, old: Shape, new: Shape, rivals: Rivals, manner: Manner = Manner.PLAIN) -> None:
+    Its attributes say what the plan has found.
+    """
+
+    def __init__(self, old: Shape, new: Shape, distinct_names: DistinctNames, mode: Mode = Mode.PLAIN) -> None:
         self.refusals: list[str] = []
         """The changes that no value survives which has that part, each with its remedy."""
-        self.has_doubts = False
+        self.may_fail = False
         """Whether some values may not fit."""
         self.missing_classes: list[str] = []
         """The records that have left a union."""
-        self.drops_fields = self.has_swap = False
+        self.drops_fields = False
+        self.has_possible_rename = False
+        """Whether a record has lost one field and gained another, without a declaration."""
         self.lacks_migration = False
         """Whether a part of `old` has a later version than in `new`."""
-        self._rivals, self._manner = rivals, manner
-        self._steps: dict[tuple[Shape, Shape], Step] = {}
-        self.step = self._plan(old, new, (WHOLE, None))
+        self._distinct_names, self._mode = distinct_names, mode
+        self._converters: dict[tuple[Shape, Shape], Converter] = {}
+        self.convert = self._plan(old, new, Place(WHOLE_VALUE))
 
     def of(self, data: bytes) -> bytes:
         """Translate an encoded value. Raises `Misfit`."""
-        return data if self.step is unchanged else encoder()(self.builtin(data))
+        return data if self.convert is unchanged else encoder()(self.builtin(data))
 
     def builtin(self, data: bytes) -> Any:
         """As `of`, and return builtin types."""
         try:
-            return self.step(builtin(data))
+            return self.convert(builtin(data))
         except Misfit:
             raise
         except (TypeError, ValueError):
-            raise Misfit("it does not have the shape with which it was stored", WHOLE) from None
+            raise Misfit("it does not have the shape with which it was stored", WHOLE_VALUE) from None
 
     def _between(self, old: Shape, new: Shape) -> Translation:
-        return Translation(old, new, self._rivals, self._manner)
+        """Return a translation of the same kind for two other shapes, whose findings do not count for this one."""
+        return Translation(old, new, self._distinct_names, self._mode)
 
-    def _plan(self, old: Shape, new: Shape, place: Place) -> Step:
-        if (old, new) not in self._steps:
-            self._steps[old, new] = lambda value: self._steps[old, new](value)  # for the types that contain themselves
-            self._steps[old, new] = self._plan_pair(old, new, place)
-        return self._steps[old, new]
+    # The plan. Each method returns the converter for one pair of parts, and records in the attributes what it finds.
 
-    def _plan_pair(self, old: Shape, new: Shape, place: Place) -> Step:
-        keeps_form = self._manner in (Manner.PLAIN, Manner.LOSSLESS)
-        if new.kind in ("Any", "other") or (keeps_form and fingerprint(old) == fingerprint(new)):
+    def _plan(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Return the converter for a pair of parts, and plan each pair only once."""
+        if (old, new) not in self._converters:
+            # A type may contain itself. Its inner use gets this stand-in, which finds the finished converter later.
+            self._converters[old, new] = lambda value: self._converters[old, new](value)
+            self._converters[old, new] = self._plan_pair(old, new, place)
+        return self._converters[old, new]
+
+    def _plan_pair(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Choose the plan that suits the kinds and versions of two parts."""
+        if new.kind in ("Any", "other"):  # it takes every value, or its class decides
+            return unchanged
+        # The other modes change even a value that has the reader's own shape.
+        if self._mode in (Mode.PLAIN, Mode.LOSSLESS) and shape_digest(old) == shape_digest(new):
             return unchanged
         if old.kind in ("Any", "other"):
             return self._plan_untyped(new, place)
         if "union" in (old.kind, new.kind):
             return self._plan_union(old, new, place)
-        if (old.name, new.name) in self._rivals:
-            return self._refuse(f"{place[0]} is a {old}, and this build has only {new}", place)
+        if (old.name, new.name) in self._distinct_names:
+            return self._refusing(f"{place.name} is a {old}, and this build has only {new}", place)
         if old.version > new.version:
             self.lacks_migration = True
-            return self._refuse(newer_version_message(old.name, old.version, new.version), place)
+            return self._refusing(newer_version_message(old.name, old.version, new.version), place)
         if old.version < new.version:
             return self._plan_migration(old, new, place)
         if old.is_record and new.is_record:
             return self._plan_record(old, new)
+
         has_same_form = old.kind == new.kind and len(old.parts) == len(new.parts)
         if not (has_same_form or may_fit(old, new)):
-            self.refusals.append(change_message(old, new, place))
-            return self._refuse(self.refusals[-1], place)
+            message = change_message(old, new, place)
+            self.refusals.append(message)
+            return self._refusing(message, place)
         if not old.parts:
             return self._plan_scalar(old, new, place)
-        steps = {key: self._plan(it, part or _ANY, place) for key, (it, part) in paired_parts(old, new).items()}
-        step = unchanged if all(it is unchanged for it in steps.values()) else over_parts(old, steps)
-        return step if has_same_form else self._checking(step, old, new, place)
+        convert = self._plan_container(old, new, place)
+        return convert if has_same_form else self._checking(convert, old, new, place)
 
-    def _plan_untyped(self, new: Shape, place: Place) -> Step:
-        if all(it.version == 1 for it in new.walk()):
+    def _plan_container(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Plan for the items of a list, tuple or dict. An item without a place in `new` stays as it is."""
+        converters = {
+            key: self._plan(old_part, new_part or _ANY, place)
+            for key, (old_part, new_part) in paired_parts(old, new).items()
+        }
+        if all(converter is unchanged for converter in converters.values()):
+            return unchanged  # so that the caller need not decode the value
+        return over_parts(old, converters)
+
+    def _plan_untyped(self, new: Shape, place: Place) -> Converter:
+        """Plan for values that were stored as `Any`, of which each may or may not fit `new`."""
+        if all(part.version == 1 for part in new.walk()):
             return self._checking(self._plan(new, new, place), _ANY, new, place)
+        # Such values are older than the type, and so older than its migrations.
         return self._plan(first_version_of(new), new, place)
 
-    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Step:
-        return self._leave_to_reader(f"it needs the migration of {new} to version {old.version + 1}", place)
+    def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """A replica has no migrations. The subclass `Migrating` runs them here."""
+        return self._left_to_reader(f"it needs the migration of {new} to version {old.version + 1}", place)
 
-    def _leave_to_reader(self, problem: str, place: Place) -> Step:
-        def step(value: Any) -> Any:
-            raise NeedsReader(f"{problem}: call rewrite() in the build that has that", place[0])
-
-        return unchanged if Manner.LENIENT in self._manner else step
-
-    def _plan_union(self, old: Shape, new: Shape, place: Place) -> Step:
-        steps = {it: self._plan_member(old, it, new, place) for it in old.members}
-        if not any(counterpart(old, it, new) for it in old.members if it.kind != "None"):
-            self.refusals.append(change_message(old, new, place))
-        if not old.labels and all(it is unchanged for it in steps.values()):
+    def _left_to_reader(self, problem: str, place: Place) -> Converter:
+        """Return a converter that raises `NeedsReadersCode`, upon which a replica sends the value as it is stored."""
+        if Mode.LENIENT in self._mode:
             return unchanged
-        return by_member(old, steps)
 
-    def _plan_member(self, union: Shape, old: Shape, new: Shape, place: Place) -> Step:
-        if (found := counterpart(union, old, new)) is None:
+        def refuse(value: Any) -> Any:
+            raise NeedsReadersCode(f"{problem}: call rewrite() in the build that has that", place.name)
+
+        return refuse
+
+    def _plan_union(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Plan for two types of which at least one is a union. The other counts as a union with one member."""
+        converters = {member: self._plan_member(old, member, new, place) for member in old.members}
+        # If None is all that the two have in common, the type was changed, and not merely narrowed.
+        if not any(counterpart(old, member, new) for member in old.members if member.kind != "None"):
+            self.refusals.append(change_message(old, new, place))
+        # A stored label must be taken off, even if the value under it stays.
+        if not old.labels and all(converter is unchanged for converter in converters.values()):
+            return unchanged
+        return by_member(old, converters)
+
+    def _plan_member(self, old_union: Shape, old: Shape, new_union: Shape, place: Place) -> Converter:
+        """Plan for the values of `old`, one member of `old_union`, and mark them as `new_union` marks its members."""
+        new = counterpart(old_union, old, new_union)
+        if new is None:
+            message = change_message(old_union, new_union, place)
             if old.is_record:
                 self.missing_classes.append(old.name)
-            kept = f"{place[0]} was {union} and is {new} now: keep {old} in the union"
-            return self._refuse(kept if old.is_record and new.records else change_message(union, new, place), place)
-        step = self._plan(old, found, place)
-        if (label := new.labels.get(found)) is not None:
-            return lambda value: {TAG: label, VALUE_KEY: step(value)}
-        if found.kind != "record" or not (new.is_tagged or union.is_tagged):
-            return step
-        if new.is_tagged:  # a migration may return another member, with its tag
-            return lambda value: {TAG: found.name} | step(value)
-        return lambda value: without(step(value), TAG)
+                if new_union.records:  # no migration of the remaining classes would get this value
+                    message = f"{place.name} was {old_union} and is {new_union} now: keep {old} in the union"
+            return self._refusing(message, place)
 
-    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Step:
-        step = _canonical(new.kind) if Manner.CANONICAL in self._manner else unchanged
+        convert = self._plan(old, new, place)
+        label = new_union.labels.get(new)
+        if label is not None:  # scalars that are encoded alike, as in `UUID | str`, are wrapped with a label
+            return lambda value: {TAG: label, VALUE_KEY: convert(value)}
+        # Among several records, each value names its class under `TAG`.
+        if new.kind == "record" and new_union.is_tagged:
+            return lambda value: {TAG: new.name} | convert(value)  # a migration's own tag wins: it may change the class
+        if new.kind == "record" and old_union.is_tagged:
+            return lambda value: without(convert(value), TAG)
+        return convert
+
+    def _plan_scalar(self, old: Shape, new: Shape, place: Place) -> Converter:
+        """Plan for a type without parts. Its values stay, and are checked if `new` may take fewer of them."""
+        convert = _canonical(new.kind) if Mode.CANONICAL in self._mode else unchanged
+        # A type such as `HttpUrl` is stored as text. Only its class knows which texts it takes.
         if new.traits.get("parsed_as") not in (None, old.traits.get("parsed_as")):
-            return self._leave_to_reader(f"{place[0]} is parsed by another class now", place)
-        if old.kind == new.kind == "enum" and (moved := moved_members(old, new)) is not None:
-            step = self._refuse(moved[0], place, moved[1])
-        is_wider = old.kind == new.kind or (old.kind, new.kind) == ("int", "float")
-        if (
-            is_wider
-            and values_of(old) <= values_of(new)
-            and new.traits.get("limits") in (None, old.traits.get("limits"))
-        ):
-            return step
-        return self._checking(_whole if new.kind == "int" else step, old, new, place)
+            return self._left_to_reader(f"{place.name} is parsed by another class now", place)
+        if old.kind == new.kind == "enum":
+            moved = moved_members(old, new)
+            if moved is not None:
+                convert = self._refusing(moved.message, place, moved.affects)
 
-    def _plan_record(self, old: Shape, new: Shape) -> Step:
+        takes_old_kind = old.kind == new.kind or (old.kind, new.kind) == ("int", "float")
+        has_new_limits = new.traits.get("limits") not in (None, old.traits.get("limits"))
+        if takes_old_kind and values_of(old) <= values_of(new) and not has_new_limits:
+            return convert
+        return self._checking(_whole_float_as_int if new.kind == "int" else convert, old, new, place)
+
+    def _plan_record(self, old: Shape, new: Shape) -> Converter:
+        """Plan for two records of the same version: follow the renames, and give missing fields their defaults."""
+        refusal = self._refuse_possible_rename(old, new)
+        if refusal is not None:
+            return refusal
+
         keys = matching_keys(old, new)
-        for gone, added in unmatched_keys(old, new):
-            if (f"{old}.{gone}", f"{new}.{added}") in self._rivals:
-                self.has_swap = True
-                advice = f'; or without one, by aioraft.rename({new}, {gone}="{added}")'
-                self.refusals.append(swap_message(new, gone, added) + advice)
-                return self._refuse(self.refusals[-1], (f"{old}.{gone}", new))
-        former = {key: stored for stored, key in keys.items()}
-        has_extra, is_generous = old.traits.get("unknown") == "kept", Manner.GENEROUS in self._manner
-        keeps_rest = new.kind == "record" and (is_generous or new.traits.get("unknown") == "kept")
-        self.drops_fields |= len(keys) < len(old.parts) or (has_extra and not keeps_rest)
-        fields: list[tuple[str, str | None, Step, Step | None]] = []
+        stored_keys = {key: stored_key for stored_key, key in keys.items()}
+        has_extra_fields = old.traits.get("unknown") == "kept"  # a model with extra="allow"
+        shows_all_fields = Mode.ALL_FIELDS in self._mode
+        keeps_rest = new.kind == "record" and (shows_all_fields or new.traits.get("unknown") == "kept")
+        if len(keys) < len(old.parts) or (has_extra_fields and not keeps_rest):
+            self.drops_fields = True
+
+        fields = list[_FieldPlan]()
         for key, part in new.parts.items():
-            source = former.get(key, key if has_extra and key not in old.parts else None)
-            place = f"{new}.{key}", new
-            step = unchanged if source is None else self._plan(old.parts.get(source, _ANY), part, place)
-            fields.append((key, source, step, self._plan_default(old, former.get(key), new, key)))
-        used = {*keys, *new.parts, TAG, UNSET_KEY, *old.detail.get("tag", ())[:1]}
-        used |= {it for it in old.parts if is_removed(old, it, new) or (keeps_rest and it.endswith(SPARE))}
-        aliases = [(it.key, key) for key, it in new.origins.items() if is_generous and it.key not in new.parts]
-        is_lossless = Manner.LOSSLESS in self._manner and not keeps_rest
+            stored_key = stored_keys.get(key)
+            if stored_key is None and has_extra_fields and key not in old.parts:
+                stored_key = key  # a value may have this field as an extra one, of any type
+            convert: Converter = unchanged
+            if stored_key is not None:
+                convert = self._plan(old.parts.get(stored_key, _ANY), part, Place.of_field(new, key))
+            fields.append((key, stored_key, convert, self._plan_default(old, stored_keys.get(key), new, key)))
+
+        # All other stored keys are "the rest": the fields that `new` does not know, and whose removal is not declared.
+        accounted_for = {*keys, *new.parts, TAG, UNSET_KEY, *old.detail.get("tag", ())[:1]}
+        for key in old.parts:
+            if is_removed(old, key, new) or (keeps_rest and key.endswith(KEPT_SUFFIX)):
+                accounted_for.add(key)
+        first_keys = list[tuple[str, str]]()
+        if shows_all_fields:
+            first_keys = [
+                (origin.first_key, key) for key, origin in new.origins.items() if origin.first_key not in new.parts
+            ]
+        refuses_rest = Mode.LOSSLESS in self._mode and not keeps_rest
 
         def translate(value: Any) -> Any:
             stored, result = fields_in(old, value), dict[str, Any]()
-            for key in stored if is_lossless else ():
-                if key not in used and (key not in old.origins or encoder()(stored[key]) != old.origins[key].default):
-                    raise LosesField(f"this build has no field {old}.{key}", f"{old}.{key}")
-            for key, source, step, default in fields:
-                if source in stored:
-                    result[key] = stored[source] if step is unchanged else step(stored[source])
-                elif default is not None:
-                    result[key] = default(None)
+            if refuses_rest:
+                _check_rest_has_defaults(stored, old, accounted_for)
+            for key, stored_key, convert, make_default in fields:
+                if stored_key in stored:
+                    result[key] = stored[stored_key] if convert is unchanged else convert(stored[stored_key])
+                elif make_default is not None:
+                    result[key] = make_default(None)
                 elif new.kind == "row":
-                    break
+                    break  # it is stored by positions, so it can only lack its last fields
             if keeps_rest:
-                result |= {key: it for key, it in stored.items() if key not in used}
-                result |= {first: result[key] for first, key in aliases if key in result}
+                result |= {key: item for key, item in stored.items() if key not in accounted_for}
+                result |= {first_key: result[key] for first_key, key in first_keys if key in result}
             return record_of(new, result)
 
         return translate
 
-    def _plan_default(self, old: Shape, source: str | None, new: Shape, key: str) -> Step | None:
-        """Return what stands for a missing field. None leaves that to the reader's class."""
-        (_, default, part), place = new.origins[key], (f"{new}.{key}", new)
+    def _refuse_possible_rename(self, old: Shape, new: Shape) -> Converter | None:
+        """Return a refusing converter if one release has dropped a field of `old`, and added one of `new`.
+
+        If that was a rename, a reader would silently get the default instead of the stored value.
+        """
+        for gone, added in unmatched_keys(old, new):
+            if (f"{old}.{gone}", f"{new}.{added}") in self._distinct_names:
+                self.has_possible_rename = True
+                message = (
+                    f'{swap_message(new, gone, added)}; or without one, by aioraft.rename({new}, {gone}="{added}")'
+                )
+                self.refusals.append(message)
+                return self._refusing(message, Place(f"{old}.{gone}", new))
+        return None
+
+    def _plan_default(self, old: Shape, stored_key: str | None, new: Shape, key: str) -> Converter | None:
+        """Return what makes the value of the field `key` where a stored value lacks it. It ignores its argument.
+
+        `stored_key` is the field's key in `old`, if that has it. The result None leaves the field to the reader's
+        class.
+        """
+        # As a rule, such a value gets the default with which the field was first added.
+        _, default, default_shape = new.origins[key]
         is_optional = key in new.traits.get("defaults", ())
-        if source in old.detail.get("defaults", ()) and source is not None:  # its writer has left out its own default
-            default, part = old.traits.get("defaults", {}).get(source), old.parts[source]
-        elif old is new and key in new.past.added:  # a caller without types has left it out of a new value
-            default, part = new.traits.get("defaults", {}).get(key), new.parts[key]
-        elif is_optional and new.traits.get("derives") and key not in new.past.added:
-            return None
+        is_declared_added = key in new.field_history.added
+        if stored_key is not None and stored_key in old.detail.get("defaults", ()):
+            # A Struct with `omit_defaults` has left the field out, because it had the writer's default.
+            default, default_shape = old.traits.get("defaults", {}).get(stored_key), old.parts[stored_key]
+        elif old is new and is_declared_added:
+            # A caller without types has left it out of a new value. `added` is for older values only.
+            default, default_shape = new.traits.get("defaults", {}).get(key), new.parts[key]
+        elif is_optional and new.traits.get("derives") and not is_declared_added:
+            return None  # the class's `__post_init__` may compute it
+
         if default is not None:
-            # Planned apart, and only when it is needed: its changes concern only the values that lack the field.
-            translation = functools.cache(lambda: self._between(part, new.parts[key]))
-            self.has_doubts |= source is None and fingerprint(part) != fingerprint(new.parts[key])
-
-            def step(_: object) -> Any:
-                try:
-                    return translation().builtin(default)
-                except Misfit as problem:
-                    if type(problem) is not Misfit:
-                        raise
-                    message = f"it lacks {new}.{key}, whose first default no longer fits: {remedy_for_added(new, key)}"
-                    raise Misfit(message, problem.field) from None
-
-            return step
-        if is_optional or Manner.LENIENT in self._manner:
+            if stored_key is None and shape_digest(default_shape) != shape_digest(new.parts[key]):
+                self.may_fail = True  # the field's type has changed since it got that default
+            return self._translating_default(default, default_shape, new, key)
+        if is_optional or Mode.LENIENT in self._mode:
             return None
+
         message = f"{new}.{key} is new and has no default, or none that is constant: {remedy_for_added(new, key)}"
-        if source is None:
+        if stored_key is None:  # every stored value lacks the field
             self.refusals.append(message)
-        self.has_doubts |= source is None or source in old.traits.get("defaults", ()) or "is_partial" in old.traits
-        return _raising(message, place, lambda _: True)
+            self.may_fail = True
+        elif stored_key in old.traits.get("defaults", ()) or "is_partial" in old.traits:  # some may lack it
+            self.may_fail = True
+        return _raising(message, Place.of_field(new, key), lambda _: True)
 
-    def _checking(self, step: Step, old: Shape, new: Shape, place: Place) -> Step:
-        """Return a step that refuses the results of `step` which `new` cannot hold."""
-        self.has_doubts = True
+    def _translating_default(self, default: bytes, default_shape: Shape, new: Shape, key: str) -> Converter:
+        """Return what makes an encoded default, which has `default_shape`, into a value of the field's present type."""
+        # Planned apart, and only when it is needed: its refusals concern only the values that lack the field.
+        translation = functools.cache(lambda: self._between(default_shape, new.parts[key]))
 
-        def check(value: Any) -> Any:
-            value = step(value)
-            for loss in losses(value, old if old.kind == "enum" else _ANY, new, place[0]):
-                if not (loss.is_silent and old is _ANY):
-                    remedy = remedy_for(new if new.name else place[1])
-                    raise Misfit(
-                        f"this build {loss.problem.removesuffix(' there')}: widen the type, or {remedy}", place[0]
-                    )
+        def make_default(_: object) -> Any:
+            try:
+                return translation().builtin(default)
+            except Misfit as problem:
+                if type(problem) is not Misfit:  # a subclass tells the caller what to do next
+                    raise
+                message = f"it lacks {new}.{key}, whose first default no longer fits: {remedy_for_added(new, key)}"
+                raise Misfit(message, problem.field) from None
+
+        return make_default
+
+    def _checking(self, convert: Converter, old: Shape, new: Shape, place: Place) -> Converter:
+        """Return a converter that runs `convert`, and refuses the results that `new` cannot hold."""
+        self.may_fail = True
+        if Mode.LENIENT in self._mode:
+            return unchanged
+        sent = old if old.kind == "enum" else _ANY  # with the enum, the message can name the member
+
+        def convert_and_check(value: Any) -> Any:
+            value = convert(value)
+            for loss in losses(value, sent, new, place.name):
+                if loss.is_silent and old is _ANY:
+                    continue  # a value of `Any` may have further fields, which the reader just does not see
+                remedy = remedy_for(place.type_to_migrate(new))
+                raise Misfit(
+                    f"this build {loss.problem.removesuffix(' there')}: widen the type, or {remedy}", place.name
+                )
             return value
 
-        return unchanged if Manner.LENIENT in self._manner else check
+        return convert_and_check
 
-    def _refuse(self, message: str, place: Place, applies: Callable[[Any], bool] = lambda _: True) -> Step:
-        self.has_doubts = True
-        return unchanged if Manner.LENIENT in self._manner else _raising(message, place, applies)
+    def _refusing(self, message: str, place: Place, affects: Callable[[Any], bool] = lambda _: True) -> Converter:
+        """Return a converter that refuses the values which a change `affects`, unless the mode is lenient."""
+        self.may_fail = True
+        return unchanged if Mode.LENIENT in self._mode else _raising(message, place, affects)
 
 
-def _raising(message: str, place: Place, applies: Callable[[Any], bool]) -> Step:
-    def step(value: Any) -> Any:
-        if applies(value):
-            raise Misfit(message, place[0])
+def _raising(message: str, place: Place, affects: Callable[[Any], bool]) -> Converter:
+    """Return a converter that raises `Misfit` for the values which a change `affects`, and passes on the others."""
+
+    def refuse_affected(value: Any) -> Any:
+        if affects(value):
+            raise Misfit(message, place.name)
         return value
 
-    return step
+    return refuse_affected
+
+
+def _check_rest_has_defaults(stored: dict[str, Any], old: Shape, accounted_for: Set[str]) -> None:
+    """Raise `LosesField` for a stored field that the reader would drop. One with its default carries no information."""
+    for key, item in stored.items():
+        if key in accounted_for:
+            continue
+        if key not in old.origins or encoder()(item) != old.origins[key].default:
+            raise LosesField(f"this build has no field {old}.{key}", f"{old}.{key}")
 
 
 def values_of(shape: Shape) -> set[str]:
-    """Return those of an enum or literal."""
-    return set(shape.detail["values"].values() if shape.kind == "enum" else shape.detail.get("values", ()))
+    """Return the repr of each value of an enum or literal. Other types have none."""
+    if shape.kind == "enum":
+        return set(shape.detail["values"].values())
+    return set(shape.detail.get("values", ()))
 
 
-def _whole(number: Any) -> Any:
-    """A build that declares `float` writes 2.0 where it has read 2."""
-    return int(number) if type(number) is float and number.is_integer() and abs(number) < 2**63 else number
+def _whole_float_as_int(number: Any) -> Any:
+    """Return 2 for 2.0, which a build that declares `float` writes where it has read 2. Its rollback must read that."""
+    fits_into_64_bits = type(number) is float and number.is_integer() and abs(number) < 2**63
+    return int(number) if fits_into_64_bits else number
 
 
 @functools.cache
-def _canonical(kind: str) -> Step:
+def _canonical(kind: str) -> Converter:
+    """Return the converter after which two encodings of one value are equal, as 1 and 1.0 are for a `float`."""
     if kind not in ("float", "Decimal", "UUID", "datetime", "date", "time", "timedelta"):
-        return unchanged
+        return unchanged  # each value of the other kinds has one encoding
     read = decoder(SCALARS[kind])
 
-    def step(value: Any) -> Any:
+    def decode(value: Any) -> Any:
         value = read(encoder()(value))
-        return Zoned.combine(value, value.timetz()) if kind == "datetime" else value
+        if kind == "datetime":  # as a `Zoned`, it keeps its offset when it is encoded again
+            return Zoned.combine(value, value.timetz())
+        return value
 
-    return step
+    return decode

@@ -1,53 +1,168 @@
-"""A `Shape` as it is stored with the state, and its digest."""
+"""Writes a `Shape` as data for the log and for snapshots, and reads it again.
+
+A *dump* is the structure of a shape as builtin types. A *description* is bytes: the dump, and the shape's traits.
+Both are stored, and other releases compute the same digests from them, so their form must not change.
+"""
 
 from __future__ import annotations
 
 import functools
+import hashlib
 import json
 import zlib
 from typing import Any, Final
 
-from ...._binding._codec._shapes import Shape, shape_of
+from ...._binding._codec._shapes import FieldHistory, Origin, Shape, shape_of
+from ...._binding._codec._values import builtin, encoder
 from ._migrations import removals_of
+from ._traits import add_traits, traits_in
 
-SPARE: Final = " (kept)"
-"""Ends the key of a field that stays in a value whose writer has another field of that name."""
+_GATE_POSITION: Final = -1
+"""A description has the traits of each part by the part's position. No part has this one, so former releases ignore
+it. Its presence says that the type gate is open."""
+
+
+# Dumps
 
 
 def dump(shape: Shape, seen: dict[Shape, int]) -> Any:
-    """Return a shape as builtin types. A record in `seen` is replaced by its number there; others are added."""
+    """Return the structure of a shape as builtin types.
+
+    A record may contain itself. So each record gets a number in `seen`, and is only that number when it occurs again.
+    """
     if shape in seen:
         return seen[shape]
     if not (shape.parts or shape.name or shape.detail):
         return shape.kind
-    if shape.kind in ("record", "row"):
+    if shape.is_record:
         seen[shape] = len(seen)
     parts = {key: dump(part, seen) for key, part in shape.parts.items()}
-    return (
-        [shape.kind, parts, shape.name, shape.version, shape.detail]
-        if shape.name or shape.detail
-        else [shape.kind, parts]
-    )
+    if shape.name or shape.detail:
+        return [shape.kind, parts, shape.name, shape.version, shape.detail]
+    return [shape.kind, parts]
 
 
 def load(dumped: Any, seen: list[Shape]) -> Shape:
-    """Reverse `dump`. Shapes that were dumped with one `seen` are loaded in the same order, with one `seen`."""
+    """Reverse `dump`. Shapes that were dumped with one `seen` must be loaded in the same order, with one `seen`."""
     if isinstance(dumped, int):
         return seen[dumped]
     if isinstance(dumped, str):
         return Shape(dumped)
     kind, parts, *rest = dumped
-    shape = Shape(kind, rest[0], rest[1], detail=rest[2]) if rest else Shape(kind)
-    if kind in ("record", "row"):
+    shape = Shape(kind)
+    if rest:
+        shape.name, shape.version, shape.detail = rest[0], rest[1], rest[2]
+    if shape.is_record:
         seen.append(shape)
     shape.parts.update({key: load(part, seen) for key, part in parts.items()})
     return shape
 
 
+def first_version_of(shape: Shape) -> Shape:
+    """Return the shape to assume for values that were stored without one: the present one, before any migration."""
+    assumed = load(dump(shape, {}), [])
+    for part in assumed.walk():
+        part.version = 1
+    return assumed
+
+
+# Descriptions
+
+
+def describe(shape: Shape) -> bytes:
+    """Return the description of one of this build's types, whose traits are read from its classes."""
+    return encoder()((dump(shape, {}), traits_in(shape)))
+
+
+def describe_loaded(shape: Shape) -> bytes:
+    """Return the description of a shape that was loaded from the log, and so has traits instead of classes."""
+    traits = {position: part.traits for position, part in enumerate(shape.walk()) if part.traits}
+    return encoder()((dump(shape, {}), traits))
+
+
+def parse_description(description: bytes) -> Shape:
+    """Reverse `describe`. Each field is its own origin, until `inherit_origins` connects the shape with its parent."""
+    dumped, traits = builtin(description)
+    root = load(dumped, [])
+    add_traits(root, traits)
+    for part in root.walk():
+        if part.is_record:
+            _set_first_origins(part, is_gate_open=_GATE_POSITION in traits)
+    return root
+
+
+def _set_first_origins(record: Shape, *, is_gate_open: bool) -> None:
+    """Fill in `origins` and `field_history` of a parsed record, from its own traits alone."""
+    defaults = record.traits.get("defaults", {})
+    renames = record.traits.get("renames", {})
+    # Format 6 ignores `aioraft.added` and `aioraft.removed`. Its entries must keep their effect, so these two count
+    # only behind the gate.
+    if is_gate_open:
+        added = record.traits.get("added", {})
+        record.field_history = FieldHistory(
+            removed=frozenset(record.traits.get("removed", ())),
+            rename_targets=frozenset(renames),
+            added=frozenset(added),
+        )
+        defaults = {**defaults, **added}
+
+    for key, part in record.parts.items():
+        if key in renames:
+            first_key = renames[key][-1]  # the former keys are listed newest first
+        elif key in record.field_history.removed:
+            first_key = f"{key}'"  # a new field that reuses the name of a removed one must not get its values
+        else:
+            first_key = key
+        record.origins[key] = Origin(first_key, defaults.get(key), part)
+
+
+# The type gate. While it is closed, a shape means what it meant in format 6 (rule R2): `added` and `removed` have no
+# effect, and the target of a rename gets the values of a former field with that name.
+
+
+@functools.lru_cache(4096)
+def is_gate_open(description: bytes) -> bool:
+    _, traits = builtin(description)
+    return _GATE_POSITION in traits
+
+
+@functools.lru_cache(4096)
+def with_gate(description: bytes, *, is_open: bool) -> bytes:
+    """Return the description of the same shape, marked for an open or a closed type gate."""
+    if is_gate_open(description) == is_open:
+        return description
+    dumped, traits = builtin(description)
+    if is_open:
+        traits[_GATE_POSITION] = {}
+    else:
+        del traits[_GATE_POSITION]
+    return encoder()((dumped, traits))
+
+
+# Digests
+
+
+@functools.lru_cache(4096)
+def shape_digest(root: Shape) -> bytes:
+    """Return a digest of a parsed shape, which is equal for two shapes whose values mean the same.
+
+    It counts which fields have defaults, but not their values: those may differ in every process, as a host name does.
+    """
+    traits = list[object]()
+    for part in root.walk():
+        without_default_values = {**part.traits, "defaults": [*part.traits.get("defaults", ())]}
+        first_keys = [origin.first_key for origin in part.origins.values()]
+        traits.append((without_default_values, first_keys))
+    return hashlib.blake2b(encoder()((dump(root, {}), traits)), digest_size=16).digest()
+
+
 @functools.cache
-def form(hint: Any) -> int:
-    """Return a digest of the shape of a type. It differs between two builds if they encode its values differently."""
+def encoding_digest(hint: Any) -> int:
+    """Return a digest of one of this build's types.
+
+    It differs between two builds that encode its values differently.
+    """
     shape = shape_of(hint)
-    has_models = any(part.style == "model" for part in shape.walk())  # they add `UNSET_KEY`
-    reused = [it.key for part in shape.walk() for it in part.fields if it.name in removals_of(part.cls)]
-    return zlib.crc32(json.dumps([dump(shape, {}), has_models, *reused]).encode())
+    has_models = any(part.style == "model" for part in shape.walk())  # they also store which fields are unset
+    reused_keys = [field.key for part in shape.walk() for field in part.fields if field.name in removals_of(part.cls)]
+    return zlib.crc32(json.dumps([dump(shape, {}), has_models, *reused_keys]).encode())

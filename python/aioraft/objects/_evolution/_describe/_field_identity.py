@@ -1,234 +1,221 @@
-"""Describes a type as bytes, and identifies its fields through the shapes that it has had.
+"""Says which fields of two shapes are the same field, although builds have renamed, removed and added fields.
 
-Each shape has a *parent*: the one that the nodes ran when it first appeared. It inherits the `Origin` of each field
-from there. So a rename or a changed default need not be declared for ever.
-
-Format 6 ignores `added` and `removed`, and gives a rename's target the values of a former field with that name. Its
-shapes keep that meaning. Only a description that is *mended* has the present one (rule R2).
+Each shape has a *parent*: the shape that the nodes ran when it first appeared. From there it inherits the `Origin` of
+each field: the field's *first key*, which identifies it for ever, and the default with which it was added. So a
+rename, or a changed default, need not stay declared in the program.
 """
 
 from __future__ import annotations
 
 import functools
-import hashlib
 from collections.abc import Iterator
-from typing import Any, Final
 
-from ...._binding._codec._shapes import Origin, Past, Shape
-from ...._binding._codec._values import builtin, encoder
-from ._pairing import counterpart, is_map, paired_parts
-from ._encoding import dump, load
-from ._traits import add_traits, traits_in
+from ...._binding._codec._shapes import FieldHistory, Shape
+from ._pairing import counterpart, paired_parts
 
-_MENDED: Final = -1
-"""A position among the traits that no part has, so that former releases ignore it."""
+# A new shape and its parent
 
 
-def describe(shape: Shape) -> bytes:
-    """Return one of this build's types as the log has it."""
-    return encoder()((dump(shape, {}), traits_in(shape)))
+def inherit_origins(parent: Shape, child: Shape, *, is_gate_open: bool) -> None:
+    """Give the records in a new shape their `origins`, and what else they must know of their ancestors."""
+    for old, new in _continued_parts(parent, child, set()):
+        new.before_migration = old if old.version < new.version else old.before_migration
+        # A migration may do anything to the fields, so their identities begin anew with each version.
+        if old.version == new.version and old.is_record and new.is_record:
+            _inherit_fields(old, new, is_gate_open=is_gate_open)
 
 
-def describe_stored(shape: Shape) -> bytes:
-    """As `describe`, for a shape that was loaded."""
-    return encoder()((dump(shape, {}), {at: it.traits for at, it in enumerate(shape.walk()) if it.traits}))
+def _inherit_fields(old: Shape, new: Shape, *, is_gate_open: bool) -> None:
+    """Let each field of the record `new` that continues one of its parent `old` have that one's origin."""
+    parent_keys = _keys_in_parent(old, new)
+    inherited = {old.origins[key].first_key for key in parent_keys.values()}
+    new.lost_first_keys = old.lost_first_keys | ({origin.first_key for origin in old.origins.values()} - inherited)
+    declared_as_added = new.field_history.added
+    new.field_history = _continued_history(old, new, parent_keys, is_gate_open=is_gate_open)
 
-
-@functools.lru_cache(4096)
-def mended(described: bytes, *, is_so: bool = True) -> bytes:
-    """Return a description with the mark, or without it."""
-    if is_mended(described) == is_so:
-        return described
-    dumped, traits = builtin(described)
-    if traits.pop(_MENDED, None) is None:
-        traits[_MENDED] = {}
-    return encoder()((dumped, traits))
-
-
-@functools.lru_cache(4096)
-def is_mended(described: bytes) -> bool:
-    return _MENDED in builtin(described)[1]
-
-
-def shape_in(described: bytes) -> Shape:
-    """Reverse `describe`. The shape has no parent yet."""
-    dumped, traits = builtin(described)
-    add_traits(root := load(dumped, []), traits)
-    for record in (it for it in root.walk() if it.is_record):
-        defaults, renames = record.traits.get("defaults", {}), record.traits.get("renames", {})
-        if _MENDED in traits:
-            added, removed = record.traits.get("added", {}), record.traits.get("removed", ())
-            record.past = Past(removed=frozenset(removed), targets=frozenset(renames), added=frozenset(added))
-            defaults = {**defaults, **added}
-        for key, part in record.parts.items():
-            first = renames[key][-1] if key in renames else f"{key}'" if key in record.past.removed else key
-            record.origins[key] = Origin(first, defaults.get(key), part)
-    return root
-
-
-@functools.lru_cache(4096)
-def fingerprint(root: Shape) -> bytes:
-    """Equal for two shapes whose values are the same. Defaults do not count: they may differ in every process."""
-    traits = [
-        ({**it.traits, "defaults": [*it.traits.get("defaults", ())]}, [origin.key for origin in it.origins.values()])
-        for it in root.walk()
-    ]
-    return hashlib.blake2b(encoder()((dump(root, {}), traits)), digest_size=16).digest()
-
-
-def inherit(parent: Shape, child: Shape, *, is_mended: bool) -> None:
-    """Give the fields of a new shape their origins."""
-    for old, new in _pairs(parent, child, set()):
-        new.earlier = old if old.version < new.version else old.earlier
-        if old.version != new.version or not (old.is_record and new.is_record):
+    taken = inherited | new.field_history.removed
+    for key, origin in new.origins.items():
+        if key not in parent_keys:
+            # A new field may have the name with which another one began. It needs a first key of its own.
+            first_key = origin.first_key
+            while first_key in taken:
+                first_key += "'"
+            new.origins[key] = origin._replace(first_key=first_key)
             continue
-        former = _former_keys(old, new)
-        taken = {old.origins[key].key for key in former.values()}
-        new.removed = old.removed | {it.key for it in old.origins.values() if it.key not in taken}
-        declared, new.past = new.past.added, _past_of(old, new, former, is_mended=is_mended)
-        taken |= new.past.removed
-        for key, own in new.origins.items():
-            if key in former:
-                origin = old.origins[former[key]]
-                new.origins[key] = own._replace(key=origin.key) if origin.default is None or key in declared else origin
-            else:
-                while new.origins[key].key in taken:  # a new field with the former name of another one
-                    new.origins[key] = own._replace(key=f"{new.origins[key].key}'")
-
-
-def _past_of(old: Shape, new: Shape, former: dict[str, str], *, is_mended: bool) -> Past:
-    lost = old.past.lost | {(key, it.key) for key, it in old.origins.items() if key not in former.values()}
-    # A name that the parent declares too, and has again, stands for its former field.
-    names = {it for it in new.past.removed if it not in new.parts or it not in old.past.removed}
-    removed = old.past.removed | names | {first for key, first in lost if key in names}
-    return Past(
-        lost,
-        removed if is_mended else removed.difference(new.parts),
-        old.past.targets | new.past.targets,
-        new.past.added | {key for key, it in former.items() if it in old.past.added},
-    )
-
-
-def is_removed(old: Shape, key: str, new: Shape) -> bool:
-    """Whether `new` declares the removal of a key of `old` that it lacks."""
-    return (old.origins[key].key if key in old.origins else key) in new.past.removed
-
-
-def swaps(parent: Shape, child: Shape) -> Iterator[tuple[str, str]]:
-    """Yield the names of two fields, of which a record has lost one and gained the other: perhaps by a rename."""
-    for old, new in _pairs(parent, child, set()):
-        if old.version == new.version and old.kind == new.kind == "record":
-            yield from ((f"{old}.{gone}", f"{new}.{added}") for gone, added in unmatched_keys(old, new))
-
-
-def unmatched_keys(old: Shape, new: Shape) -> Iterator[tuple[str, str]]:
-    keys = matching_keys(old, new)
-    added = [key for key in new.parts if key not in keys.values() and not is_removed(new, key, old)]
-    return ((it, key) for it in old.parts if it not in keys and not is_removed(old, it, new) for key in added)
-
-
-def matching_records(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
-    """Yield the records that two shapes of one lineage have in the same places, and in the same versions."""
-    pairs = [(old, new)]
-    for one, other in pairs:
-        if "union" in (one.kind, other.kind):
-            parts = [(it, counterpart(one, it, other)) for it in one.members]
-        elif one.is_record and other.is_record:
-            if one.version == other.version:
-                yield one, other
-            parts = [(one.parts[stored], other.parts[key]) for stored, key in matching_keys(one, other).items()]
+        parent_origin = old.origins[parent_keys[key]]
+        if parent_origin.default is None or key in declared_as_added:
+            # Values that lack the field get this build's default: it is the first one, or `aioraft.added` corrects it.
+            new.origins[key] = origin._replace(first_key=parent_origin.first_key)
         else:
-            parts = [*paired_parts(one, other).values()]
-        pairs.extend((it, found) for it, found in parts if found and it.parts and (it, found) not in pairs)
+            new.origins[key] = parent_origin
 
 
-def _pairs(old: Shape, new: Shape, seen: set[Shape]) -> Iterator[tuple[Shape, Shape]]:
-    """Yield each part of `new` once, after the part of `old` that it continues."""
+def _continued_history(old: Shape, new: Shape, parent_keys: dict[str, str], *, is_gate_open: bool) -> FieldHistory:
+    """Add what the record `new` declares to what its parent `old` knows. `parent_keys` is from `_keys_in_parent`."""
+    before, declared = old.field_history, new.field_history
+    newly_lost = {(key, origin.first_key) for key, origin in old.origins.items() if key not in parent_keys.values()}
+    lost = before.lost | newly_lost
+
+    # A program keeps its `aioraft.removed` when it uses the name again. If the parent has declared that removal too,
+    # the line is about the former field, and must not remove the present one.
+    removed_keys = {key for key in declared.removed if key not in new.parts or key not in before.removed}
+    removed_first_keys = {first_key for key, first_key in lost if key in removed_keys}
+    removed = before.removed | removed_keys | removed_first_keys
+    if not is_gate_open:  # format 6 gives a field that returns its former values
+        removed = removed.difference(new.parts)
+
+    still_added = {key for key, parent_key in parent_keys.items() if parent_key in before.added}
+    return FieldHistory(lost, removed, before.rename_targets | declared.rename_targets, declared.added | still_added)
+
+
+def _continued_parts(old: Shape, new: Shape, seen: set[Shape]) -> Iterator[tuple[Shape, Shape]]:
+    """Yield each part of `new` with the part of its parent `old` that it continues. `seen` ends recursive types."""
     if "union" in (old.kind, new.kind):
-        parts = [(it, counterpart(old, it, new)) for it in old.members]
+        inner = [(member, counterpart(old, member, new)) for member in old.members]
     elif new in seen:
         return
     else:
         seen.add(new)
-        while old.version > new.version and old.earlier is not None:  # a migration was rolled back
-            old = old.earlier
+        # If the parent's migration was rolled back, `new` continues the shape from before it.
+        while old.version > new.version and old.before_migration is not None:
+            old = old.before_migration
         yield old, new
         if old.is_record and new.is_record:
-            parts = [(old.parts[former], new.parts[key]) for key, former in _former_keys(old, new).items()]
+            inner = [(old.parts[parent_key], new.parts[key]) for key, parent_key in _keys_in_parent(old, new).items()]
         else:
-            parts = [*paired_parts(old, new).values()]
-        if old.version < new.version:  # a migration may have moved a type to another field
-            named = {it.name: it for it in new.walk() if it.name}
-            parts += [(it, named.get(it.name)) for it in old.walk()]
-    for before, after in parts:
-        if after is not None:
-            yield from _pairs(before, after, seen)
+            inner = [*paired_parts(old, new).values()]
+        if old.version < new.version:  # the migration may have moved a class to another field, so look for its name
+            named = {part.name: part for part in new.walk() if part.name}
+            inner += [(part, named.get(part.name)) for part in old.walk()]
+
+    for old_part, new_part in inner:
+        if new_part is not None:
+            yield from _continued_parts(old_part, new_part, seen)
 
 
-def _former_keys(old: Shape, new: Shape) -> dict[str, str]:
-    """Return the key in the parent `old` of each field that `new` has not added."""
-    renames, kept = new.traits.get("renames", {}), {it for it in old.parts if not _is_given_up(old, it, new)}
-    found = {key: former for key in new.parts for former in [*renames.get(key, ()), key] if former in kept}
-    # A build from before a rename may appear after it.
-    unpaired = _renames(old)
-    unpaired += zip(new.parts, old.parts, strict=False) if old.kind == new.kind == "row" else ()
-    for key, former in unpaired:
-        if key in new.parts and key not in found and former in kept and former not in found.values():
-            found[key] = former
+def _keys_in_parent(old: Shape, new: Shape) -> dict[str, str]:
+    """Return for each field of the record `new` its key in the parent `old`. The fields that `new` adds are missing."""
+    renames = new.traits.get("renames", {})
+    continued = {key for key in old.parts if not _is_given_up(old, key, new)}
+    found = dict[str, str]()
+    for key in new.parts:
+        for candidate in [*renames.get(key, ()), key]:  # the last match counts, so the same key wins over a rename
+            if candidate in continued:
+                found[key] = candidate
+
+    # A build from before a rename may first appear after it. Its keys are then the former ones of its parent.
+    candidates = _declared_renames(old)
+    if old.kind == new.kind == "row":  # its values have no keys, so the position identifies a field
+        candidates += zip(new.parts, old.parts, strict=False)
+    for key, parent_key in candidates:
+        is_unmatched = key in new.parts and key not in found
+        if is_unmatched and parent_key in continued and parent_key not in found.values():
+            found[key] = parent_key
     return found
 
 
 def _is_given_up(old: Shape, key: str, new: Shape) -> bool:
-    """Whether `new` declares that a field of its parent ends: it is removed, or another field is renamed to its key."""
-    chains = [[last, *former] for last, former in new.traits.get("renames", {}).items()]
-    chain = next((it for it in chains if key in it), list[str]())
-    earlier = chain[chain.index(key) + 1 :] if chain else []
-    if chain and (not earlier or {old.origins[key].key, *old.traits.get("renames", {}).get(key, ())} & {*earlier}):
-        return False  # it is the renamed field itself
-    if chain and chain[0] in new.past.targets and not old.parts.keys().isdisjoint(earlier):
-        return True
-    is_successor = key in old.past.removed and (key in new.parts or bool(chain))
-    return key in new.past.removed and key in new.traits.get("removed", ()) and not is_successor
+    """Whether the record `new` declares that the field `key` of its parent `old` ends, even if it has that key too.
+
+    A field ends if it is removed, or if another field is renamed to its key.
+    """
+    chains = [[present, *former] for present, former in new.traits.get("renames", {}).items()]  # each newest first
+    chain = next((chain for chain in chains if key in chain), None)
+    if chain is not None:
+        older_keys = chain[chain.index(key) + 1 :]
+        former_keys_in_parent = {old.origins[key].first_key, *old.traits.get("renames", {}).get(key, ())}
+        if not older_keys or not former_keys_in_parent.isdisjoint(older_keys):
+            return False  # the parent's field is the renamed one itself: before its first rename, or after one
+        # The parent has the renamed field under an older key, so its `key` is another field, which loses its name.
+        # `rename_targets` is empty behind a closed type gate, where that field lives on as in format 6.
+        if chain[0] in new.field_history.rename_targets and not old.parts.keys().isdisjoint(older_keys):
+            return True
+
+    # The trait says that this very build declares the removal, and the history that its type gate is open.
+    is_declared_removed = key in new.traits.get("removed", ()) and key in new.field_history.removed
+    # If the parent has declared it too, the parent's field is already the successor that reuses the name.
+    is_successor = key in old.field_history.removed and (key in new.parts or chain is not None)
+    return is_declared_removed and not is_successor
+
+
+def possible_renames(parent: Shape, child: Shape) -> Iterator[tuple[str, str]]:
+    """Yield the names of two fields of which a record has lost one and gained the other, without a declaration."""
+    for old, new in _continued_parts(parent, child, set()):
+        if old.version == new.version and old.kind == new.kind == "record":
+            for gone, added in unmatched_keys(old, new):
+                yield f"{old}.{gone}", f"{new}.{added}"
+
+
+# Any two shapes of one history
+
+
+def matching_records(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
+    """Yield the records that two shapes of one history have in the same places, and in the same versions."""
+    pairs = [(old, new)]
+    for old_part, new_part in pairs:  # the list grows meanwhile
+        if "union" in (old_part.kind, new_part.kind):
+            inner = [(member, counterpart(old_part, member, new_part)) for member in old_part.members]
+        elif old_part.is_record and new_part.is_record:
+            if old_part.version == new_part.version:
+                yield old_part, new_part
+            keys = matching_keys(old_part, new_part)
+            inner = [(old_part.parts[old_key], new_part.parts[new_key]) for old_key, new_key in keys.items()]
+        else:
+            inner = [*paired_parts(old_part, new_part).values()]
+        for old_inner, new_inner in inner:
+            if new_inner is not None and old_inner.parts and (old_inner, new_inner) not in pairs:
+                pairs.append((old_inner, new_inner))
 
 
 @functools.lru_cache(4096)
 def matching_keys(old: Shape, new: Shape) -> dict[str, str]:
-    """Return the key in the record `new` of each field of `old` that it has too."""
-    by_origin = {origin.key: key for key, origin in new.origins.items()}
-    found = {key: by_origin[origin.key] for key, origin in old.origins.items() if origin.key in by_origin}
+    """Return for each field of the record `old` its key in the record `new`.
 
-    def may_match(stored: str, key: str) -> bool:
-        if stored not in old.parts or key not in new.parts or key in found.values():
-            return False
-        if stored in old.origins and new.past.disowns(stored, old.origins[stored].key):
-            return False
-        return not (key in new.origins and old.past.disowns(key, new.origins[key].key))
+    The fields that `new` lacks are missing.
+    """
+    new_keys = {origin.first_key: key for key, origin in new.origins.items()}
+    found = {key: new_keys[origin.first_key] for key, origin in old.origins.items() if origin.first_key in new_keys}
 
+    def may_match(old_key: str, new_key: str) -> bool:
+        """Whether two fields with different origins can still be the same: no declaration says otherwise."""
+        if old_key not in old.parts or new_key not in new.parts or new_key in found.values():
+            return False
+        if old_key in old.origins and new.field_history.excludes(old_key, old.origins[old_key].first_key):
+            return False
+        return not (new_key in new.origins and old.field_history.excludes(new_key, new.origins[new_key].first_key))
+
+    # A field that was left out and has come back has no common origin, and neither have the parts of a container.
     found = {key: key for key in old.parts if may_match(key, key)} | found
     # A rename may have been declared only after a build had run with the new name.
-    for stored, key in *_renames(new), *(pair[::-1] for pair in _renames(old)):
-        if stored not in found and may_match(stored, key):
-            found[stored] = key
+    renamed_back = [(present, former) for former, present in _declared_renames(old)]
+    for old_key, new_key in (*_declared_renames(new), *renamed_back):
+        if old_key not in found and may_match(old_key, new_key):
+            found[old_key] = new_key
     return found
 
 
-def _renames(record: Shape) -> list[tuple[str, str]]:
-    """Return each declared former key, with the present one."""
-    return [(former, key) for key, keys in record.traits.get("renames", {}).items() for former in keys]
+def unmatched_keys(old: Shape, new: Shape) -> Iterator[tuple[str, str]]:
+    """Yield each key that only the record `old` has with each that only `new` has, unless its removal is declared."""
+    keys = matching_keys(old, new)
+    gone = [key for key in old.parts if key not in keys and not is_removed(old, key, new)]
+    added = [key for key in new.parts if key not in keys.values() and not is_removed(new, key, old)]
+    return ((gone_key, added_key) for gone_key in gone for added_key in added)
 
 
-def fields_in(record: Shape, value: Any) -> dict[str, Any]:
-    """Return the fields in a value by their keys. Raises TypeError if it is no record."""
-    if is_map(value):
-        fields: dict[str, Any] = value
-        return fields
-    if type(value) not in (list, tuple):
-        raise TypeError(f"{record} has no fields in this value")
-    return dict(zip(record.parts, value["tag" in record.detail :], strict=False))
+def is_removed(old: Shape, key: str, new: Shape) -> bool:
+    """Whether the record `new`, or an ancestor, declares the removal of a field of `old` that it lacks."""
+    first_key = old.origins[key].first_key if key in old.origins else key
+    return first_key in new.field_history.removed
 
 
-def record_of(record: Shape, fields: dict[str, Any]) -> Any:
-    """Reverse `fields_in`. The fields of a row must be in their order."""
-    if "tag" in record.detail:
-        fields = dict([record.detail["tag"]]) | fields
-    return fields if record.kind == "record" else [*fields.values()]
+def former_names(record: Shape, key: str) -> list[str]:
+    """Return the keys that a field has had before, apart from those that other fields have now."""
+    first_key = record.origins[key].first_key if record.origins else key
+    names = (*record.traits.get("renames", {}).get(key, ()), first_key)
+    return [name for name in names if name not in record.parts]
+
+
+def _declared_renames(record: Shape) -> list[tuple[str, str]]:
+    """Return each former key that the record declares by `aioraft.rename`, with the field's present key."""
+    renames = record.traits.get("renames", {})
+    return [(former, present) for present, former_keys in renames.items() for former in former_keys]

@@ -1,5 +1,8 @@
-"""The keys of a `Map` or `Set` in the catalog. A replica sees an enum or literal as the builtin types of its values, so
-builds whose enums have different members share one object.
+"""The keys of a `Map` or `Set` in the registry.
+
+Unlike a value, a key cannot be converted when it is read: a replica must find it by its bytes. So the registry takes
+only keys of builtin types. A replica sees an enum or a literal as the builtin types of its values, which lets builds
+whose enums have different members share one object.
 """
 
 from __future__ import annotations
@@ -12,87 +15,115 @@ from typing import Any, Union, cast
 
 from ...._binding._codec._shapes import Shape
 from ...._binding._codec._values import builtin
+from ._encoding import load
 from ._losses import SCALARS, losses
 from ._pairing import moved_members
-from ._encoding import load
 
 
-def _kinds_of_members(shape: Shape) -> list[str]:
-    """Return the builtin kinds of the values of an enum or literal. None for other types, and after a migration."""
-    if shape.kind not in ("enum", "literal") or shape.version > 1:
+def _builtin_kinds(shape: Shape) -> list[str]:
+    """Return the kinds of the values of an enum or literal, such as ["str"].
+
+    Empty if a replica cannot see it as those.
+    """
+    if shape.kind not in ("enum", "literal") or shape.version > 1:  # a migration is the application's code
         return []
-    values = shape.detail["values"]
+    texts = shape.detail["values"].values() if shape.kind == "enum" else shape.detail["values"]
     try:
-        found = [*map(ast.literal_eval, values.values() if shape.kind == "enum" else values)]
-    except (SyntaxError, ValueError):
+        values = [ast.literal_eval(text) for text in texts]  # a shape has the repr of each value
+    except (SyntaxError, ValueError):  # a value is an instance of some class
         return []
-    kinds = {"None" if it is None else type(it).__name__ for it in found}
-    return sorted(kinds) if kinds <= {"None", "bool", "bytes", "int", "str"} else []
+    kinds = {"None" if value is None else type(value).__name__ for value in values}
+    if not kinds <= {"None", "bool", "bytes", "int", "str"}:  # floats and containers have several encodings
+        return []
+    return sorted(kinds)
 
 
 def has_members(keys: Shape) -> bool:
-    return any(map(_kinds_of_members, keys.walk()))
+    """Whether a type of keys contains an enum or literal that replicas see as builtin types."""
+    return any(map(_builtin_kinds, keys.walk()))
 
 
-def is_holdable(keys: Shape) -> bool:
-    """Whether a replica needs no code for this build's keys. Unlike values, they cannot be converted at a read."""
-    return all(
-        _kinds_of_members(it)
-        or (it.kind in (*SCALARS, "Any", "list", "tuple", "union") and not (it.name or it.is_set or it.is_foreign))
-        for it in keys.walk()
-    )
+def needs_no_code(keys: Shape) -> bool:
+    """Whether a replica can work with this build's keys without having the build's classes."""
+    return all(_builtin_kinds(part) or _is_builtin(part) for part in keys.walk())
 
 
-def _without_members(shape: Shape) -> list[Shape]:
-    """Return the alternatives of a type, with builtin types for its enums and literals."""
-    return [one for it in shape.members for one in [*map(Shape, _kinds_of_members(it))] or [it]]
+def _is_builtin(part: Shape) -> bool:
+    """Whether equal values of this part of a key have equal bytes, and any replica can decode them."""
+    # A builtin type has a name if it has migrations. A set has no fixed order. msgspec cannot decode a foreign type.
+    if part.name or part.is_set or part.is_foreign:
+        return False
+    return part.kind in (*SCALARS, "Any", "list", "tuple", "union")
 
 
-def builtin_hint(shape: Shape) -> Any:
-    """Return the annotation by which a replica decodes keys."""
+def _alternatives(shape: Shape) -> list[Shape]:
+    """Return the members of a union, or the type itself, with builtin types in the place of enums and literals."""
+    found = list[Shape]()
+    for member in shape.members:
+        found += [Shape(kind) for kind in _builtin_kinds(member)] or [member]
+    return found
 
-    def hint(member: Shape) -> Any:
-        if member.kind not in ("list", "tuple"):
-            return SCALARS.get(member.kind, Any)
-        parts = tuple(map(builtin_hint, member.parts.values()))
-        return types.GenericAlias(tuple, (*parts, ...) if member.kind == "list" else parts)
 
-    return cast("Any", Union)[tuple(map(hint, _without_members(shape)))]
+def builtin_hint(keys: Shape) -> Any:
+    """Return the annotation by which a replica decodes keys. Lists become tuples, since a key must be hashable."""
+
+    def hint_of(alternative: Shape) -> Any:
+        parts = tuple(map(builtin_hint, alternative.parts.values())) if alternative.kind in ("list", "tuple") else ()
+        if alternative.kind == "list":
+            return types.GenericAlias(tuple, (*parts, ...))
+        if alternative.kind == "tuple":
+            return types.GenericAlias(tuple, parts)
+        return SCALARS.get(alternative.kind, Any)
+
+    return cast("Any", Union)[tuple(map(hint_of, _alternatives(keys)))]
 
 
 @functools.lru_cache(1024)
 def key_form(keys: bytes) -> Hashable:
-    """Equal for two `Declaration.keys` that differ only in their enums and literals."""
+    """Return a value that is equal for two `Declaration.keys` that differ only in their enums and literals."""
 
-    def form(shape: Shape) -> Hashable:
-        return frozenset((it.kind, *map(form, it.parts.values())) for it in _without_members(shape))
+    def form_of(shape: Shape) -> Hashable:
+        return frozenset((member.kind, *map(form_of, member.parts.values())) for member in _alternatives(shape))
 
     root = load(builtin(keys), [])
-    return keys if any((it.name or it.detail) and not _kinds_of_members(it) for it in root.walk()) else form(root)
+    has_other_classes = any((part.name or part.detail) and not _builtin_kinds(part) for part in root.walk())
+    return keys if has_other_classes else form_of(root)
 
 
-def why_keys_misread(before: bytes, new: Shape) -> str | None:
-    """Return why `new` would take a member of the type `before` for another one."""
-    return next(key_problems(before, new, ()), None)
+def why_keys_misread(old_keys: bytes, new: Shape) -> str | None:
+    """Return why the type `new` would take a member of an enum in `old_keys` for another member."""
+    return next(key_problems(old_keys, new, ()), None)
 
 
-def key_problems(before: bytes, new: Shape, stored: Iterable[object]) -> Iterator[str | None]:
-    """Yield that reason, if there is one. Then yield for each stored key why `new` lacks it, or None."""
-    old = load(builtin(before), [])
-    for one, other in _enums_of(old, new):
-        if (moved := moved_members(one, other)) is not None:
-            yield moved[0]
-        one.traits["is_flag"] = other.traits.get("is_flag", False)
+def key_problems(old_keys: bytes, new: Shape, stored: Iterable[object]) -> Iterator[str | None]:
+    """Yield why the type `new` would misread keys that were stored as `old_keys`.
+
+    First come the enums that have renumbered a member. Then one item follows for each stored key, so that the caller
+    can pause between any two: why `new` lacks that key, or None.
+    """
+    old = load(builtin(old_keys), [])
+    for old_enum, new_enum in _paired_enums(old, new):
+        moved = moved_members(old_enum, new_enum)
+        if moved is not None:
+            yield moved.message
+        # The types of keys are stored without traits.
+        old_enum.traits["is_flag"] = new_enum.traits.get("is_flag", False)
     for key in stored:
-        if (loss := next(losses(key, old, new, "a key"), None)) and not any(losses(key, old, old, "a key")):
-            yield f"this build {loss.problem.removesuffix(' there')}: keep that member, or delete its key first"
-        else:
+        loss = next(losses(key, old, new, "a key"), None)
+        # A key that the nodes' type lacks too is from a build that was rolled back, and no fault of this one.
+        if loss is None or any(losses(key, old, old, "a key")):
             yield None
+        else:
+            yield f"this build {loss.problem.removesuffix(' there')}: keep that member, or delete its key first"
 
 
-def _enums_of(old: Shape, new: Shape) -> Iterable[tuple[Shape, Shape]]:
-    for one, other in ((one, other) for one in old.members for other in new.members if one.kind == other.kind):
-        if one.kind == "enum" and _kinds_of_members(one) == _kinds_of_members(other):
-            yield one, other
-        for pair in zip(one.parts.values(), other.parts.values(), strict=False):
-            yield from _enums_of(*pair)
+def _paired_enums(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
+    """Yield the enums that two types of keys have in the same places, and whose values have the same builtin types."""
+    for old_member in old.members:
+        for new_member in new.members:
+            if old_member.kind != new_member.kind:
+                continue
+            if old_member.kind == "enum" and _builtin_kinds(old_member) == _builtin_kinds(new_member):
+                yield old_member, new_member
+            for old_part, new_part in zip(old_member.parts.values(), new_member.parts.values(), strict=False):
+                yield from _paired_enums(old_part, new_part)

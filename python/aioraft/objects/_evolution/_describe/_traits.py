@@ -1,5 +1,7 @@
-"""The *traits* of a type: what decides, beside its shape, which values a build can hold. They are its defaults, whether
-it keeps unknown fields, and its constraints. A build stores them beside its shapes, where former releases ignore them.
+"""The *traits* of a type: what decides, beside its structure, which values a build can hold and how it reads them.
+
+They are its defaults and constraints, what it does with unknown fields, and its `rename`, `added` and `removed`. A
+build stores them beside the structure, where releases before format 6 ignore them.
 """
 
 from __future__ import annotations
@@ -14,30 +16,20 @@ from ...._binding._codec._values import checked_decoder, writer
 from ...._binding._errors import ConfigError
 from ._migrations import additions_of, removals_of, renames_of
 
-_LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
+_CONSTRAINTS: Final = ("gt", "ge", "lt", "le", "multiple_of", "pattern", "min_length", "max_length")
+"""The arguments of `msgspec.Meta` that refuse values."""
 
 
 def traits_in(root: Shape) -> dict[int, Traits]:
     """Return the traits of the parts of one of this build's types, by their positions in `Shape.walk`."""
-    return {position: traits for position, part in enumerate(root.walk()) if (traits := _traits_of(part))}
+    found = {position: _traits_of(part) for position, part in enumerate(root.walk())}
+    return {position: traits for position, traits in found.items() if traits}
 
 
 def _traits_of(shape: Shape) -> Traits:
-    traits = Traits()
-    if shape.style is not None:
-        traits["defaults"] = {
-            it.key: _encode(it.hint, it.default()) for it in shape.fields if it.default and not it.is_fresh
-        }
-        if renames := former_keys(shape):
-            traits["renames"] = renames
-        added, removed = declared_fields(shape)
-        if added:
-            traits["added"] = added
-            traits["defaults"] |= {key: it for key, it in added.items() if key not in traits["defaults"]}
-        if removed:
-            traits["removed"] = removed
-        if shape.style != "model" and hook_of(shape.cls):
-            traits["derives"] = True
+    """Read the traits of one part from its class. Their order is part of the shape's digest, and must not change."""
+    is_class_with_fields = shape.style is not None
+    traits = _traits_of_fields(shape) if is_class_with_fields else Traits()
     if shape.has_extra:
         traits["unknown"] = "kept"
     if shape.style == "struct" and shape.cls.__struct_config__.forbid_unknown_fields:
@@ -46,58 +38,93 @@ def _traits_of(shape: Shape) -> Traits:
         traits["is_flag"] = True
     if shape.kind == "text":
         traits["parsed_as"] = shape.cls.__name__
-    metas = [it for it in getattr(shape.hint, "__metadata__", ()) if isinstance(it, msgspec().Meta)]
-    if limits := {name: getattr(it, name) for it in metas for name in _LIMITS if getattr(it, name) is not None}:
+
+    metas = [meta for meta in getattr(shape.hint, "__metadata__", ()) if isinstance(meta, msgspec().Meta)]
+    limits = {name: getattr(meta, name) for meta in metas for name in _CONSTRAINTS if getattr(meta, name) is not None}
+    if limits:
         traits["limits"] = limits
     return traits
 
 
+def _traits_of_fields(record: Shape) -> Traits:
+    """Return the defaults of a record's fields, and what the program has declared about them."""
+    # A "fresh" default comes from a factory such as `uuid4`. Each read would get another one, so it does not count.
+    defaults = {
+        field.key: _encode_default(field.hint, field.default())
+        for field in record.fields
+        if field.default and not field.is_fresh
+    }
+    traits = Traits(defaults=defaults)
+    renames = _former_keys(record)
+    if renames:
+        traits["renames"] = renames
+    added, removed = declared_fields(record)
+    if added:
+        traits["added"] = added
+        for key, value in added.items():  # a value may lack such a field, even if its class has no default for it
+            defaults.setdefault(key, value)
+    if removed:
+        traits["removed"] = removed
+    if record.style != "model" and hook_of(record.cls):  # a `__post_init__`, which may compute a missing field
+        traits["derives"] = True
+    return traits
+
+
 def declared_fields(record: Shape) -> tuple[dict[str, bytes], list[str]]:
-    """Return the traits "added" and "removed" of a record, which may be stored or of this build."""
-    if record.style is None:
+    """Return what `aioraft.added` and `aioraft.removed` say about a record, which may be loaded or of this build."""
+    if record.style is None:  # it was loaded, and has no class
         return record.traits.get("added", {}), record.traits.get("removed", [])
-    values, keys = additions_of(record.cls), {it.name: it.key for it in record.fields}
-    added = {it.key: _encode_added(record, it, values[it.name]) for it in record.fields if it.name in values}
-    return added, sorted(keys.get(it, it) for it in removals_of(record.cls))
+    values = additions_of(record.cls)
+    added = {
+        field.key: _encode_added(record, field, values[field.name]) for field in record.fields if field.name in values
+    }
+    keys = {field.name: field.key for field in record.fields}
+    return added, sorted(keys.get(name, name) for name in removals_of(record.cls))
 
 
 def reused_keys(root: Shape) -> list[tuple[str, str]]:
-    """Return the records and keys in a stored shape whose fields have the names of removed ones."""
-    return [(it.name, key) for it in root.walk() for key in it.traits.get("removed", ()) if key in it.parts]
+    """Return the name of the record and the key of each field in a loaded shape that has the name of a removed one."""
+    return [(part.name, key) for part in root.walk() for key in part.traits.get("removed", ()) if key in part.parts]
 
 
 def _encode_added(record: Shape, field: Field, value: object) -> bytes:
-    what, shape = f"added({record}, {field.name}=...)", shape_of(field.hint)
+    """Encode the value that `aioraft.added` gives a field. Raises `ConfigError` if it is secret, or does not fit."""
+    declaration = f"added({record}, {field.name}=...)"
+    shape = shape_of(field.hint)
     if shape.has_secrets and value:
-        raise ConfigError(f"{what}: types are stored openly, so a secret must be empty: use a migration")
+        raise ConfigError(f"{declaration}: types are stored openly, so a secret must be empty: use a migration")
     try:
+        # Reading it back checks its type, and gives it the form of a stored value, such as 1.0 for 1.
         write = writer(field.hint)
         return write(checked_decoder(field.hint)(write(value)))
     except (AttributeError, TypeError, ValueError, OverflowError):
-        raise ConfigError(f"{what}: the value does not fit the field: give one of the type {shape}") from None
+        raise ConfigError(f"{declaration}: the value does not fit the field: give one of the type {shape}") from None
 
 
-def former_keys(record: Shape) -> dict[str, list[str]]:
-    former = {new: old for old, new in renames_of(record.cls).items()}
+def _former_keys(record: Shape) -> dict[str, list[str]]:
+    """Return the names that each renamed field has had, newest first, by its present key."""
+    previous_names = {new: old for old, new in renames_of(record.cls).items()}
     found: dict[str, list[str]] = {}
     for field in record.fields:
         name = field.name
-        while name in former:
-            found.setdefault(field.key, []).append(name := former.pop(name))
+        while name in previous_names:
+            name = previous_names.pop(name)  # taken out, so that renames in a circle end
+            found.setdefault(field.key, []).append(name)
     return found
 
 
-def _encode(hint: Any, default: object) -> bytes | None:
+def _encode_default(hint: Any, default: object) -> bytes | None:
+    """Return a field's default for the log, or None if the log must only say that there is one."""
     if shape_of(hint).has_secrets and default:  # not even a digest, from which a password could be guessed
         return None
     try:
         return writer(hint)(default)
-    except (TypeError, ValueError, OverflowError):  # such as `msgspec.UNSET`
+    except (TypeError, ValueError, OverflowError):  # it has no encoding, as `msgspec.UNSET` has none
         return None
 
 
 def add_traits(root: Shape, traits: Mapping[int, Traits]) -> None:
-    """Complete a stored shape. If its release has stored no traits, every field counts as optional."""
+    """Give a loaded shape its traits. If its release has stored none, every field counts as optional."""
     for position, part in enumerate(root.walk()):
         part.traits = traits.get(position, Traits())
         if part.is_record:

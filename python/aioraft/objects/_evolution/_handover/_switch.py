@@ -1,4 +1,8 @@
-"""`Orders`: the changes of the catalog that an operator makes, or that need a comparison of the copies."""
+"""`OperatorChanges`: `aioraft switch`, which brings objects with rows into the registry, and `aioraft drop`.
+
+Outside of the registry, each replica has encoded the rows with its own build. A switch converts nothing: the bytes
+simply become the values of revision 0. So the members first compare their copies, and one entry then adds the objects.
+"""
 
 from __future__ import annotations
 
@@ -13,25 +17,26 @@ from ...._binding._codec._values import encoder
 from ...._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError, name_nodes
 from ...._binding._runtime import runtime
 from ...._binding._wire._entries import NOTE, OBJECT
-from ..._classes._replicated import tables_of
-from ..._wire._registry import DECLARE, DROP, Plan, Registration
-from ..._wire._announcements import Note
-from .._announcements import KnownCommands
-from .._own_classes._initial_fields import write_fields
+from ..._classes._replicated import originals_of, tables_of
 from ..._site import ObjectSite
-from ..._replica._snapshot_codec import originals_of
+from ..._wire._announcements import Announcement
+from ..._wire._registry import DROP, REGISTER, Plan, Registration
+from .._announcements import Announcements
+from .._own_classes._initial_fields import write_fields
 
 _log: Final = logging.getLogger("aioraft.objects")
 
 _ANSWER_S: Final = 10.0
+"""How long the members may take to answer a comparison, and the pause before an automatic switch is tried again."""
 
 
-class Orders:
-    def __init__(self, site: ObjectSite, known: KnownCommands) -> None:
-        self._site, self._known, self._catalog = site, known, known.catalog
-        self._copies: dict[int, dict[int, Note]] = {}
-        """The members' answers, for each comparison that this node has asked for."""
-        self._taking_back: asyncio.Task[None] | None = None
+class OperatorChanges:
+    def __init__(self, site: ObjectSite, announcements: Announcements) -> None:
+        self._site, self._announcements, self._registry = site, announcements, announcements.registry
+        self._answers: dict[int, dict[int, Announcement]] = {}
+        """The members' answers by their ids, for each comparison that this node is waiting for."""
+        self._automatic_switch: asyncio.Task[None] | None = None
+        """Kept here because the event loop holds tasks only weakly."""
 
     async def run(self, kind: str, name: str) -> list[str]:
         """Drop the object `name`, or switch all objects. Return the names of those that this has changed."""
@@ -41,130 +46,182 @@ class Orders:
         return names
 
     async def plan(self, kind: str, name: str) -> Plan:
-        """Check an order, and change nothing. A client proposes the entries itself, which a read-only one cannot."""
+        """Check a "drop" or a "switch", and change nothing. A client proposes the entries,
+        so a read-only one cannot.
+        """
         await self._site.core.read_barrier(self._site.config.read_timeout)
-        return self._drop(name) if kind == "drop" else await self._switch()
+        return self._plan_drop(name) if kind == "drop" else await self._plan_switch()
 
-    def _drop(self, name: str) -> Plan:
-        members = self._site.members()
-        declaring = {node for node, knows in self._known.nodes.items() if name in knows and node in members}
-        if declaring := declaring | ({self._site.id} if name in self._catalog.declared else set[int]()):
+    def _plan_drop(self, name: str) -> Plan:
+        """Return the entry that deletes an object, if it is registered. Raises `ConfigError` while a member declares
+        it.
+        """
+        declaring = {node for node in self._site.members() if self._announcements.declares(node, name)}
+        if name in self._registry.declared:  # this node's own announcement may not be applied yet
+            declaring.add(self._site.id)
+        if declaring:
             raise ConfigError(
-                f"{name!r} was not dropped: {_names(declaring)} would add it again. First deploy a build without it, "
-                "and remove members that are gone for good"
+                f"{name!r} was not dropped: {_describe_nodes(declaring)} would add it again. First deploy a build "
+                "without it, and remove members that are gone for good"
             )
-        return Plan([name], [DROP + encoder()((name,))]) if name in self._catalog.held else Plan([], [])
-
-    async def _switch(self) -> Plan:
-        catalog = self._catalog
-        if catalog.is_in_use and not catalog.unswitched:
+        if name not in self._registry.objects:
             return Plan([], [])
-        if down := [node for node, it in self._site.members().items() if not it.connected]:
-            raise _absence_error(down)
-        copies = {node: _copy_in(it) for node, it in (await self._compare()).items()}
-        own = copies[self._site.id]
-        for name in sorted({name for it in copies.values() for name in it}):
-            stamp, _ = own.get(name, (0, 0))
-            if others := [node for node, it in copies.items() if it.get(name, (0, 0))[0] != stamp]:
+        return Plan([name], [DROP + encoder()((name,))])
+
+    async def _plan_switch(self) -> Plan:
+        """Return the entries that register all ready-made objects.
+
+        Raises `NotCommittedError` unless all copies agree.
+        """
+        # A log without objects to switch still needs the entry once, so that later ones may enter by themselves.
+        if self._registry.is_in_use and not self._registry.registrable_outside:
+            return Plan([], [])
+        disconnected = [node for node, member in self._site.members().items() if not member.connected]
+        if disconnected:  # this saves the wait for their answers
+            raise _absence_error(disconnected)
+
+        copies = {node: _copies_in(answer) for node, answer in (await self._collect_answers()).items()}
+        local = copies[self._site.id]
+        for name in sorted({name for objects in copies.values() for name in objects}):
+            fingerprints = {node: objects[name][0] if name in objects else None for node, objects in copies.items()}
+            other_types = [node for node in copies if fingerprints[node] != fingerprints[self._site.id]]
+            if other_types:
                 raise NotCommittedError(
-                    f"nothing was switched: {name!r} has another type on {_names(others)} than on node "
+                    f"nothing was switched: {name!r} has another type on {_describe_nodes(other_types)} than on node "
                     f"{self._site.id}. Finish the deployment first"
                 )
-            if others := [node for node, it in copies.items() if it[name] != own[name]]:
+            other_rows = [node for node, objects in copies.items() if objects[name] != local[name]]
+            if other_rows:
                 raise NotCommittedError(
-                    f"nothing was switched: the copy of {name!r} on {_names(others)} differs from that on node "
-                    f"{self._site.id}. `aioraft repair --from NODE` makes them equal"
+                    f"nothing was switched: the copy of {name!r} on {_describe_nodes(other_rows)} differs from that on "
+                    f"node {self._site.id}. `aioraft repair --from NODE` makes them equal"
                 )
-        return Plan([*own], self._entries_for(own))
+        return Plan([*local], self._entries_for(local))
 
     def _entries_for(self, names: Iterable[str]) -> list[bytes]:
-        plain, fields = self._catalog.plain, self._known.initial_fields.fields
-        registrations = [Registration(name, [plain[name]], fields[name], takes_rows=True) for name in names]
-        if len(entry := DECLARE + encoder()((registrations,))) <= self._site.config.max_entry_bytes:
+        """Return the entry that registers these objects with their rows, or one for each if that would be too long."""
+        declarations, fields = self._registry.registrable, self._announcements.initial_fields.fields
+        registrations = [Registration(name, [declarations[name]], fields[name], takes_rows=True) for name in names]
+        entry = REGISTER + encoder()((registrations,))
+        if len(entry) <= self._site.config.max_entry_bytes:
             return [entry]
-        return [DECLARE + encoder()(([it],)) for it in registrations]
+        return [REGISTER + encoder()(([registration],)) for registration in registrations]
 
-    def take_back(self, strays: Callable[[], list[str]]) -> asyncio.Task[None] | None:
-        """Switch the `Registrar.strays`, as far as that loses nothing."""
-        if self._site.core.stopped is not None or not strays():
+    async def _propose(self, data: bytes, kind: int) -> None:
+        """Wait until an entry is applied. It has no result, so it does not matter if a snapshot has brought it."""
+        with contextlib.suppress(AppliedWithoutResultError):
+            await self._site.core.propose(data, self._site.config.propose_timeout, kind)
+
+    # An object that was an own class for a while returns without an operator
+
+    def switch_automatically(self, candidates: Callable[[], list[str]]) -> asyncio.Task[None] | None:
+        """Begin to switch the objects that `candidates` returns, as far as that loses nothing."""
+        if self._site.core.stopped is not None or not candidates():
             return None
-        self._taking_back = asyncio.create_task(self._take_back(strays))
-        return self._taking_back
+        self._automatic_switch = asyncio.create_task(self._switch_lossless(candidates))
+        return self._automatic_switch
 
-    def _take_back_again(self, strays: Callable[[], list[str]]) -> None:
-        if self._site.core.stopped is None and not all(it.connected for it in self._site.members().values()):
-            asyncio.get_running_loop().call_later(_ANSWER_S, self._take_back_again, strays)
-        else:
-            self.take_back(strays)
-
-    async def _take_back(self, strays: Callable[[], list[str]]) -> None:
+    async def _switch_lossless(self, candidates: Callable[[], list[str]]) -> None:
+        """Switch those candidates whose copies are equal and have no `Originals`, which a switch erases. Warn of
+        others.
+        """
         try:
-            answers = (await self._compare()).values()
+            answers = (await self._collect_answers()).values()
             names = [
                 name
-                for name in strays()
-                if all(name in it.lossless for it in answers) and len({_copy_in(it)[name] for it in answers}) == 1
+                for name in candidates()  # asked again, since a member may have restarted meanwhile
+                if all(name in answer.without_originals for answer in answers)
+                and len({_copies_in(answer)[name] for answer in answers}) == 1
             ]
-            for entry in self._entries_for(names) if names else ():
-                await self._propose(entry, OBJECT)
+            if names:
+                for entry in self._entries_for(names):
+                    await self._propose(entry, OBJECT)
         except RaftError:  # a member is down, cut off or busy
-            asyncio.get_running_loop().call_later(_ANSWER_S, self._take_back_again, strays)
+            asyncio.get_running_loop().call_later(_ANSWER_S, self._retry_when_connected, candidates)
             return
-        for name in {*strays()} - {*names}:
+        for name in {*candidates()} - {*names}:
             _log.warning(
                 "%r has the limits of a class with commands of its own until `aioraft switch`: a member has an older "
                 "aioraft, another copy, or fields that this build lacks, which the switch erases",
                 name,
             )
 
-    async def _compare(self) -> dict[int, Note]:
-        """Return what each member has after one entry. From there on the same build applies the same entries."""
-        core, request = self._site.core, runtime.random.getrandbits(63)
-        copies = self._copies[request] = {}
-        try:
-            await self._propose(self._known.note(self._site.id, asks=False, more={"compares": request}), NOTE)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_ANSWER_S):
-                    while self._site.members().keys() - copies.keys():
-                        await core.wait_applied(core.applied)
-        finally:
-            del self._copies[request]
-        if silent := {self._site.id, *self._site.members()} - copies.keys():
-            raise _absence_error(silent)
-        return copies
+    def _retry_when_connected(self, candidates: Callable[[], list[str]]) -> None:
+        """Try an automatic switch again. While a member is down, only look again later: each try costs entries."""
+        is_running = self._site.core.stopped is None
+        if is_running and not all(member.connected for member in self._site.members().values()):
+            asyncio.get_running_loop().call_later(_ANSWER_S, self._retry_when_connected, candidates)
+        else:
+            self.switch_automatically(candidates)  # which does nothing once the node has stopped
 
-    def receive(self, note: Note) -> None:
-        """Called inside `apply`."""
-        if note.copy is not None and note.copy[0] in self._copies:
-            self._copies[note.copy[0]][note.node] = note
-        if note.compares is not None:
-            copy = {name: (self._catalog.plain[name].stamp, self._digest(name)) for name in self._catalog.unswitched}
-            lossless = [name for name in copy if not originals_of(self._catalog.targets[name])]
-            more = {"copy": (note.compares, copy), "lossless": lossless}
-            answer = self._known.note(self._site.id, asks=False, more=more)
-            self._site.unawaited(lambda: self._site.core.propose(answer, _ANSWER_S, NOTE))
+    # Comparing the copies
+
+    async def _collect_answers(self) -> dict[int, Announcement]:
+        """Ask all members for digests of their copies, and return their answers. Raises `NotCommittedError`.
+
+        The request is an entry, so all members compute their digests at the same index. Copies that are equal there
+        stay equal until the switch, since the members then apply the same entries with the same types.
+        """
+        request = runtime.random.getrandbits(63)
+        answers = self._answers[request] = {}
+        try:
+            await self._propose(self._announcements.encode(self._site.id, comparison_request=request), NOTE)
+            with contextlib.suppress(TimeoutError):  # the error below names the silent members
+                async with asyncio.timeout(_ANSWER_S):
+                    while self._site.members().keys() - answers.keys():
+                        await self._site.next_entry()
+        finally:
+            del self._answers[request]
+        # The caller compares with this node's answer. So that is needed even if the node has just been removed.
+        silent = {self._site.id, *self._site.members()} - answers.keys()
+        if silent:
+            raise _absence_error(silent)
+        return answers
+
+    def receive(self, announcement: Announcement) -> None:
+        """Answer a request for a comparison, or collect an answer to one. Called inside `apply`."""
+        if announcement.comparison_answer is not None:
+            request, _ = announcement.comparison_answer
+            if request in self._answers:
+                self._answers[request][announcement.node] = announcement
+        if announcement.comparison_request is not None:
+            self._answer(announcement.comparison_request)
+
+    def _answer(self, request: int) -> None:
+        """Compute the digests of this node's copies now, at the request's entry, and propose them after `apply`."""
+        registry, site = self._registry, self._site
+        copies = {
+            name: (registry.registrable[name].fingerprint, self._digest(name)) for name in registry.registrable_outside
+        }
+        without_originals = [name for name in copies if not originals_of(registry.targets[name])]
+        answer = self._announcements.encode(
+            site.id, comparison_answer=(request, copies), without_originals=without_originals
+        )
+        site.unawaited(lambda: site.core.propose(answer, _ANSWER_S, NOTE))
 
     def _digest(self, name: str) -> int:
-        """Unlike the usual comparison, this counts every byte."""
-        target = self._catalog.targets[name]
-        tables = [it._rows.digest() for it in tables_of(target).values()]
-        return zlib.crc32(repr((tables, write_fields(target))).encode())
-
-    async def _propose(self, data: bytes, kind: int) -> None:
-        with contextlib.suppress(AppliedWithoutResultError):
-            await self._site.core.propose(data, self._site.config.propose_timeout, kind)
+        """Return a digest of an object's state. Unlike the nodes' periodic comparison, it counts every byte."""
+        target = self._registry.targets[name]
+        table_digests = [table._rows.digest() for table in tables_of(target).values()]
+        return zlib.crc32(repr((table_digests, write_fields(target))).encode())
 
 
-def _copy_in(answer: Note) -> dict[str, tuple[int, int]]:
-    return {} if answer.copy is None else answer.copy[1]
+def _copies_in(answer: Announcement) -> dict[str, tuple[int, int]]:
+    """Return the fingerprint and the digest of each object in a member's answer to a comparison."""
+    if answer.comparison_answer is None:  # only answers are collected, which type checkers cannot know
+        return {}
+    _, copies = answer.comparison_answer
+    return copies
 
 
 def _absence_error(nodes: Iterable[int]) -> NotCommittedError:
+    """Return the error for a switch that some members have not answered, or cannot."""
     return NotCommittedError(
-        f"nothing was switched: the copies cannot be compared without {_names(nodes)}. Start all members, and remove "
-        "those that are gone for good"
+        f"nothing was switched: the copies cannot be compared without {_describe_nodes(nodes)}. Start all members, and "
+        "remove those that are gone for good"
     )
 
 
-def _names(nodes: Iterable[int]) -> str:
+def _describe_nodes(nodes: Iterable[int]) -> str:
+    """Name some nodes in a message, in the order of their ids."""
     return name_nodes(sorted(nodes))

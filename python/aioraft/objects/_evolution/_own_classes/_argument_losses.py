@@ -1,4 +1,4 @@
-"""Whether another build can hold the arguments of a call (rule E5)."""
+"""Whether another build can hold the arguments of a call to an own class (rule E5), and what to say if it cannot."""
 
 from __future__ import annotations
 
@@ -7,75 +7,86 @@ from typing import Any
 
 from ...._binding._codec._values import builtin
 from ...._binding._errors import name_nodes
-from .._describe._losses import Loss, losses
-from ..._wire._registry import STAMP_MIN, split_version
 from ..._classes._methods import Method
-from ._types import Described, generation_of, stored_types, types_of, upgrade_of
+from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
+from .._describe._losses import Loss, losses
+from ._build_reader import reader_for
+from ._types import EncodedTypes, local_types_of, parse_types
 
 
 def losses_of_call(
-    method: Method, arguments: bytes, holder: Described, *, sender: Described = None, is_elder: bool = False
+    method: Method, arguments: bytes, receiver: EncodedTypes, *, sender: EncodedTypes = None, is_elder: bool = False
 ) -> Iterator[Loss]:
-    """Yield what the build `holder` cannot hold of the arguments that `sender`, by default this build, has encoded.
+    """Yield what the build `receiver` cannot hold of the arguments that `sender`, by default this build, has encoded.
 
-    `is_elder`: that build ran before this one.
+    `is_elder`: the receiver was deployed before this build.
     """
     schema = method.target._schema()
-    sent = upgrade_of(sender or types_of(schema).described, schema).declared_arguments(method.key)
-    held = upgrade_of(holder, schema).declared_arguments(method.key)
-    if sent is None or held is None:
+    sent = reader_for(sender or local_types_of(schema).encoded, schema).writer_arguments(method.key)
+    received = reader_for(receiver, schema).writer_arguments(method.key)
+    if sent is None or received is None:
         return
-    parts = zip(builtin(arguments), sent.parts.values(), held.parts.values(), method.signature.hints, strict=False)
-    for value, sent_part, held_part, place in parts:
-        # A later build has added the field, and so with a default. An elder one may have needed it.
-        yield from (it for it in losses(value, sent_part, held_part, place) if it.kind != "doubtful" or is_elder)
+    parts = zip(builtin(arguments), sent.parts.values(), received.parts.values(), method.signature.hints, strict=False)
+    for value, sent_part, received_part, argument_name in parts:
+        for loss in losses(value, sent_part, received_part, argument_name):
+            # The receiver has a field that the value lacks. A later build has added it, and so with a default. In an
+            # elder one it may be required.
+            if loss.kind != "doubtful" or is_elder:
+                yield loss
 
 
 def has_unknown_fields(method: Method, arguments: bytes, decoded: Sequence[Any]) -> bool:
     """Whether this build has dropped a part of a client's arguments when it has decoded them."""
-    own = types_of(method.target._schema()).described
-    if (
-        method.in_catalog
-        or method.key not in stored_types(own).named_arguments
-        or method.signature.write_arguments(decoded) == arguments
-    ):
+    local = local_types_of(method.target._schema()).encoded
+    if method.is_registered or method.key not in parse_types(local).arguments_with_classes:
         return False
-    return any(loss.is_silent for loss in losses_of_call(method, arguments, own))
+    if method.signature.write_arguments(decoded) == arguments:  # the usual case, and the quickest test
+        return False
+    return any(loss.is_silent for loss in losses_of_call(method, arguments, local))
 
 
-def why_not_held(method: Method, arguments: bytes, builds: Sequence[tuple[Described, list[int]]]) -> str | None:
-    """Return why a client's call must wait for some of the members' `builds`. Raises TypeError if all drop a field."""
-    builds = [(it, nodes) for it, nodes in builds if generation_of(it) == method.generation]
-    found = [(nodes, loss) for it, nodes in builds if (loss := next(losses_of_call(method, arguments, it), None))]
-    if found and len(found) < len(builds):
-        return describe_loss(*found[0])
-    if dropped := next((loss for _, loss in found if loss.is_silent), None):
-        raise TypeError(
-            f"{method.signature.what}: the nodes' build {dropped.problem}, and would lose it: run the same build on "
-            "nodes and clients; nothing was sent"
-        )
-    return None  # if no member can read the arguments, the node says why
+def why_call_must_wait(
+    method: Method, arguments: bytes, builds: Sequence[tuple[EncodedTypes, list[int]]]
+) -> str | None:
+    """Return why a client's call must wait for some of the members' `builds`, each of which comes with its nodes.
+
+    Raises TypeError if all of them would drop a field: no deployment is under way then that could end the wait.
+    """
+    comparable = [(types, nodes) for types, nodes in builds if parse_types(types).type_id == method.type_id]
+    failures = list[tuple[list[int], Loss]]()
+    for types, nodes in comparable:
+        loss = next(losses_of_call(method, arguments, types), None)
+        if loss is not None:
+            failures.append((nodes, loss))
+    if 0 < len(failures) < len(comparable):
+        return describe_loss(*failures[0])
+    for _, loss in failures:
+        if loss.is_silent:
+            raise TypeError(
+                f"{method.signature.what}: the nodes' build {loss.problem}, and would lose it: run the same build on "
+                "nodes and clients; nothing was sent"
+            )
+    return None  # if no member can read the arguments, the host refuses them and says why
 
 
 def describe_loss(nodes: Iterable[int], loss: Loss) -> str:
-    names = name_nodes(nodes)
     return (
-        f"the build of {names} {loss.problem}: finish the deployment or roll it back, and remove members that are "
-        "gone for good"
+        f"the build of {name_nodes(nodes)} {loss.problem}: finish the deployment or roll it back, and remove members "
+        "that are gone for good"
     )
 
 
-def describe_unknown_version(version: int, nodes: list[int]) -> str:
+def describe_unknown_version(version_on_wire: int, nodes: list[int]) -> str:
     """Return the part of an error message that says which members run another build."""
-    generation, version = split_version(version)
-    migrations = ", with the migrations of its types," if generation else ""
+    type_id, version = split_version(version_on_wire)
     names = name_nodes(nodes)
-    if generation >= STAMP_MIN:
+    if isinstance(type_id, ByFingerprint):
         return (
             f"this build, with the migrations of its types, is not known to {names}, according to their last report: "
             "finish the deployment or roll it back, and remove members that are gone for good. If a node has just "
             "started with it, wait until it has tried the stored values"
         )
+    migrations = "" if type_id == NO_MIGRATIONS else ", with the migrations of its types,"
     return (
         f"version {version} of it{migrations} is not known to {names}, according to their last report: "
         "start them with the build that this process runs, or remove them if they are gone for good"

@@ -8,8 +8,9 @@ from typing import Any, Final, TypeAlias
 from ...._binding._codec._values import checked_decoder, decoder, encoder, untyped_writer, writer
 from ...._binding._errors import describe_type
 from ..._classes._replicated import Replicated
-from ._types import Described, Upgrade, types_of, upgrade_of
 from .._describe._migrations import TypeChanged
+from ._build_reader import BuildReader, reader_for
+from ._types import EncodedTypes, local_types_of
 
 Fields: TypeAlias = dict[str, bytes]
 
@@ -31,10 +32,10 @@ def write_fields(target: Replicated) -> Fields:
 
 def check_fields(target: Replicated, names: Iterable[str]) -> None:
     """Raise TypeError if a field can be encoded, but not decoded again as its declared type."""
-    known, writers = target._schema().fields, target._schema().writers
-    for name in known.keys() & set(names):
+    readers, writers = target._schema().fields, target._schema().writers
+    for name in readers.keys() & set(names):
         try:
-            known[name](writers[name](getattr(target, name)))
+            readers[name](writers[name](getattr(target, name)))
         except ValueError as error:
             raise _unreadable_field_error(target, name, error) from None
 
@@ -45,7 +46,7 @@ def read_fields(target: Replicated, fields: Fields) -> Any:
         try:
             setattr(target, name, decode(fields[name]))
         except ValueError as error:
-            kind, version = type(target).__name__, types_of(target._schema()).version
+            kind, version = type(target).__name__, local_types_of(target._schema()).version
             raise TypeChanged(
                 f"an earlier build of the program has stored {kind}.{name} with another type ({error}): convert it by "
                 f"a function with @aioraft.migration({kind}, version={version + 1})"
@@ -65,6 +66,7 @@ def encode_migrated(target: Replicated, name: str, values: Iterable[object]) -> 
 
 
 def _unreadable_field_error(target: Replicated, name: str, error: Exception) -> TypeError:
+    """Return the error for a field to which a command has assigned a value that no snapshot could restore."""
     value = describe_type(getattr(target, name))
     return TypeError(
         f"{type(target).__name__}.{name} is {value}, which cannot be decoded as its declared type: {error}"
@@ -72,100 +74,128 @@ def _unreadable_field_error(target: Replicated, name: str, error: Exception) -> 
 
 
 class InitialFields:
-    """The initial values of the fields of new objects. Each node writes its own values into the log, and all nodes use
-    the values that come first there.
+    """The initial values of the fields of new objects. Each node announces its own values, and all nodes use those that
+    come first in the log.
 
     So a default, or an argument of `__init__`, may differ between nodes, or change in a later build.
     """
 
     def __init__(self, targets: Mapping[str, Replicated]) -> None:
         self._targets = targets
-        of_object = {id(target): write_fields(target) for target in targets.values()}
-        self.fields = {name: of_object[id(target)] for name, target in targets.items()}
+        by_object = {id(target): write_fields(target) for target in targets.values()}
+        self.fields = {name: by_object[id(target)] for name, target in targets.items()}
+        """The values that hold for this build: at first its own, and then those from the log, in its own types."""
         self._adopted: set[tuple[int, str]] = set()
         """The fields whose values are from the log, as (`id(object)`, field): an object can have several names."""
         self.logged_values: dict[str, Fields] = {}
         """All initial values from the log, including those of objects and fields that this build does not have."""
-        self.logged_types: dict[str, list[tuple[Described, list[str]]]] = {}
-        """For each note that added to an object's `logged_values`: the types of its build, and the added fields."""
+        self.logged_types: dict[str, list[tuple[EncodedTypes, list[str]]]] = {}
+        """For each announcement that has added to an object's `logged_values`: its build, and the added fields."""
 
-    def receive(self, logged: Mapping[str, Fields], described: Mapping[str, Described]) -> None:
-        """Take the initial values from a node's note, for the fields that no earlier note had.
+    def receive(self, announced: Mapping[str, Fields], types: Mapping[str, EncodedTypes]) -> None:
+        """Take the initial values from a node's announcement, for the fields that no earlier one had.
 
-        A note is the entry in which a node lists the commands that its build knows (see `_wire._notes`).
-
-        No command has used these fields yet: a command waits for the notes of the voters, and a note that lists a
+        No command has used these fields yet: a command waits for the announcements of the voters, and one that lists a
         command also has the fields that the command uses.
         """
-        for name, fields in logged.items():
-            before = self.logged_values.setdefault(name, {})
-            fresh = {field: data for field, data in fields.items() if field not in before}
-            before |= fresh
-            if fresh:
-                self.logged_types.setdefault(name, []).append((described.get(name), list(fresh)))
-                if name in self._targets:
-                    self._adopt(name, self._converted(name))
+        for name, fields in announced.items():
+            logged = self.logged_values.setdefault(name, {})
+            new_fields = {field: data for field, data in fields.items() if field not in logged}
+            if not new_fields:
+                continue
+            logged |= new_fields
+            self.logged_types.setdefault(name, []).append((types.get(name), list(new_fields)))
+            if name in self._targets:
+                self._adopt(name, self._converted(name))
 
     def forget(self, name: str) -> None:
         """An object was dropped. The next one of its name has its own initial values."""
         self.logged_values.pop(name, None)
         self.logged_types.pop(name, None)
-        self._adopted = {it for it in self._adopted if it[0] != id(self._targets.get(name))}
+        dropped_id = id(self._targets.get(name))
+        self._adopted = {(object_id, field) for object_id, field in self._adopted if object_id != dropped_id}
 
-    def _notes(self, name: str) -> list[tuple[Upgrade, Fields]]:
+    def _by_writer(self, name: str) -> list[tuple[BuildReader, Fields]]:
+        """Return an object's logged values, grouped by the announcement that has added them, with a reader for each."""
         schema, values = self._targets[name]._schema(), self.logged_values.get(name, {})
         return [
-            (upgrade_of(described, schema), {field: values[field] for field in fields})
-            for described, fields in self.logged_types.get(name, ())
+            (reader_for(types, schema), {field: values[field] for field in fields})
+            for types, fields in self.logged_types.get(name, ())
         ]
 
     def _converted(self, name: str) -> Fields:
         """Return the logged values of an object's fields, in the form of this build. Raises `TypeChanged`."""
-        target, notes = self._targets[name], self._notes(name)
-        if notes:
-            notes[0][0].check_version()
-        if not any(upgrade.migrates_object for upgrade, _ in notes):
-            return {field: upgrade.field(field, data) for upgrade, fields in notes for field, data in fields.items()}
-        values = self.builtin(name, types_of(target._schema()).version)
-        known = values.keys() & target._schema().fields.keys()
-        saved = {_SAVED_KEY: self.logged_values[name][_SAVED_KEY]}
-        return saved | {field: encode_migrated(target, field, [values[field]])[0] for field in known}
+        target, groups = self._targets[name], self._by_writer(name)
+        if groups:
+            # Only the build that has created the object decides. A later one may be a canary that was rolled back.
+            first_reader, _ = groups[0]
+            first_reader.check_version()
+        if not any(reader.migrates_object for reader, _ in groups):
+            return {field: reader.field(field, data) for reader, fields in groups for field, data in fields.items()}
 
-    def builtin(self, name: str, version: int) -> dict[str, Any]:
+        # A migration of the class gets all fields together. It does not get the result of `save`, which stays as it is.
+        values = self.migrated(name, local_types_of(target._schema()).version)
+        converted = {_SAVED_KEY: self.logged_values[name][_SAVED_KEY]}
+        for field in values.keys() & target._schema().fields.keys():
+            [converted[field]] = encode_migrated(target, field, [values[field]])
+        return converted
+
+    def migrated(self, name: str, version: int) -> dict[str, Any]:
         """Return the logged values as builtin types, after the migrations of the object's class up to `version`."""
         values: dict[str, Any] = {}
-        last: Upgrade | None = None
-        for upgrade, fields in self._notes(name):
-            if upgrade.version > version:
+        latest: BuildReader | None = None  # `values` are in its version
+        for reader, fields in self._by_writer(name):
+            if reader.version > version:
                 continue
-            if last is None or last.version <= upgrade.version:
-                values, last = values if last is None else last.migrate_object(values, upgrade.version), upgrade
-            values = {field: upgrade.builtin(field, data) for field, data in fields.items() if field} | values
-        return values if last is None else last.migrate_object(values, version)
+            if latest is None:
+                latest = reader
+            elif latest.version <= reader.version:
+                values, latest = latest.migrate_object(values, reader.version), reader
+            added = {
+                field: reader.for_object_migration(field, data) for field, data in fields.items() if field != _SAVED_KEY
+            }
+            values = added | values  # a field that a migration has computed keeps that value
+        return values if latest is None else latest.migrate_object(values, version)
 
-    def _adopt(self, name: str, fresh: Fields) -> None:
+    def _adopt(self, name: str, logged: Fields) -> None:
+        """Give a live object the values from the log, for those fields that still have this node's own."""
         initial, target = self.fields[name], self._targets[name]
-        changed = {field: data for field, data in self._mark_adopted(name, fresh).items() if initial[field] != data}
-        if changed:
+        changed = {field: data for field, data in self._mark_adopted(name, logged).items() if initial[field] != data}
+        if changed:  # as a rule all nodes have the same values, and `load` need not run again
             initial |= changed
             target.load(read_fields(target, write_fields(target) | changed))
+
+    def _mark_adopted(self, name: str, logged: Fields) -> Fields:
+        """Return those of `logged` that this build has and has not adopted before, and record that it does so now."""
+        object_id, known = id(self._targets[name]), self.fields[name]
+        found = {
+            field: data for field, data in logged.items() if field in known and (object_id, field) not in self._adopted
+        }
+        self._adopted.update((object_id, field) for field in found)
+        return found
+
+    # Snapshots
 
     def update_types(self) -> None:
         """Replace the logged values that this build knows by their present form, for a snapshot. Otherwise compatible
         changes of several releases would add up to one that is not.
         """
         for name, target in self._targets.items():
-            notes, own = self.logged_types.get(name, []), types_of(target._schema()).described
-            if notes and notes[0][0] != own:
-                known = {field: data for field, data in self._converted(name).items() if field in self.fields[name]}
-                self.logged_values[name] |= known
-                others = [(described, [it for it in fields if it not in known]) for described, fields in notes]
-                self.logged_types[name] = [(own, sorted(known)), *(note for note in others if note[1])]
+            groups, local = self.logged_types.get(name, []), local_types_of(target._schema()).encoded
+            if not groups or groups[0][0] == local:
+                continue
+            known = {field: data for field, data in self._converted(name).items() if field in self.fields[name]}
+            self.logged_values[name] |= known
+            unknown = [(types, [field for field in fields if field not in known]) for types, fields in groups]
+            self.logged_types[name] = [
+                (local, sorted(known)),
+                *((types, fields) for types, fields in unknown if fields),
+            ]
 
     def restore(
         self,
         logged: dict[str, Fields],
-        types: Mapping[str, list[tuple[Described, list[str]]]],
+        types: Mapping[str, list[tuple[EncodedTypes, list[str]]]],
         changed: Mapping[str, Iterable[str]],
     ) -> None:
         """Replace the values from the log by those in a snapshot, in which the fields `changed` have other values."""
@@ -175,23 +205,22 @@ class InitialFields:
         for name in logged:
             if name in self._targets:
                 for field in changed.get(name, ()):
-                    self._replace_unreadable(name, field)
+                    self._replace_if_unreadable(name, field)
                 self.fields[name] |= self._mark_adopted(name, self._converted(name))
 
-    def _replace_unreadable(self, name: str, field: str) -> None:
-        """An initial value that its field no longer has must not stop a build that lacks that member of an enum."""
+    def _replace_if_unreadable(self, name: str, field: str) -> None:
+        """Use this build's initial value for a field if it cannot read the logged one, such as a removed enum member.
+
+        Call it only for a field that has another value by now. Its initial one no longer matters, and must not stop the
+        node.
+        """
         try:
-            for upgrade, fields in self._notes(name):
-                if field in fields and not upgrade.migrates_object:
-                    upgrade.field(field, fields[field])
+            for reader, fields in self._by_writer(name):
+                if field in fields and not reader.migrates_object:  # that migration may convert it
+                    reader.field(field, fields[field])
         except TypeChanged:
             self.logged_values[name][field] = self.fields[name][field]
-            others = [(types, [it for it in fields if it != field]) for types, fields in self.logged_types[name]]
-            self.logged_types[name] = [*others, (types_of(self._targets[name]._schema()).described, [field])]
-
-    def _mark_adopted(self, name: str, fields: Fields) -> Fields:
-        """Return the object's fields in `fields` that have no value from the log yet, and add them to `_adopted`."""
-        key, known = id(self._targets[name]), self.fields[name]
-        found = {field: data for field, data in fields.items() if field in known and (key, field) not in self._adopted}
-        self._adopted.update((key, field) for field in found)
-        return found
+            others = [
+                (types, [other for other in fields if other != field]) for types, fields in self.logged_types[name]
+            ]
+            self.logged_types[name] = [*others, (local_types_of(self._targets[name]._schema()).encoded, [field])]

@@ -1,7 +1,8 @@
-"""`AcceptedBuilds`: with which defaults each shape has run, which its stamp does not say (rule E13).
+"""`AcceptedDefaults`: with which defaults each shape has run, which its fingerprint does not say (rule E13).
 
-A build writes its note before it is judged. So it counts as accepted only once the log also has its declaration. No
-entry's effect depends on this record: format 6 does not keep it.
+A build that has run before must always start again, so only new defaults are judged. A node announces its build before
+it is judged. The build counts as accepted once the log also has its `Registration`. No entry's effect depends on this
+record: format 6 does not keep it.
 """
 
 from __future__ import annotations
@@ -11,79 +12,105 @@ import zlib
 from collections.abc import Container
 from typing import Any, Final
 
-from .._rollout._defaults import without_moments
 from ..._former.announcements import ANY_DEFAULTS
+from ..._wire._announcements import Announcement
 from ..._wire._registry import Declaration
-from ..._wire._announcements import Note
+from .._describe._encoding import describe_loaded, parse_description
 
 _VARIANTS_MAX: Final = 3
 """A shape that has run with so many sets of defaults may have others in every process. All are accepted then."""
 
+_VARYING_KINDS: Final = frozenset(("datetime", "date", "time", "UUID"))
+"""The kinds whose defaults do not tell one build from another: `datetime.now()` differs in every process."""
+
 
 @functools.lru_cache(1024)
 def digest_of_defaults(declaration: Declaration) -> int:
-    return zlib.crc32(without_moments(declaration.values))
+    """Return a digest of a shape together with its defaults, apart from those that have a time or a UUID."""
+    root = parse_description(declaration.values)
+    for record in root.walk():
+        defaults = record.traits.get("defaults", {})
+        for key in defaults:
+            if any(member.kind in _VARYING_KINDS for member in record.parts[key].members):
+                defaults[key] = None
+    return zlib.crc32(describe_loaded(root))
 
 
-class AcceptedBuilds:
+class AcceptedDefaults:
+    """Each attribute is keyed by the name of an object first."""
+
     def __init__(self) -> None:
         self._digests: dict[str, dict[int, list[int]]] = {}
-        """By the object and the stamp."""
+        """The digests of the accepted defaults, by the fingerprint."""
         self._running: dict[str, dict[int, int]] = {}
-        """The stamp of each node's last accepted build."""
-        self._claims: dict[str, dict[int, tuple[int, int]]] = {}
-        """The stamp and the digest in a node's note, until they are accepted."""
+        """The fingerprint of each node's last accepted build."""
+        self._pending: dict[str, dict[int, tuple[int, int]]] = {}
+        """The fingerprint and the digest that a node has announced, until they are accepted."""
 
     def has_run(self, name: str, declaration: Declaration) -> bool:
         """Whether a build with these defaults may have run before."""
-        return self._accepts(name, declaration.stamp, digest_of_defaults(declaration))
+        return self._is_accepted(name, declaration.fingerprint, digest_of_defaults(declaration))
 
-    def _accepts(self, name: str, stamp: int, digest: int) -> bool:
-        known = self._digests.get(name, {}).get(stamp, ())
-        return digest in known or ANY_DEFAULTS in known or len(known) >= _VARIANTS_MAX
+    def _is_accepted(self, name: str, fingerprint: int, digest: int) -> bool:
+        """Whether a shape has been accepted with these defaults, or with so many or unknown ones that any will do."""
+        digests = self._digests.get(name, {}).get(fingerprint, ())
+        return digest in digests or ANY_DEFAULTS in digests or len(digests) >= _VARIANTS_MAX
 
-    def judged(self, name: str) -> list[int]:
-        """Return the stamps that nodes have run since format 7, and not before."""
-        return [stamp for stamp, digests in self._digests.get(name, {}).items() if ANY_DEFAULTS not in digests]
+    def with_known_defaults(self, name: str) -> list[int]:
+        """Return the fingerprints that nodes have run since format 7, and not before."""
+        by_fingerprint = self._digests.get(name, {})
+        return [fingerprint for fingerprint, digests in by_fingerprint.items() if ANY_DEFAULTS not in digests]
 
-    def last_of(self, name: str, node: int) -> int | None:
-        """Return the stamp of a node's last accepted build."""
+    def last_on(self, name: str, node: int) -> int | None:
+        """Return the fingerprint of a node's last accepted build."""
         return self._running.get(name, {}).get(node)
 
-    def beside(self, name: str, node: int | None, members: Container[int]) -> list[int]:
-        """Return the stamps of the other members; if there are none, the one that this node has had."""
+    def running_beside(self, name: str, node: int | None, members: Container[int]) -> list[int]:
+        """Return the fingerprints of the members other than `node`. If there are none,
+        the one that it has had itself.
+        """
         running = self._running.get(name, {})
-        others = [stamp for it, stamp in running.items() if it != node and it in members]
-        return others or [stamp for it, stamp in running.items() if it == node]
+        others = [fingerprint for other, fingerprint in running.items() if other != node and other in members]
+        return others or [fingerprint for other, fingerprint in running.items() if other == node]
 
-    def receive(self, note: Note) -> None:
-        for name, (stamp, _) in note.stamps.items():
-            digest = note.defaults[name]
-            self._claims.setdefault(name, {})[note.node] = stamp, digest
-            if digest == ANY_DEFAULTS:
-                self._digests.setdefault(name, {})[stamp] = [ANY_DEFAULTS]
-            self._settle(name)
+    # Entries
+
+    def receive(self, announcement: Announcement) -> None:
+        for name, (fingerprint, _) in announcement.fingerprints.items():
+            digest = announcement.defaults[name]
+            self._pending.setdefault(name, {})[announcement.node] = fingerprint, digest
+            if digest == ANY_DEFAULTS:  # format 6 starts with any defaults, and does not say which
+                self._digests.setdefault(name, {})[fingerprint] = [ANY_DEFAULTS]
+            self._promote_pending(name)
 
     def accept(self, name: str, declaration: Declaration) -> None:
+        """A node has judged its build, and has registered it."""
         if not self.has_run(name, declaration):
-            self._digests.setdefault(name, {}).setdefault(declaration.stamp, []).append(digest_of_defaults(declaration))
-        self._settle(name)
+            digests = self._digests.setdefault(name, {}).setdefault(declaration.fingerprint, [])
+            digests.append(digest_of_defaults(declaration))
+        self._promote_pending(name)
 
-    def _settle(self, name: str) -> None:
-        claims = self._claims.pop(name, {})
-        for node in [node for node, it in claims.items() if self._accepts(name, *it)]:
-            self._running.setdefault(name, {})[node] = claims.pop(node)[0]
-        if claims:
-            self._claims[name] = claims
+    def _promote_pending(self, name: str) -> None:
+        """Record as running each node whose announced build of an object is accepted by now."""
+        still_pending = dict[int, tuple[int, int]]()
+        for node, (fingerprint, digest) in self._pending.pop(name, {}).items():
+            if self._is_accepted(name, fingerprint, digest):
+                self._running.setdefault(name, {})[node] = fingerprint
+            else:
+                still_pending[node] = fingerprint, digest
+        if still_pending:  # an empty dict would only lengthen the snapshots
+            self._pending[name] = still_pending
 
-    def forget_others(self, members: Container[int]) -> None:
-        by_nodes: list[dict[int, Any]] = [*self._running.values(), *self._claims.values()]
-        for nodes in by_nodes:
-            for node in [it for it in nodes if it not in members]:
-                del nodes[node]
+    # Snapshots
+
+    def forget_former_members(self, members: Container[int]) -> None:
+        all_by_node: list[dict[int, Any]] = [*self._running.values(), *self._pending.values()]
+        for by_node in all_by_node:
+            for node in [node for node in by_node if node not in members]:
+                del by_node[node]
 
     def save(self) -> Any:
-        return self._digests, self._running, self._claims
+        return self._digests, self._running, self._pending
 
     def restore(self, saved: Any) -> None:
-        self._digests, self._running, self._claims = saved
+        self._digests, self._running, self._pending = saved

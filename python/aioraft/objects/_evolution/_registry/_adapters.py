@@ -1,7 +1,7 @@
-"""A *view* runs the methods of an object in the catalog for the callers with one shape.
+"""An *adapter* runs the methods of a registered object for the callers with one shape.
 
-It tags the values in their arguments, and shows the values in results in that shape. In between, the ready-made class
-moves them without decoding them.
+It gives the values in their arguments the prefix of that shape, and translates the values in results into it. In
+between, the ready-made class moves them without decoding them.
 """
 
 from __future__ import annotations
@@ -18,178 +18,226 @@ from ...._binding._codec._values import builtin, decoder, encoder, raw, trusting
 from ...._binding._wire._outcomes import ENVELOPE, Encoded, Envelope
 from ..._classes._replicated import Schema
 from ..._classes._signature import Signature
-from .._convert._history import NIL, Lineage, is_tagged, prefix_of, split, tagged
-from .._describe._losses import SCALARS, losses
-from .._convert._translation import WHOLE, Manner, Misfit, NeedsReader
 from ..._collections._numbers import Numbers
 from ..._collections._ready_made import Set
 from ..._collections._unknown_keys import MembersSignature
 from ..._collections._value_signature import ValueSignature, each_value
-from ._declaring import declaration_of
-from .._convert._stored_values import TOKEN, unreadable_error
 from ..._tables._listing import Listing
+from .._convert._history import ShapeHistory
+from .._convert._prefix import NIL, has_prefix, prefix_of, split_prefix, with_prefix
+from .._convert._stored_values import TOKEN, unreadable_error
+from .._convert._translation import Misfit, Mode, NeedsReadersCode
+from .._describe._losses import SCALARS, losses
+from .._describe._remedies import WHOLE_VALUE
+from ._declaring import declaration_of
 
 
-class View:
+class ShapeAdapter:
     """For callers that have the shape as a type of their own, and have checked their values by it."""
 
     is_typed = True
-    manner = Manner.PLAIN
+    mode = Mode.PLAIN
 
-    def __init__(self, held: Schema, lineage: Lineage, number: int, declared: Schema | None) -> None:
-        """`held` is that of `held_class`. `declared` is this build's class for the object, if it has one."""
-        self.held, self.lineage, self.number = held, lineage, number
+    def __init__(self, replica_schema: Schema, history: ShapeHistory, number: int, local_schema: Schema | None) -> None:
+        """`number` is the callers' revision. `local_schema` is this build's class for the object, if it has one."""
+        self.replica_schema, self.history, self.number = replica_schema, history, number
         self.prefix = prefix_of((number,))
-        own = None if declared is None else declaration_of(declared)
-        self.declared = declared if own is not None and own.stamp == lineage.links[number].stamp else None
+        local = None if local_schema is None else declaration_of(local_schema)
+        has_callers_shape = local is not None and local.fingerprint == history.revisions[number].fingerprint
+        self._local_schema = local_schema if has_callers_shape else None
         self._signatures: dict[tuple[str, int], Signature] = {}
 
     @property
     def stores_as_sent(self) -> bool:
+        """Whether `to_stored` changes nothing, so that it need not be called."""
         return not self.prefix
 
     @property
     def has_one_shape(self) -> bool:
-        """Whether it takes only values of the shape `number`."""
+        """Whether it takes only values of the revision `number`."""
         return True
 
     def signature(self, method: str, version: int = 0) -> Signature | None:
-        """Return a command in this version, or without one a query."""
-        if (found := self._signatures.get((method, version))) is None:
-            if (held := _signature_in(self.held, method, version)) is None:
+        """Return a command in this version, or without a version a query. None if the ready-made class lacks it."""
+        if (method, version) not in self._signatures:
+            on_replica = _signature_in(self.replica_schema, method, version)
+            if on_replica is None:
                 return None
-            typed = None if self.declared is None else _signature_in(self.declared, method, version)
-            found = self._signatures[method, version] = ViewSignature(self, method, held, typed)
-        return found
+            local = None if self._local_schema is None else _signature_in(self._local_schema, method, version)
+            self._signatures[method, version] = AdaptedSignature(self, method, on_replica, local)
+        return self._signatures[method, version]
 
-    def take(self, data: bytes) -> bytes:
+    def to_stored(self, data: bytes) -> bytes:
         """Return a caller's value as it is stored."""
         return self.prefix + data
 
     def check(self, data: bytes) -> None:
         """Raise ValueError for a value that must not enter the log."""
 
-    def show(self, stored: bytes) -> bytes:
-        """Return a stored value in this shape. Raises `Misfit`."""
-        if stored.startswith(self.prefix) if self.prefix else not is_tagged(stored):
+    def to_caller(self, stored: bytes) -> bytes:
+        """Return a stored value in the callers' shape. Raises `Misfit`."""
+        has_this_shape = stored.startswith(self.prefix) if self.prefix else not has_prefix(stored)
+        if has_this_shape:
             return stored[len(self.prefix) :]
-        tag, data = split(stored)
-        return self.lineage.translation(tag, self.number, self.manner).of(data)
+        writers, data = split_prefix(stored)
+        return self.history.translation(writers, self.number, self.mode).of(data)
 
 
-class UntypedView(View):
+class UntypedAdapter(ShapeAdapter):
     """For the command line and `Dict[Any]`, which read and write in the shape of their host."""
 
     is_typed = False
 
     @property
     def stores_as_sent(self) -> bool:
-        return [it.kind for it in self.lineage.shapes] in (["Any"], ["bytes"], ["int"], ["str"])
+        """True for an object that has only ever had one type, whose values each have one encoding."""
+        return [shape.kind for shape in self.history.shapes] in (["Any"], ["bytes"], ["int"], ["str"])
 
-    def take(self, data: bytes) -> bytes:
+    def to_stored(self, data: bytes) -> bytes:
         return self.prefix + self._canonical(self.number, data)
 
     def check(self, data: bytes) -> None:
-        if (problem := self._problem(self.number, data)) is not None:
+        problem = self._why_unfit(self.number, data)
+        if problem is not None:
             raise ValueError(f"the nodes' build {problem}")
 
-    def _problem(self, number: int, data: bytes) -> str | None:
-        shape = self.lineage.shapes[number]
-        found = () if shape.kind == "Any" else losses(builtin(data), Shape("Any"), shape, WHOLE)
-        return next((f"{it.problem}, and would lose it" if it.is_silent else it.problem for it in found), None)
+    def _why_unfit(self, number: int, data: bytes) -> str | None:
+        """Return why a build with the revision `number` could not read a value, or would drop a part of it."""
+        shape = self.history.shapes[number]
+        if shape.kind == "Any":  # this saves decoding the value
+            return None
+        for loss in losses(builtin(data), Shape("Any"), shape, WHOLE_VALUE):
+            return f"{loss.problem}, and would lose it" if loss.is_silent else loss.problem
+        return None
 
     def _canonical(self, number: int, data: bytes) -> bytes:
+        """Return a value as a typed writer with the revision `number` would have encoded it: with defaults,
+        and so on.
+        """
         try:
-            return self.lineage.translation((number,), number, Manner.CANONICAL).of(data)
-        except Misfit:  # its readers will say so
+            return self.history.translation((number,), number, Mode.CANONICAL).of(data)
+        except Misfit:  # this runs in `apply`, where it is too late to refuse the value. Its readers will.
             return data
 
 
 def _signature_in(schema: Schema, method: str, version: int) -> Signature | None:
-    return schema.commands.get(method, {}).get(version) if version else schema.queries.get(method)
+    """Return a version of a class's command. Commands count their versions from 1, so 0 asks for a query."""
+    if version == 0:
+        return schema.queries.get(method)
+    return schema.commands.get(method, {}).get(version)
 
 
-class ViewSignature(Signature):
-    """It encodes arguments and decodes results as this build's class does, and everything else as a replica."""
+class AdaptedSignature(Signature):
+    """A method of a registered object, for the callers of one adapter.
 
-    def __init__(self, view: View, method: str, held: Signature, typed: Signature | None) -> None:
-        is_ready_made = typed is not None and inspect.unwrap(typed.function) is inspect.unwrap(held.function)
-        self._typed = typed if is_ready_made else None
-        self._describe_as(self._typed or held)
-        self.decode, self.check, self.surplus = held.decode, held.check, held.surplus
-        self.view = view
-        self._places = held.takes_values if isinstance(held, ValueSignature) else []
-        self.writes_values = bool(self._places) or method == "increment"
-        self._returns_values = isinstance(held, ValueSignature) and held.returns_values
-        if isinstance(held, ValueSignature) and self._places:
-            self._split = held.decode_for_replica
-            self.decode = self._split if view.stores_as_sent else self._decode
-            self.check = self.decode if view.is_typed else self._check
-        if isinstance(held, ValueSignature) and self._returns_values:
-            self._encode_shown, self._held = trusting_writer(held.hint), held
-            self.function, self.write, self.reply = self._showing(held), self._write, unchanged
+    It encodes arguments and decodes results as this build's class does, for this node's own calls. Everything else it
+    does as a replica, on encoded values.
+    """
+
+    def __init__(self, adapter: ShapeAdapter, method: str, on_replica: Signature, local: Signature | None) -> None:
+        """`on_replica` is the method of the class that leaves values encoded. `local` is that of this build's class, if
+        that has the callers' shape.
+        """
+        is_overridden = local is not None and inspect.unwrap(local.function) is not inspect.unwrap(on_replica.function)
+        self._local = None if is_overridden else local
+        self._copy_attributes(self._local or on_replica)
+        self.decode, self.check, self.surplus = on_replica.decode, on_replica.check, on_replica.surplus
+        self.adapter = adapter
+        self._value_positions = on_replica.takes_values if isinstance(on_replica, ValueSignature) else []
+        """The positions of the arguments that contain values of the application's type."""
+        self.writes_values = bool(self._value_positions) or method == "increment"
+        self._returns_values = isinstance(on_replica, ValueSignature) and on_replica.returns_values
+
+        if isinstance(on_replica, ValueSignature) and self._value_positions:
+            self._split_arguments = on_replica.decode_for_replica
+            self.decode = self._split_arguments if adapter.stores_as_sent else self._decode_with_prefixes
+            self.check = self.decode if adapter.is_typed else self._check_untyped
+
+        if isinstance(on_replica, ValueSignature) and self._returns_values:
+            self._on_replica, self._encode_result_as_is = on_replica, trusting_writer(on_replica.hint)
+            self.function, self.write, self.reply = self._translating_result(on_replica), self._write, unchanged
             self.plain = frozenset({type(None)})
-        elif isinstance(self._typed, MembersSignature):  # only the caller's build may judge the elements
-            self.reply = lambda result: Encoded(result, held.write(result), self.read)
-        elif view.held.cls is Set and method in ("add", "update") and self._typed is not None:
+        elif isinstance(self._local, MembersSignature):  # only the caller's build may judge the elements of a `Set`
+            self.reply = lambda result: Encoded(result, on_replica.write(result), self.read)
+        elif adapter.replica_schema.cls is Set and method in ("add", "update") and self._local is not None:
             self.check = self._check_elements
         elif method == "_recall":
             self.function = self._recall
         elif method == "increment":
-            numbers = _StoredNumbers(view)
+            numbers = _StoredNumbers(adapter)
 
             def increment(target: Any, *args: Any) -> Any:
                 return target._increment(numbers, *args)
 
-            self.function = functools.wraps(held.function)(increment)
+            self.function = functools.wraps(on_replica.function)(increment)
 
-    def _describe_as(self, source: Signature) -> None:
-        """`Signature.__init__` would build all codecs again, and without what a subclass has made of them."""
+    def _copy_attributes(self, source: Signature) -> None:
+        """Take the attributes of another signature. `Signature.__init__` would build all codecs again instead, and
+        without what a subclass has made of them.
+        """
         self.what, self.function, self.raises, self.steps = source.what, source.function, source.raises, source.steps
         self.hints, self.arguments, self.has_migrations = source.hints, source.arguments, source.has_migrations
         self.count, self.required, self.defaults = source.count, source.required, source.defaults
         self.ttl_at, self.seconds_at = source.ttl_at, source.seconds_at
         self.expected_at, self.result_at = source.expected_at, source.result_at
         self.encode, self.bind = source.encode, source.bind  # type: ignore[method-assign]  # saves a call in each put
-        self.write_arguments, self.is_mended_if_decoded = source.write_arguments, source.is_mended_if_decoded
+        self.write_arguments, self.is_gated_if_decoded = source.write_arguments, source.is_gated_if_decoded
         self.hint, self.plain, self.returns_values = source.hint, source.plain, source.returns_values
         self.write, self.read, self.reply = source.write, source.read, source.reply
 
-    def _decode(self, data: bytes) -> Sequence[Any]:
-        arguments = [*self._split(data)]
-        for at in self._places:
-            if not self._is_no_value(at, arguments[at]):
-                arguments[at] = each_value(arguments[at], self._take)
+    # Arguments
+
+    def _decode_with_prefixes(self, data: bytes) -> Sequence[Any]:
+        """Decode the arguments of an entry, and give each value in them the form in which it is stored."""
+        arguments = [*self._split_arguments(data)]
+        for position in self._value_positions:
+            if not self._is_token_or_absence(position, arguments[position]):
+                arguments[position] = each_value(arguments[position], self._to_stored)
         return arguments
 
-    def _take(self, value: Any, key: object) -> Any:
-        return raw()(self.view.take(bytes(value)))
+    def _to_stored(self, value: Any, key: object) -> Any:
+        """Return one encoded value as it is stored. `each_value` also passes its key, which does not matter here."""
+        return raw()(self.adapter.to_stored(bytes(value)))
 
-    def _is_no_value(self, at: int, argument: Any) -> bool:
-        return at == self.expected_at and bytes(argument).startswith((TOKEN, NIL))
+    def _is_token_or_absence(self, position: int, argument: Any) -> bool:
+        """Whether an argument is no value of the caller's type, although it stands in the place of one.
 
-    def _check(self, data: bytes) -> Sequence[Any]:
-        """This build's class knows more than its shape, such as what a URL is."""
-        if self._typed is not None and self.view.has_one_shape:
-            self._typed.check(data)
-            if not self.view.lineage.has_names:
+        The value that `compare_and_set` expects may be the token of a stored one, or None for a missing key.
+        """
+        return position == self.expected_at and bytes(argument).startswith((TOKEN, NIL))
+
+    def _check_untyped(self, data: bytes) -> Sequence[Any]:
+        """Decode the arguments of a caller without types, before they enter the log.
+
+        Raises ValueError if one is unfit.
+        """
+        if self._local is not None and self.adapter.has_one_shape:
+            self._local.check(data)  # this build's class knows more than its shape, such as what a URL is
+            if not self.adapter.history.has_named_types:  # only records can have fields that it has silently dropped
                 return self.decode(data)
-        arguments = self._split(data)
-        for at in self._places:
-            if not self._is_no_value(at, arguments[at]):
-                each_value(arguments[at], lambda value, _: self.view.check(bytes(value)))
+        arguments = self._split_arguments(data)
+        for position in self._value_positions:
+            if not self._is_token_or_absence(position, arguments[position]):
+                each_value(arguments[position], lambda value, _: self.adapter.check(bytes(value)))
         return self.decode(data)
 
     def _check_elements(self, data: bytes) -> Sequence[Any]:
-        """The clients of a `Set` name no shape, so this build's type judges what they add."""
-        cast("Signature", self._typed).check(data)
+        """Decode what a client adds to a `Set`. Such a client names no shape,
+        so this build's type judges the elements.
+        """
+        cast("Signature", self._local).check(data)
         return self.decode(data)
 
-    def _showing(self, held: Signature) -> Callable[..., Any]:
-        function, show, read = held.function, self._show, self.read
-        has_key = next(iter(held.hints), None) in ("key", "index")
-        query = getattr(function, "_removes", None) if len(self.view.lineage.shapes) > 1 else None
-        peek = None if query is None else self.view.held.queries[query].function
+    # Results
+
+    def _translating_result(self, on_replica: Signature) -> Callable[..., Any]:
+        """Return a function that runs a method, and encodes the values in its result in the callers' shape."""
+        function, encode, read = on_replica.function, self._encode_for_caller, self.read
+        has_key = next(iter(on_replica.hints), None) in ("key", "index")  # an error then names the first argument
+        # A command such as `pop` must not remove a value that its caller cannot read. So the query that returns the
+        # same values runs first. With one shape, every value is readable.
+        peek_name = getattr(function, "_removes", None) if len(self.adapter.history.shapes) > 1 else None
+        peek = None if peek_name is None else self.adapter.replica_schema.queries[peek_name].function
 
         @functools.wraps(function)
         def run(target: object, *args: Any) -> Encoded | Listing | None:
@@ -197,89 +245,114 @@ class ViewSignature(Signature):
             if peek is not None:
                 each_value(peek(target, *args), self._check_readable, key)
             result = function(target, *args)
-            return result if result is None or type(result) is Listing else Encoded(result, show(result, key), read)
+            if result is None or type(result) is Listing:  # a long result is encoded later, in parts, by `write`
+                return result
+            return Encoded(result, encode(result, key), read)
 
         return run
 
     def _check_readable(self, value: Any, key: object) -> None:
+        """Raise `UnreadableValueError` for a value that a command is about to remove,
+        if its caller could not read it.
+        """
         try:
-            self.view.show(bytes(value))
-        except NeedsReader:
-            pass
+            self.adapter.to_caller(bytes(value))
+        except NeedsReadersCode:
+            pass  # a caller with migrations has tried them by a query of its own, before it sent the command
         except Misfit as problem:
             raise unreadable_error(key, problem) from None
 
     def _write(self, result: Any) -> bytes:
-        return result.data if type(result) is Encoded else self._show(result, None)
+        """Encode a result for the callers, unless the function from `_translating_result` has done so already."""
+        return result.data if type(result) is Encoded else self._encode_for_caller(result, None)
 
-    def _show(self, result: Any, key: object) -> bytes:
-        """Encode a result. This raises nothing, because its command has taken effect."""
-        view, encoded = self.view, raw()
-        if result.__class__ is encoded:
+    def _encode_for_caller(self, result: Any, key: object) -> bytes:
+        """Encode a result with its values in the callers' shape. This raises nothing: its command has taken effect.
+
+        If a value cannot be translated here, the result goes into an *envelope*: such values keep their prefixes, and
+        the object's history comes along, so that the caller can run its migrations, or say what is wrong.
+        """
+        adapter, encoded = self.adapter, raw()
+        if result.__class__ is encoded:  # a single value, as from `get`, needs none of the following
             try:
-                return view.show(bytes(result))
+                return adapter.to_caller(bytes(result))
             except Misfit:
                 pass
-        misfits: list[object] = []
+        untranslated_keys: list[object] = []
 
-        def show(value: Any, key: object) -> Any:
+        def translate(value: Any, key: object) -> Any:
             try:
-                return encoded(view.show(bytes(value)))
+                return encoded(adapter.to_caller(bytes(value)))
             except Misfit:
-                misfits.append(key)
-                return encoded(tagged(*split(bytes(value))))
+                untranslated_keys.append(key)
+                return encoded(with_prefix(*split_prefix(bytes(value))))  # a value of revision 0 gets one too
 
-        data = self._encode_shown(each_value(result, show))
-        if not misfits:
+        data = self._encode_result_as_is(each_value(result, translate))
+        if not untranslated_keys:
             return data
-        data = ENVELOPE + encoder()(Envelope(view.lineage.packed, view.number, key, data))
-        if not view.is_typed and self._typed is not None:
-            with contextlib.suppress(Exception):  # this host lends its migrations; if they fail, the caller says so
-                return self._typed.write(self._typed.read(data))
+        data = ENVELOPE + encoder()(Envelope(adapter.history.packed, adapter.number, key, data))
+        if not adapter.is_typed and self._local is not None:
+            # A caller without types has no migrations, so this host runs its own. If they fail, the caller gets the
+            # envelope, and raises the error.
+            with contextlib.suppress(Exception):
+                return self._local.write(self._local.read(data))
         return data
 
     def copy(self, result: Any) -> Any:
-        if isinstance(self._typed, MembersSignature):
+        if isinstance(self._local, MembersSignature):
             return self.read_answer(self.write(result))
         return self.read_answer(self._write(result)) if self._returns_values else super().copy(result)
 
+    def is_true(self, result: Any) -> bool:
+        return result is not None if self._returns_values else super().is_true(result)
+
+    # The results that idempotency keys remember. They keep their values as stored, since any build may repeat the call.
+
     def for_receipt(self, result: Any, written: bytes) -> bytes:
-        return self._encode_shown(result.returned) if type(result) is Encoded else written
+        return self._encode_result_as_is(result.returned) if type(result) is Encoded else written
 
     def from_receipt(self, kept: bytes) -> bytes | None:
         if not self._returns_values or kept == NIL:
             return kept
         try:
-            return self._show(self._held.split_result(kept), None)
-        except (IndexError, ValueError):  # it is from a dropped object of this name
+            return self._encode_for_caller(self._on_replica.split_result(kept), None)
+        except (IndexError, ValueError):  # it is from a dropped object of this name, with other revisions
             return None
 
     def _recall(self, target: object, command: str, kept: bytes) -> bytes | None:
-        signature = self.view.signature(command, max(self.view.held.commands[command]))
+        """Take the place of the query `Collection._recall`:
+        return a command's remembered result in the callers' shape.
+        """
+        newest_version = max(self.adapter.replica_schema.commands[command])
+        signature = self.adapter.signature(command, newest_version)
         return kept if signature is None else signature.from_receipt(kept)
-
-    def is_true(self, result: Any) -> bool:
-        return result is not None if self._returns_values else super().is_true(result)
 
 
 class _StoredNumbers(Numbers):
-    def __init__(self, view: View) -> None:
-        self._view, self._shape = view, view.lineage.shapes[view.number]
-        kinds = [it.kind for it in self._shape.members]
-        scalars = [SCALARS[it] for it in kinds if it in ("int", "float", "str", "bytes")]
-        self._is_narrow = "literal" in kinds or any(it.traits for it in self._shape.members)
-        hint = Any if "Any" in kinds or "literal" in kinds else cast("Any", Union)[*scalars, None]
+    """Reads and writes the numbers of `Dict.increment`, the only command for which a replica decodes a value."""
+
+    def __init__(self, adapter: ShapeAdapter) -> None:
+        self._adapter, self._shape = adapter, adapter.history.shapes[adapter.number]
+        kinds = [member.kind for member in self._shape.members]
+        self._has_constraints = "literal" in kinds or any(member.traits for member in self._shape.members)
+        hint: Any = Any
+        if "Any" not in kinds and "literal" not in kinds:
+            scalars = [SCALARS[kind] for kind in kinds if kind in ("int", "float", "str", "bytes")]
+            hint = cast("Any", Union)[*scalars, None]
         super().__init__(hint, decoder(hint))
 
     def load(self, key: str, stored: Any) -> object:
         try:
-            return self._read(self._view.show(bytes(stored)))
+            return self._read(self._adapter.to_caller(bytes(stored)))
         except Misfit as problem:
             raise unreadable_error(key, problem) from None
-        except ValueError:
+        except ValueError:  # it is readable, but no number, which the command reports
             return None
 
     def _to_store(self, value: object) -> object:
-        for loss in losses(value, self._shape, self._shape, WHOLE) if self._is_narrow else ():
-            raise ValueError(f"the caller's build {loss.problem}")
-        return raw()(self._view.prefix + encoder()(self._read(encoder()(value))))
+        """Encode a sum as the callers would have written it. Raises ValueError if their type does not take it."""
+        if self._has_constraints:  # the decoder below knows only the builtin types
+            for loss in losses(value, self._shape, self._shape, WHOLE_VALUE):
+                raise ValueError(f"the caller's build {loss.problem}")
+        as_declared = self._read(encoder()(value))  # for a `float`, this turns 1 into 1.0
+        return raw()(self._adapter.prefix + encoder()(as_declared))

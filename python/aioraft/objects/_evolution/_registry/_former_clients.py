@@ -1,4 +1,7 @@
-"""`FormerView`: for clients of former releases, which name only the number of their migrations, and not their shape."""
+"""`FormerClientAdapter`: for clients that name only the number of their migrations, and not their shape.
+
+These are the clients of releases before format 6, and those whose type the nodes have not accepted.
+"""
 
 from __future__ import annotations
 
@@ -7,79 +10,100 @@ from typing import Any
 
 from ...._binding._codec._shapes import TAG, UNSET_KEY, Shape
 from ...._binding._codec._values import builtin, encoder
-from .._convert._history import prefix_of, split, tagged
-from .._describe._pairing import is_map, member_of, over_parts
-from .._convert._translation import Manner
-from ._adapters import UntypedView
+from .._convert._prefix import prefix_of, split_prefix, with_prefix
+from .._convert._translation import Mode
+from .._convert._values import is_map, member_of, over_parts
+from ._adapters import UntypedAdapter
 
 
-class FormerView(UntypedView):
-    """It shows all stored fields, and takes a value that fits any shape with as many migrations as its own.
+class FormerClientAdapter(UntypedAdapter):
+    """It shows all stored fields, and takes a value that fits any revision with as many migrations as the client's.
 
     A field that such a value lacks counts as unknown to its writer, so it stays when the value replaces another.
     """
 
-    manner = Manner.GENEROUS
+    mode = Mode.ALL_FIELDS
 
     @functools.cached_property
     def _candidates(self) -> list[int]:
-        """Newest first. They must not depend on `number`, which is the shape of this host's build."""
-        links = self.lineage.links
-        return [at for at in reversed(range(len(links))) if links[at].generation == links[self.number].generation]
+        """The revisions that the client may have, newest first: all with its number of migrations.
+
+        Entries depend on these, so they must not depend on `number` otherwise, which is the shape of this host's build.
+        """
+        revisions = self.history.revisions
+        count = revisions[self.number].migration_count
+        return [number for number in reversed(range(len(revisions))) if revisions[number].migration_count == count]
 
     @functools.cached_property
     def _has_renames(self) -> bool:
-        return any(_former_names(part) for it in self._candidates for part in self.lineage.shapes[it].walk())
+        """Whether a candidate has a renamed field, which the client may still send under its first key."""
+        shapes = [self.history.shapes[number] for number in self._candidates]
+        return any(_present_keys(part) for shape in shapes for part in shape.walk())
 
     @property
     def has_one_shape(self) -> bool:
         return len(self._candidates) == 1 and not self._has_renames
 
     def _renamed(self, number: int, data: bytes) -> bytes:
-        """Return a value with the names that its fields have in a shape."""
-        return encoder()(_rename(builtin(data), self.lineage.shapes[number])) if self._has_renames else data
+        """Return a client's value with the keys that its fields have in the revision `number`."""
+        if not self._has_renames:  # this saves decoding it
+            return data
+        return encoder()(_rename(builtin(data), self.history.shapes[number]))
 
-    def _problem(self, number: int, data: bytes) -> str | None:
-        return super()._problem(number, self._renamed(number, data))
+    def _why_unfit(self, number: int, data: bytes) -> str | None:
+        """As for any caller without types, but a renamed field may come under its first key."""
+        return super()._why_unfit(number, self._renamed(number, data))
 
-    def take(self, data: bytes) -> bytes:
-        fitting = (it for it in self._candidates if self.has_one_shape or self._problem(it, data) is None)
-        number, *_ = numbers = [*fitting] or self._candidates
-        for it in numbers:
-            whole = self._canonical(it, sent := self._renamed(it, data))
-            if whole == sent or _count_fields(builtin(whole)) == _count_fields(builtin(sent)):
-                return prefix_of((it,)) + whole
-        return tagged((number, number), self._renamed(number, data))
+    def to_stored(self, data: bytes) -> bytes:
+        fitting = [number for number in self._candidates if self.has_one_shape or self._why_unfit(number, data) is None]
+        numbers = fitting or self._candidates  # this runs in `apply`, and has to store something
+        for number in numbers:
+            sent = self._renamed(number, data)
+            completed = self._canonical(number, sent)
+            if completed == sent or _count_fields(builtin(completed)) == _count_fields(builtin(sent)):
+                return prefix_of((number,)) + completed  # it has exactly the fields of this revision
+        # It lacks fields of each revision. One that is named twice in a prefix marks such a partial value.
+        return with_prefix((numbers[0], numbers[0]), self._renamed(numbers[0], data))
 
     def check(self, data: bytes) -> None:
-        if all(self._problem(it, data) is not None for it in self._candidates):
-            super().check(data)
+        if all(self._why_unfit(number, data) is not None for number in self._candidates):
+            super().check(data)  # raises, with the reason for the host's own shape
 
-    def show(self, stored: bytes) -> bytes:
+    def to_caller(self, stored: bytes) -> bytes:
         if self.has_one_shape:
-            return super().show(stored)
-        tag, data = split(stored)
-        return self.lineage.translation(tag, self.number, self.manner).of(data)
+            return super().to_caller(stored)
+        # Even a value of the host's own shape needs the first keys of its renamed fields added.
+        writers, data = split_prefix(stored)
+        return self.history.translation(writers, self.number, self.mode).of(data)
 
 
-def _former_names(record: Shape) -> dict[str, str]:
-    """Return the present key of each renamed field, by its first one."""
-    return {it.key: key for key, it in record.origins.items() if it.key not in record.parts}
+def _present_keys(record: Shape) -> dict[str, str]:
+    """Return the present key of each renamed field of a record, by its first key, unless another field has that now."""
+    return {origin.first_key: key for key, origin in record.origins.items() if origin.first_key not in record.parts}
 
 
 def _rename(value: Any, shape: Shape) -> Any:
-    """A field that has different values under its two names keeps both, and so does not fit."""
+    """Return a decoded value in which the renamed fields, at any depth, have their present keys."""
     if shape.kind == "union":
-        member, bare = member_of(shape, value)
-        return value if member is None or bare is not value else _rename(value, member)
+        member, unlabelled = member_of(shape, value)
+        is_labelled_scalar = unlabelled is not value
+        return value if member is None or is_labelled_scalar else _rename(value, member)
     if shape.kind == "record" and is_map(value):
-        for first, key in _former_names(shape).items():
-            if first in value and (key not in value or value[key] == value[first]):
-                value[key] = value.pop(first)
-    return over_parts(shape, {key: functools.partial(_rename, shape=it) for key, it in shape.parts.items()})(value)
+        for first_key, key in _present_keys(shape).items():
+            # The client was shown both keys. If it has given them different values, both stay, and the value is
+            # refused.
+            if first_key in value and (key not in value or value[key] == value[first_key]):
+                value[key] = value.pop(first_key)
+    rename_parts = over_parts(shape, {key: functools.partial(_rename, shape=part) for key, part in shape.parts.items()})
+    return rename_parts(value)
 
 
 def _count_fields(value: Any) -> int:
+    """Return how many fields and items a decoded value has, at any depth. If adding defaults raises it, one was
+    missing.
+    """
     if is_map(value):
-        return sum(1 + _count_fields(it) for key, it in value.items() if key not in (TAG, UNSET_KEY))
-    return sum(1 + _count_fields(it) for it in value) if value.__class__ is list else 0
+        return sum(1 + _count_fields(item) for key, item in value.items() if key not in (TAG, UNSET_KEY))  # no fields
+    if value.__class__ is list:
+        return sum(1 + _count_fields(item) for item in value)
+    return 0

@@ -1,34 +1,33 @@
 """Converts the values of an exported file to a node's types, for `aioraft import`. Only nodes have the migrations.
 
-The file's shapes and the node's form a `Lineage`, so a line is read as a stored value would be.
+The file's shapes and the node's form one `ShapeHistory`, so a line is read as a stored value would be.
 """
 
 from __future__ import annotations
 
 import base64
-import functools
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from ...._binding._codec._offsets import ZONED, encode_in_utc
 from ...._binding._codec._shapes import shape_of
 from ...._binding._codec._values import builtin, checked_decoder, encoder, writer
-from .._convert._conversion import first_version_of
-from .._describe._field_identity import describe, describe_stored, mended, shape_in
-from .._convert._history import Lineage, Link, Tag, lineage_of, unpack_lineage
-from .._describe._losses import losses
-from .._describe._encoding import dump, load
-from .._describe._traits import reused_keys
-from .._convert._translation import LosesField, Manner
-from ._declaring import declaration_of, key_hint, value_hint
+from ..._ready_made_bases import key_hint, value_hint
 from ..._wire._questions import Converted, Exported
-from ._registered_object import link_of
+from .._convert._history import Revision, ShapeHistory, history_of, unpack_history
+from .._convert._prefix import Writers
+from .._convert._translation import LosesField, Mode
+from .._describe._encoding import describe, describe_loaded, dump, first_version_of, load, parse_description, with_gate
+from .._describe._losses import losses
+from .._describe._traits import reused_keys
+from ._declaring import declaration_of
 from ._lookup import Lookup
+from ._registered_object import revision_of
 
-_FILE_STAMP: Final = 0
-_OWN_STAMP: Final = 1
-"""For shapes that no catalog has."""
+# Stand-ins for the fingerprints of shapes that no registry has. Real ones are far larger.
+_FILE_FINGERPRINT: Final = 0
+_LOCAL_FINGERPRINT: Final = 1
 
 _UNDECLARED: Final = object()
 
@@ -36,134 +35,182 @@ _UNDECLARED: Final = object()
 class _Source(NamedTuple):
     """The shapes of the exported object."""
 
-    lineage: Lineage
+    history: ShapeHistory
     current: int
-    tag: Tag
+    """The revision that its nodes ran at the export."""
+    writers: Writers
+    """The prefix that these values had."""
 
 
-class _Reader(NamedTuple):
+class _Destination(NamedTuple):
     """The type that the values get."""
 
-    link: Link
+    revision: Revision
     hint: Any
-    """`_UNDECLARED` if only the catalog knows it."""
-    histories: Sequence[Lineage] = ()
+    """`_UNDECLARED` if this build lacks the object, and only the registry knows its type."""
+    histories: Sequence[ShapeHistory] = ()
     """Those that may know the releases since the export."""
 
 
 def convert_exported(lookup: Lookup, name: str, exported: Exported) -> Converted:
-    if (reader := _reader_of(lookup, name, exported)) is None:
-        return Converted(exported.values)  # it has another class, as the check of its command will say
-    own, advice = shape_in(reader.link.described), ""
+    destination = _destination_of(lookup, name, exported)
+    if destination is None:
+        return Converted(exported.values)  # the object has another class, as the check of its command will say
+    shape, advice = parse_description(destination.revision.description), ""
     if exported.shape is None:
-        if not own.has_datetimes:  # `Any` would read a time with an offset as text
-            in_utc = [encode_in_utc(builtin(it)) if ZONED.search(it) else it for it in exported.values]
+        if not shape.has_datetimes:  # `Any` would read a time with an offset as text
+            in_utc = [encode_in_utc(builtin(data)) if ZONED.search(data) else data for data in exported.values]
             exported = exported._replace(values=in_utc)
-        if not any(it.name for it in own.walk()):
+        if not any(part.name for part in shape.walk()):
             return Converted(exported.values)
-        # Exports leave out builtin types only. So a file without types may be from before such a migration.
-        if not exported.migrates and (part := next((it for it in own.walk() if it.version > 1), None)) is not None:
+        # Exports leave out builtin types only. So a file without types may be from before such a type's migration.
+        migrated = next((part for part in shape.walk() if part.version > 1), None)
+        if migrated is not None and not exported.migrates:
             advice = "; or give --migrate if the file is older than the migrations"
-            if exported.migrates is None and not any(it.is_record for it in own.walk()):
+            if exported.migrates is None and not any(part.is_record for part in shape.walk()):
                 return Converted(
-                    [], f"the file does not say whether {part} is migrated: give --migrate or --no-migrate"
+                    [], f"the file does not say whether {migrated} is migrated: give --migrate or --no-migrate"
                 )
     try:
-        source = _source_of(exported, reader)
+        source = _source_of(exported, destination)
     except (AttributeError, LookupError, TypeError, ValueError, zlib.error):
         return Converted([], "its types are not as `aioraft export` has written them: export it again")
-    values, refusal = _read_as_stored(exported, _continued(source, reader), source.tag, reader)
-    return Converted(values, refusal and refusal + advice)
+    values, refusal = _read_as_stored(exported, _joined_history(source, destination), source.writers, destination)
+    return Converted(values, None if refusal is None else refusal + advice)
 
 
-def _reader_of(lookup: Lookup, name: str, exported: Exported) -> _Reader | None:
-    schema, held = lookup.target(name)._schema(), lookup.held(name)
-    is_declared = held is None or held.own is not None
-    if (own := declaration_of(schema)) is None:
+def _destination_of(lookup: Lookup, name: str, exported: Exported) -> _Destination | None:
+    """Return the type of the argument that the exported values become. None if the object lacks that command."""
+    schema, registered = lookup.target(name)._schema(), lookup.registered(name)
+    is_declared = registered is None or registered.local_declaration is not None
+    declaration = declaration_of(schema)
+    if declaration is None:  # a class without a ready-made base: only the command's annotation says what it takes
         signature = schema.commands.get(exported.command, {}).get(1)
         if signature is None or exported.position >= len(signature.hints):
             return None
-        hint = [*signature.hints.values()][exported.position]
-    elif own.kind not in ("Map", "Set") or exported.position:
-        link = link_of(own, 0) if held is None else held.usual
-        history = [] if held is None else [held.with_shapes(lookup.path(held, own) if is_declared else ())]
-        return _Reader(link, value_hint(schema) if is_declared else _UNDECLARED, [*history, *lookup.relatives])
-    elif held is not None and not is_declared:
-        return _Reader(_link_without_traits(_OWN_STAMP, builtin(held.keys)), _UNDECLARED)
-    else:
-        hint = key_hint(schema)
-    return _Reader(Link(_OWN_STAMP, mended(describe(shape_of(hint))), 0, 0), hint)
+        return _without_history([*signature.hints.values()][exported.position])
+
+    are_keys = declaration.kind in ("Map", "Set") and exported.position == 0
+    if are_keys:  # unlike values, keys have no history
+        if registered is not None and not is_declared:
+            return _Destination(_revision_without_traits(_LOCAL_FINGERPRINT, builtin(registered.keys)), _UNDECLARED)
+        return _without_history(key_hint(schema))
+
+    if registered is None:
+        return _Destination(revision_of(declaration, 0), value_hint(schema), [*lookup.other_histories])
+    if not is_declared:
+        return _Destination(registered.host_revision, _UNDECLARED, [registered.history, *lookup.other_histories])
+    history = lookup.history_with(registered, declaration)
+    return _Destination(registered.host_revision, value_hint(schema), [history, *lookup.other_histories])
 
 
-def _source_of(exported: Exported, reader: _Reader) -> _Source:
-    if exported.descent is not None:
-        (packed, current), tag = exported.descent
-        lineage = unpack_lineage(base64.b64decode(packed))
-        lineage.shape((*tag, current))  # checks the numbers
-        return _Source(lineage, current, (tag[0], *tag[1:]))
-    link = reader.link
-    if exported.shape is not None:
-        known = [*(it for history in reader.histories for it in history.links), link]
+def _without_history(hint: Any) -> _Destination:
+    """Return the destination for one of this build's types that no registry knows."""
+    description = with_gate(describe(shape_of(hint)), is_open=True)
+    return _Destination(Revision(_LOCAL_FINGERPRINT, description, 0, 0), hint)
+
+
+def _source_of(exported: Exported, destination: _Destination) -> _Source:
+    """Return the shapes of the exported values, from what the file says. Raises various errors if that is damaged."""
+    if exported.descent is not None:  # the file has its object's whole history
+        (packed, current), writers = exported.descent
+        history = unpack_history(base64.b64decode(packed))
+        history.shape((*writers, current))  # raises if a number is out of range
+        return _Source(history, current, (writers[0], *writers[1:]))
+
+    if exported.shape is not None:  # it has one shape, without traits. A revision with that structure supplies them.
+        known = [
+            *(revision for history in destination.histories for revision in history.revisions),
+            destination.revision,
+        ]
         # Such a file is older than any removal, so a name that was used again means its former field.
-        known = [it for it in known if not reused_keys(shape_in(it.described))]
-        same = (it for it in known if encoder()(builtin(it.described)[0]) == encoder()(exported.shape))
-        link = next(same, None) or _link_without_traits(_FILE_STAMP, exported.shape)
-    elif exported.migrates:
-        link = _link_without_traits(_FILE_STAMP, dump(first_version_of(shape_in(link.described)), {}))
-    return _Source(lineage_of((link._replace(parent=0),)), 0, (0,))
+        known = [revision for revision in known if not reused_keys(parse_description(revision.description))]
+        structure = encoder()(exported.shape)
+        same = (revision for revision in known if encoder()(builtin(revision.description)[0]) == structure)
+        revision = next(same, None) or _revision_without_traits(_FILE_FINGERPRINT, exported.shape)
+    elif exported.migrates:  # it has no types, and the user says that it is older than all migrations
+        first_version = first_version_of(parse_description(destination.revision.description))
+        revision = _revision_without_traits(_FILE_FINGERPRINT, dump(first_version, {}))
+    else:
+        revision = destination.revision
+    return _Source(history_of((revision._replace(parent=0),)), 0, (0,))
 
 
-def _link_without_traits(stamp: int, dumped: Any) -> Link:
-    """Its records may lack any field, and have others. The reader's type judges each value."""
+def _revision_without_traits(fingerprint: int, dumped: Any) -> Revision:
+    """Return a revision for a bare structure. Nothing is known about its defaults, so its records may lack any field,
+    and have others: the destination's type judges each value.
+    """
     root = load(dumped, [])
-    for record in (it for it in root.walk() if it.is_record):
-        left_out = record.detail.get("defaults", {})
-        record.traits["defaults"] = {key: bytes.fromhex(left_out.get(key, "")) or None for key in record.parts}
-        if record.kind == "record":
+    for record in root.walk():
+        if not record.is_record:
+            continue
+        # Only a Struct with `omit_defaults` has its defaults in the structure, in hex. None means "optional".
+        omitted = record.detail.get("defaults", {})
+        record.traits["defaults"] = {key: bytes.fromhex(omitted.get(key, "")) or None for key in record.parts}
+        if record.kind == "record":  # a row has no keys, and so no unknown ones
             record.traits["unknown"] = "kept"
-    return Link(stamp, describe_stored(root), 0, 0)
+    return Revision(fingerprint, describe_loaded(root), 0, 0)
 
 
-def _continued(source: _Source, reader: _Reader) -> Lineage:
-    """Add the reader's shape, after those that its cluster has had since the export."""
-    lineage, parent = source.lineage, source.current
-    paths = (_path(history, lineage, reader.link) for history in reader.histories)
-    for link in (*next(filter(None, paths), ()), reader.link):
-        if link.stamp not in lineage.numbers:
-            lineage = lineage.extended(link._replace(parent=parent))
-        parent = lineage.numbers[link.stamp]
-    return lineage.mended()
+def _joined_history(source: _Source, destination: _Destination) -> ShapeHistory:
+    """Return the file's history, continued by the releases since the export and by the destination's shape.
+
+    Those releases have the renames that today's build may no longer declare.
+    """
+    history, parent = source.history, source.current
+    paths = (_revisions_since(known, history, destination.revision) for known in destination.histories)
+    since_export = next((path for path in paths if path), list[Revision]())
+    for revision in (*since_export, destination.revision):
+        if revision.fingerprint not in history.numbers:
+            history = history.extended(revision._replace(parent=parent))
+        parent = history.numbers[revision.fingerprint]
+    return history.with_open_gate()  # an import makes new values, so it need not behave as format 6 does
 
 
-def _path(history: Lineage, exported: Lineage, own: Link) -> list[Link]:
-    """Return the shapes that lead from one of `exported` to `own`; none if `history` does not connect them."""
-    path, number = list[Link](), history.numbers.get(own.stamp)
+def _revisions_since(known: ShapeHistory, exported: ShapeHistory, last: Revision) -> list[Revision]:
+    """Return the revisions of `known` that lead from any revision of `exported` to `last`, oldest first.
+
+    The list is empty if `known` does not connect the two.
+    """
+    path = list[Revision]()
+    number = known.numbers.get(last.fingerprint)
     while number is not None:
-        if (link := history.links[number]).stamp in exported.numbers:
+        revision = known.revisions[number]
+        if revision.fingerprint in exported.numbers:
             return path
-        path.insert(0, link)
-        number = None if link.parent == number else link.parent
+        path.insert(0, revision)
+        number = None if revision.parent == number else revision.parent  # the first revision is its own parent
     return []
 
 
-def _read_as_stored(exported: Exported, lineage: Lineage, tag: Tag, reader: _Reader) -> Converted:
-    """Return the values that this build would read, if the exported object were its own."""
-    old, number, hint = lineage.shape(tag), lineage.numbers[reader.link.stamp], reader.hint
-    manner = Manner.PLAIN if exported.drops_fields else Manner.LOSSLESS
-    if hint is _UNDECLARED:
-        steps: list[Any] = [lineage.translation(tag, number, manner).of]
-    else:
-        translation = lineage.migrating(tag, number, shape_of(hint), manner)
-        steps = [translation.of, checked_decoder(hint), writer(hint, keeps_unset=True)]
+def _read_as_stored(
+    exported: Exported, history: ShapeHistory, writers: Writers, destination: _Destination
+) -> Converted:
+    """Return the values that this build would read if the exported object were its own, up to the first refused one."""
+    convert = _converter_to(destination, history, writers, Mode.PLAIN if exported.drops_fields else Mode.LOSSLESS)
+    written = history.shape(writers)
     values = list[bytes]()
     for data in exported.values:
         try:
-            for loss in () if exported.drops_fields else losses(builtin(data), old, old, "value"):
-                if loss.is_silent:  # the line was edited
-                    return Converted(values, f"its type {loss.problem}: give --drop-fields to lose it")
-            values.append(functools.reduce(lambda value, step: step(value), steps, data))
+            if not exported.drops_fields:
+                for loss in losses(builtin(data), written, written, "value"):
+                    if loss.is_silent:  # the line was edited, and has a field that not even the file's type has
+                        return Converted(values, f"its type {loss.problem}: give --drop-fields to lose it")
+            values.append(convert(data))
         except LosesField as error:
             return Converted(values, f"the nodes' build has no field {error.field}: give --drop-fields to lose it")
         except (TypeError, ValueError) as error:
             return Converted(values, str(error))
     return Converted(values)
+
+
+def _converter_to(
+    destination: _Destination, history: ShapeHistory, writers: Writers, mode: Mode
+) -> Callable[[bytes], bytes]:
+    """Return what converts one encoded value of `writers` to the destination's type."""
+    number, hint = history.numbers[destination.revision.fingerprint], destination.hint
+    if hint is _UNDECLARED:  # this build has neither the migrations nor a class to check the result
+        return history.translation(writers, number, mode).of
+    translation = history.migrating(writers, number, shape_of(hint), mode)
+    read, write = checked_decoder(hint), writer(hint, keeps_unset=True)
+    return lambda data: write(read(translation.of(data)))

@@ -1,30 +1,38 @@
-"""`Lookup`: finds the method that an entry, a client or a call of this node names, or says why there is none."""
+"""`Lookup`: finds the method that an entry, a client or a call of this node names, or says why there is none.
+
+For a registered object, the method depends on the caller's types: it runs through the adapter for that shape.
+"""
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Container, Iterable
 from typing import Final, Protocol
 
 from ...._binding._codec._values import builtin
 from ...._binding._errors import ConfigError
-from ..._classes._methods import Method, Methods
+from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
-from .._own_classes._types import types_of
-from .._describe._field_identity import mended
-from .._describe._keys import why_keys_misread
-from .._convert._history import Lineage, Link
-from .._describe._encoding import load
-from ..._transactions._scopes import ready_made_methods
-from ..._wire._registry import NEEDS_CATALOG, STAMP_MIN, UNCHECKED, Declaration, split_version, version_on_wire
+from ..._ready_made_bases import ready_made_methods
 from ..._wire._headers import command_header
-from ..._wire._questions import OTHER_GENERATION, Introduce
-from ._adapters import View, ViewSignature
-from ._registry import Catalog
-from ._registered_object import Held, link_of
-from .._handover._to_own_class import check_caller, decoding
+from ..._wire._questions import OTHER_TYPES, Introduce
+from ..._wire._registry import NEEDS_REGISTRY, Declaration
+from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, ByMigrations, TypeId, split_version, version_on_wire
+from .._convert._history import ShapeHistory
+from .._describe._encoding import load
+from .._describe._keys import why_keys_misread
+from .._own_classes._methods import Methods
+from .._own_classes._types import local_types_of
+from ._adapters import AdaptedSignature, ShapeAdapter
+from ._ancestry import path_to
+from ._own_queries import check_caller, on_decoded_values
+from ._registered_object import RegisteredObject
+from ._registry import Registry
+from ._states import ObjectState
 
-_INTRODUCED_MAX: Final = 256
+_CLIENT_SHAPES_MAX: Final = 256
+"""A client whose shape is forgotten introduces it again."""
 
 
 class ObjectGoneError(ValueError):
@@ -41,241 +49,314 @@ def name_in(head: bytes) -> str:
 
 def unknown_method_error(target: Replicated, method: str) -> ConfigError:
     if method in target._unlisted:
-        return ConfigError(f"{method} of {target._name!r} {NEEDS_CATALOG}")
+        return ConfigError(f"{method} of {target._name!r} {NEEDS_REGISTRY}")
     return ConfigError(
         f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, in the form "
         "that this client calls: use the same class, and upgrade nodes before their clients"
     )
 
 
-def _declaration_of(held: Held, link: Link) -> Declaration:
-    described = mended(link.described, is_so=False)  # each log has its own mend
-    return Declaration(held.kind, held.keys, link.stamp, described, link.generation)
+class RunningNode(Protocol):
+    """What only a running node knows, because it depends on the members. `Judge` implements it."""
 
-
-class Judge(Protocol):
-    """What only a running copy knows: the `Registrar`."""
-
-    def is_awaited(self, name: str) -> bool: ...
-    def running_stamps(self, name: str) -> Container[int]: ...
-    def judge_client(self, name: str, declaration: Declaration) -> None: ...
-    def refusal_in_group(self, name: str, stamp: int) -> str | None: ...
+    def running_fingerprints(self, name: str) -> Container[int]: ...
+    def check_client(self, name: str, declaration: Declaration) -> None: ...
+    def refusal_in_group(self, name: str, type_id: TypeId) -> str | None: ...
 
 
 class Lookup:
     def __init__(
-        self, catalog: Catalog, methods: Methods, wrap_query: Callable[[Replicated, str, Signature], Signature]
+        self, registry: Registry, methods: Methods, wrap_query: Callable[[Replicated, str, Signature], Signature]
     ) -> None:
-        """`methods` are those of this build's classes, which run for the objects outside of the catalog."""
-        self._catalog, self._methods, self._wrap_query = catalog, methods, wrap_query
-        self._introduced: dict[tuple[str, int], Declaration] = {}
-        """The shapes of this node's clients. One enters the log only when its client writes."""
+        """`methods` are those of this build's classes, which run for the objects outside of the registry."""
+        self._registry, self._methods, self._wrap_query = registry, methods, wrap_query
+        self._client_shapes: dict[tuple[str, int], Declaration] = {}
+        """The new shapes of this node's clients, by object and fingerprint. One enters the log when its client
+        writes."""
         self._commands: dict[bytes, Method] = {}
-        self._queries: dict[tuple[str, str, int], tuple[Replicated, Signature]] = {}
-        self._own_queries: dict[tuple[str, str], Signature] = {}
-        self.relatives: Iterable[Lineage] = ()
-        """The lineages of this node's other groups."""
-        self._judge: Judge | None = None
+        self._queries: dict[tuple[str, str, TypeId], tuple[Replicated, Signature]] = {}
+        self._local_queries: dict[tuple[str, str], Signature] = {}
+        self.other_histories: Iterable[ShapeHistory] = ()
+        """Those of the objects in all groups of this node. The first group's lookup has none."""
+        self._node: RunningNode | None = None
 
-    def attach(self, judge: Judge, relatives: Iterable[Lineage]) -> None:
-        self._judge, self.relatives = judge, relatives
-
-    def is_awaited(self, name: str) -> bool:
-        """Whether an object outside of the catalog is empty, and about to enter it."""
-        return self._catalog.may_enter(name) if self._judge is None else self._judge.is_awaited(name)
+    def attach(self, node: RunningNode, other_histories: Iterable[ShapeHistory]) -> None:
+        self._node, self.other_histories = node, other_histories
 
     def forget(self) -> None:
-        """The catalog has changed."""
+        """Empty the caches, because the registry has changed."""
         self._commands.clear()
         self._queries.clear()
-        self._own_queries.clear()
+        self._local_queries.clear()
 
     def target(self, name: str) -> Replicated:
-        targets = self._catalog.targets
+        targets = self._registry.targets
         if name not in targets:
             raise ConfigError(f"the nodes have no object {name!r}: they have {', '.join(map(repr, targets))}")
         return targets[name]
 
-    def held(self, name: str) -> Held | None:
-        return self._catalog.held.get(name)
+    def registered(self, name: str) -> RegisteredObject | None:
+        return self._registry.objects.get(name)
 
-    # Generations
+    def state_of(self, name: str) -> ObjectState | None:
+        return self._registry.states.of(name)
 
-    def generation(self, target: Replicated) -> int:
-        """Return the one that this node's own calls name."""
-        held = self._catalog.held.get(target._name)
-        return types_of(target._schema()).generation if held is None or held.own is None else held.own.stamp
+    # The callers' types
 
-    def is_own(self, name: str, generation: int) -> bool:
+    def local_type_id(self, target: Replicated) -> TypeId:
+        """Return how this node's own calls name their types."""
+        registered = self._registry.objects.get(target._name)
+        if registered is None or registered.local_declaration is None:
+            return local_types_of(target._schema()).type_id
+        return ByFingerprint(registered.local_declaration.fingerprint)
+
+    def has_local_types(self, name: str, type_id: TypeId) -> bool:
         """Whether a client gets the same results as this node's own calls, now and later."""
-        if name in self._catalog.plain:
-            return generation == self._catalog.plain[name].stamp
-        return name not in self._catalog.held
+        if name in self._registry.registrable:
+            return type_id == ByFingerprint(self._registry.registrable[name].fingerprint)
+        return name not in self._registry.objects
 
-    def declaration(self, name: str, stamp: int) -> Declaration | None:
-        """Return that of this build, or of a client."""
-        own = self._catalog.held[name].own
-        return own if own is not None and own.stamp == stamp else self._introduced.get((name, stamp))
+    def declaration(self, name: str, fingerprint: int) -> Declaration | None:
+        """Return the shape of a registered object with this fingerprint, if this build or a client has it."""
+        local = self._registry.objects[name].local_declaration
+        if local is not None and local.fingerprint == fingerprint:
+            return local
+        return self._client_shapes.get((name, fingerprint))
 
-    def check_generation(self, name: str, generation: int) -> None:
-        """Refuse a client that would misread this node's values, or has to introduce its types first."""
-        if (held := self._catalog.held.get(name)) is None:
-            own = types_of(self.target(name)._schema()).generation
-            is_known = generation == own or (generation >= STAMP_MIN and self.is_awaited(name))
+    def path_to(self, registered: RegisteredObject, declaration: Declaration) -> list[Declaration]:
+        """Return a new shape, after the ancestors that must enter the object's history before it."""
+        if self._node is None:
+            return path_to(registered, declaration, self.other_histories, frozenset)
+        running = functools.partial(self._node.running_fingerprints, registered.target._name)
+        return path_to(registered, declaration, self.other_histories, running)
+
+    def history_with(self, registered: RegisteredObject, declaration: Declaration) -> ShapeHistory:
+        """Return an object's history as it will be once this shape has entered it."""
+        return registered.history_with(self.path_to(registered, declaration))
+
+    def check_type_id(self, name: str, type_id: TypeId) -> None:
+        """Raise `ConfigError` for a client that would misread this node's values,
+        or has to introduce its types first.
+        """
+        registered = self._registry.objects.get(name)
+        if registered is None:
+            local_count = local_types_of(self.target(name)._schema()).migration_count
         else:
-            own = held.usual.generation
-            is_known = generation in (own, held.usual.stamp, held.usual.stamp + UNCHECKED)
-            is_known = is_known or generation in held.lineage.numbers or (name, generation) in self._introduced
+            local_count = registered.host_revision.migration_count
+
+        if isinstance(type_id, ByMigrations):
+            is_known = type_id.number == local_count
+        elif registered is None:
+            is_known = self.state_of(name) is ObjectState.AWAITED  # the call waits until the object is registered
+        elif type_id.fingerprint == registered.host_revision.fingerprint:
+            is_known = True
+        else:  # an untyped caller may only borrow the host's shape
+            has_shape = (
+                type_id.fingerprint in registered.history.numbers or (name, type_id.fingerprint) in self._client_shapes
+            )
+            is_known = has_shape and not type_id.is_untyped
         if not is_known:
-            theirs = generation if generation < STAMP_MIN else "an unknown number"
+            theirs = type_id.number if isinstance(type_id, ByMigrations) else "an unknown number"
             raise ConfigError(
-                f"the types of {name!r} have had {own} migrations on the node, and {theirs} in this client: run the "
-                "same build in both",
-                OTHER_GENERATION,
-                own,
+                f"the types of {name!r} have had {local_count} migrations on the node, and {theirs} in this client: "
+                "run the same build in both",
+                OTHER_TYPES,
+                local_count,
             )
 
     def is_outdated(self, method: Method) -> bool:
         """Whether a client without a shape of its own has not followed a migration of this node."""
         signature = method.signature
-        if not isinstance(signature, ViewSignature) or (view := signature.view).is_typed:
+        if not isinstance(signature, AdaptedSignature) or signature.adapter.is_typed:
             return False
-        return view.lineage.links[view.number].generation != self._catalog.held[method.target._name].usual.generation
+        borrowed = signature.adapter.history.revisions[signature.adapter.number]
+        return borrowed.migration_count != self._registry.objects[method.target._name].host_revision.migration_count
 
-    def introduce(self, question: Introduce) -> int:
-        """A client whose type does not continue that of the nodes gets no stamp. Each of its values is checked."""
+    def introduce(self, question: Introduce) -> TypeId:
+        """Return how a client with this declaration is to name its types. Raises TypeError if it would misread values.
+
+        A client whose type does not continue that of the nodes may not use its fingerprint. It is served like a client
+        of a former release, and each of its values is checked.
+        """
         name, declaration, is_untyped = question
-        held = self._catalog.held.get(name)
-        if held is None:
-            is_open = name not in self._catalog.targets or self.is_awaited(name)
-            return declaration.stamp + is_untyped * UNCHECKED if is_open else declaration.generation
-        if is_untyped and declaration.kind == held.kind:
-            return held.usual.stamp + UNCHECKED
-        if self._judge is not None and held.matches(declaration) and declaration != held.own:
-            self._judge.judge_client(name, declaration)
-        if declaration.stamp in (*held.lineage.numbers, held.usual.stamp):
-            return declaration.stamp
-        lineage = held.with_shapes(self.path(held, declaration))
-        if not held.matches(declaration) or (number := lineage.numbers.get(declaration.stamp)) is None:
-            return declaration.generation
-        if (moved := why_keys_misread(held.keys, load(builtin(declaration.keys), []))) is not None:
-            raise TypeError(f"the nodes have other keys for {name!r}: {moved}; nothing was sent")
-        reading, writing = lineage.translation((held.current,), number), lineage.translation((number,), held.current)
-        if reading.has_swap:
+        by_migrations = ByMigrations(declaration.migration_count)
+        registered = self._registry.objects.get(name)
+        if registered is None:
+            may_enter_registry = name not in self._registry.targets or self.state_of(name) is ObjectState.AWAITED
+            return (
+                ByFingerprint.of(declaration.fingerprint, is_untyped=is_untyped)
+                if may_enter_registry
+                else by_migrations
+            )
+        if is_untyped and declaration.kind == registered.kind:
+            return ByFingerprint.of(registered.host_revision.fingerprint, is_untyped=True)
+
+        if self._node is not None and registered.matches(declaration) and declaration != registered.local_declaration:
+            self._node.check_client(name, declaration)
+        if declaration.fingerprint in (*registered.history.numbers, registered.host_revision.fingerprint):
+            return ByFingerprint(declaration.fingerprint)
+        if not self._continues_current_shape(name, registered, declaration):
+            return by_migrations
+        if len(self._client_shapes) >= _CLIENT_SHAPES_MAX:
+            del self._client_shapes[next(iter(self._client_shapes))]
+        self._client_shapes[name, declaration.fingerprint] = declaration
+        return ByFingerprint(declaration.fingerprint)
+
+    def _continues_current_shape(self, name: str, registered: RegisteredObject, declaration: Declaration) -> bool:
+        """Whether a client with this new shape and the nodes can each read what the other writes.
+
+        Raises TypeError for the two changes that checking each value would not notice: a renumbered enum in the keys,
+        and a field that may have been renamed.
+        """
+        history = self.history_with(registered, declaration)
+        number = history.numbers.get(declaration.fingerprint)  # None if the history is full
+        if number is None or not registered.matches(declaration):
+            return False
+        key_problem = why_keys_misread(registered.keys, load(builtin(declaration.keys), []))
+        if key_problem is not None:
+            raise TypeError(f"the nodes have other keys for {name!r}: {key_problem}; nothing was sent")
+        reading = history.translation((registered.current,), number)
+        writing = history.translation((number,), registered.current)
+        if reading.has_possible_rename:
             raise TypeError(f"the nodes have another type for {name!r}: {reading.refusals[0]}; nothing was sent")
-        if reading.refusals or reading.lacks_migration or writing.refusals:
-            return declaration.generation
-        if len(self._introduced) >= _INTRODUCED_MAX:
-            del self._introduced[next(iter(self._introduced))]
-        self._introduced[name, declaration.stamp] = declaration
-        return declaration.stamp
+        # A client may have a migration that the nodes lack: its writes then wait for them.
+        return not (reading.refusals or reading.lacks_migration or writing.refusals)
 
-    def path(self, held: Held, declaration: Declaration) -> list[Declaration]:
-        """Return a new shape, after those of the releases that other groups have seen since this one's last."""
-        start, longest = held.lineage.links[held.current].stamp, list[Declaration]()
-        for lineage in self.relatives:
-            number, skipped = lineage.numbers.get(declaration.stamp, 0), list[Declaration]()
-            while number and (link := lineage.links[number := lineage.links[number].parent]).stamp != start:
-                skipped.insert(0, _declaration_of(held, link))
-            if lineage.links[number].stamp == start and len(skipped) > len(longest):
-                longest = skipped
-        return [*(longest or self._before_removal(held, declaration)), declaration]
+    def _adapter(
+        self, name: str, registered: RegisteredObject, type_id: TypeId, preferred: int | None = None
+    ) -> ShapeAdapter | None:
+        """Return the adapter for a caller, also if its shape has yet to enter the log. None if the shape is unknown.
 
-    def _before_removal(self, held: Held, declaration: Declaration) -> list[Declaration]:
-        """Return another parent for a shape that has a field which a canary has removed, and a member still uses."""
-        if (
-            self._judge is None
-            or declaration.stamp in held.lineage.numbers
-            or held.current not in held.lineage.removing
-        ):
-            return []
-        lineage, running = held.lineage.mended(), self._judge.running_stamps(held.target._name)
-        for number, link in enumerate(lineage.links):
-            if link.stamp in running and lineage.extended(link_of(declaration, number)).takes_back(held.current):
-                return [_declaration_of(held, link)]
-        return []
+        `preferred` is the fingerprint whose shape a caller gets that names only its number of migrations.
+        """
+        fingerprint = type_id.fingerprint if isinstance(type_id, ByFingerprint) else preferred
+        history = registered.history
+        if fingerprint is not None and fingerprint not in history.numbers:
+            declaration = self.declaration(name, fingerprint)
+            if declaration is not None:
+                history = self.history_with(registered, declaration)
+        return registered.adapter(history, type_id, preferred=preferred)
 
-    def _view(self, name: str, held: Held, generation: int, preferred: int = 0) -> View | None:
-        stamp, lineage = generation & ~UNCHECKED if generation >= STAMP_MIN else preferred, held.lineage
-        if stamp not in lineage.numbers and (declaration := self.declaration(name, stamp)) is not None:
-            lineage = held.with_shapes(self.path(held, declaration))
-        return held.view(lineage, generation, preferred=preferred)
-
-    # Methods
+    # Commands
 
     def command(self, head: bytes) -> Method | None:
         """Return the command with this header. Its shape may still have to enter the log."""
-        if (method := self._commands.get(head)) is not None:
+        method = self._commands.get(head)
+        if method is not None:
             return method
-        if (held := self._catalog.held.get(name := name_in(head))) is None:
-            if (method := self._methods.by_head.get(head)) is not None:
+        name = name_in(head)
+        registered = self._registry.objects.get(name)
+        if registered is None:
+            method = self._methods.by_head.get(head)
+            if method is not None:
                 self._commands[head] = method
             return method
+
         command, _, digits = head[2 + len(name.encode()) :].decode(errors="replace").partition("/")
-        generation, version = split_version(int(digits) if digits.isdecimal() else 0)
-        view = self._view(name, held, generation)
-        if view is None or not version or (signature := view.signature(command, version)) is None:
+        type_id, version = split_version(int(digits) if digits.isdecimal() else 0)
+        adapter = self._adapter(name, registered, type_id)
+        signature = None if adapter is None or version == 0 else adapter.signature(command, version)
+        if signature is None:  # it may be a command of this build's own class, which waits for the object's release
             return self._methods.by_head.get(head)
-        method = Method(held.target, command, version, signature, generation, in_catalog=True)
-        return self._commands.setdefault(head, method) if method.head == head else None
+        method = Method(registered.target, command, version, signature, type_id, is_registered=True)
+        if method.head != head:  # its number is written in an unusual way, as with a leading zero
+            return None
+        return self._commands.setdefault(head, method)
 
     def logged_command(self, head: bytes) -> Method | None:
-        """As `command`, for an entry. Raises `ObjectGoneError`."""
+        """As `command`, for an entry.
+
+        Raises `ObjectGoneError` if the object has changed its state since the proposal.
+        """
         method, name = self.command(head), name_in(head)
-        if (held := self._catalog.held.get(name)) is not None:
+        registered = self._registry.objects.get(name)
+        if registered is not None:
+            # Only the shapes in the log count here, and not those that this node alone knows.
             is_valid = (
-                method is not None and method.in_catalog and held.view(held.lineage, method.generation) is not None
+                method is not None
+                and method.is_registered
+                and registered.adapter(registered.history, method.type_id) is not None
             )
         else:
             digits = head.rpartition(b"/")[2]
-            has_stamp = method is None and digits.isdigit() and split_version(int(digits))[0] >= STAMP_MIN
-            is_valid = name not in self._catalog.dropped and not has_stamp
+            was_registered = (
+                method is None and digits.isdigit() and isinstance(split_version(int(digits))[0], ByFingerprint)
+            )
+            is_valid = not was_registered and not self._registry.states.was_dropped(name)
         if not is_valid:
             raise ObjectGoneError(name)
         return method
 
     def newest_first(self, target: Replicated, command: str) -> list[Method]:
         """Return all versions in which this node can call a command."""
-        name = target._name
-        held = self._catalog.held.get(name)
-        if held is None or held.own is None or command not in ready_made_methods(held.target.__class__):
-            if command in target._schema().listed:
-                return self._methods.newest_first(target, command)
-            if not self.is_awaited(name):
-                raise unknown_method_error(target, command)
-            return [
-                Method(target, command, *it, 0) for it in target._schema().commands[command].items()
-            ]  # to wait with
-        versions = (version_on_wire(it, held.own.stamp) for it in held.schema.commands[command])
-        return [it for version in versions if (it := self.command(command_header(name, command, version)))]
+        name, schema = target._name, target._schema()
+        registered = self._registry.objects.get(name)
+        local = None if registered is None else registered.local_declaration
+        if registered is not None and local is not None and command in ready_made_methods(registered.target.__class__):
+            type_id = ByFingerprint(local.fingerprint)
+            versions = registered.schema.commands[command]
+            methods = [
+                self.command(command_header(name, command, version_on_wire(version, type_id))) for version in versions
+            ]
+            return [method for method in methods if method is not None]
+        if command in schema.listed:
+            return self._methods.newest_first(target, command)
+        if self.state_of(name) is not ObjectState.AWAITED:
+            raise unknown_method_error(target, command)
+        # Only a registered object has this command. These methods are never proposed: the call waits with them.
+        return [
+            Method(target, command, version, signature, NO_MIGRATIONS)
+            for version, signature in schema.commands[command].items()
+        ]
 
-    def own_query(self, target: Replicated, query: str) -> Signature | None:
-        """Return a query for a call of this node; None if the object `is_cut_off`."""
-        if (signature := self._own_queries.get((target._name, query))) is None and not self._catalog.is_cut_off(target):
-            _, signature = self.query(*(key := (target._name, query, self.generation(target))))
-            if key in self._queries:
-                self._own_queries[target._name, query] = signature
+    # Queries
+
+    def local_query(self, target: Replicated, query: str) -> Signature | None:
+        """Return a query for a call of this node. None while another instance has the object's state."""
+        signature = self._local_queries.get((target._name, query))
+        if signature is None and not self._registry.is_state_elsewhere(target):
+            key = target._name, query, self.local_type_id(target)
+            _, signature = self.query(*key)
+            if key in self._queries:  # it may be cached
+                self._local_queries[target._name, query] = signature
         return signature
 
-    def query(self, name: str, query: str, generation: int) -> tuple[Replicated, Signature]:
-        """Raises `ConfigError`."""
-        if (found := self._queries.get((name, query, generation))) is not None:
+    def query(self, name: str, query: str, type_id: TypeId) -> tuple[Replicated, Signature]:
+        """Return the object, and the query for a caller with these types. Raises `ConfigError`."""
+        found = self._queries.get((name, query, type_id))
+        if found is not None:
             return found
-        self.check_generation(name, generation)
-        target, held = self.target(name), self._catalog.held.get(name)
-        signature, is_lasting = target._schema().queries.get(query), generation < STAMP_MIN
-        if held is not None and signature is not None:
-            if self._judge is not None and (refusal := self._judge.refusal_in_group(name, generation)) is not None:
+        self.check_type_id(name, type_id)
+        target, registered = self.target(name), self._registry.objects.get(name)
+        signature = target._schema().queries.get(query)
+        # Whatever is about to enter the registry is not cached, so that no caller keeps a provisional answer.
+        may_be_cached = isinstance(type_id, ByMigrations)
+        if registered is not None and signature is not None:
+            refusal = None if self._node is None else self._node.refusal_in_group(name, type_id)
+            if refusal is not None:
                 raise ConfigError(refusal)
-            view = self._view(name, held, generation, held.usual.stamp)
-            is_own = getattr(target.__class__, query) is not getattr(held.schema.cls, query, None)
-            if is_own and view is not None:
-                check_caller(held, signature, view.lineage, view.number)
-            signature = decoding(held, signature) if is_own else None if view is None else view.signature(query)
-            is_lasting = view is not None and len(view.lineage.links) == len(held.lineage.links)
+            adapter = self._adapter(name, registered, type_id, registered.host_revision.fingerprint)
+            signature = _adapted_query(registered, adapter, query, signature)
+            may_be_cached = adapter is not None and len(adapter.history.revisions) == len(registered.history.revisions)
         if signature is None:
             raise unknown_method_error(target, query)
         signature = self._wrap_query(target, query, signature)
-        if is_lasting:
-            self._queries[name, query, generation] = target, signature
+        if may_be_cached:
+            self._queries[name, query, type_id] = target, signature
         return target, signature
+
+
+def _adapted_query(
+    registered: RegisteredObject, adapter: ShapeAdapter | None, name: str, declared: Signature
+) -> Signature | None:
+    """Return a query of a registered object for the callers of `adapter`, which is None if their shape is unknown.
+
+    `declared` is the query as the object's class has it. Raises `ConfigError`.
+    """
+    is_ready_made = getattr(registered.target.__class__, name) is getattr(registered.schema.cls, name, None)
+    if is_ready_made:
+        return None if adapter is None else adapter.signature(name)
+    # A subclass has added it. It takes and returns this node's types, whatever the caller's are.
+    if adapter is not None:
+        check_caller(registered, declared, adapter.history, adapter.number)
+    return on_decoded_values(registered, declared)

@@ -1,4 +1,4 @@
-"""`Held`: one object of the catalog, with the shapes of its values."""
+"""`RegisteredObject`: one object of the registry, with the history of the shapes that its values have had."""
 
 from __future__ import annotations
 
@@ -8,152 +8,228 @@ from typing import Any
 
 from ...._binding._codec._shapes import shape_of
 from ..._classes._replicated import Replicated, Schema, schema_of
-from .._describe._field_identity import describe, mended, shape_in
-from .._describe._keys import key_form, key_problems
-from .._convert._history import SHAPES_MAX, Lineage, Link, lineage_of
 from ..._collections._dict import Dict
-from ._declaring import declaration_of, held_class, key_hint, value_hint
-from .._convert._stored_values import EncodedValues, value_in
+from ..._ready_made_bases import key_hint, value_hint
 from ..._tables._table import Table
 from ..._topics._topic import Topic
-from ..._wire._registry import NO_LIMITS, STAMP_MIN, UNCHECKED, Declaration, Limits
-from ._former_clients import FormerView
-from ._adapters import UntypedView, View
+from ..._wire._registry import NO_LIMITS, Declaration, Limits
+from ..._wire._type_ids import ByFingerprint, TypeId
+from .._convert._history import REVISIONS_MAX, Revision, ShapeHistory, history_of
+from .._convert._stored_values import StoredValues, value_in
+from .._describe._encoding import describe, parse_description, with_gate
+from .._describe._keys import key_form, key_problems
+from ._adapters import ShapeAdapter, UntypedAdapter
+from ._declaring import declaration_of, replica_class
+from ._former_clients import FormerClientAdapter
 
 
-def link_of(declaration: Declaration, parent: int, *, is_mended: bool = True) -> Link:
-    return Link(declaration.stamp, mended(declaration.values, is_so=is_mended), declaration.generation, parent)
+def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = True) -> Revision:
+    description = with_gate(declaration.values, is_open=is_gate_open)
+    return Revision(declaration.fingerprint, description, declaration.migration_count, parent)
 
 
-def _extended(lineage: Lineage, parent: int, declarations: Iterable[Declaration]) -> Lineage:
-    for it in declarations:
-        if it.stamp not in lineage.numbers and len(lineage.links) < SHAPES_MAX:
-            lineage = lineage.extended(link_of(it, parent, is_mended=lineage.is_mended))
-        parent = lineage.numbers.get(it.stamp, parent)
-    return lineage
+def _extended(history: ShapeHistory, parent: int, declarations: Iterable[Declaration]) -> ShapeHistory:
+    """Return a history with those of these shapes that it lacks, as the entry `REGISTER` adds them.
+
+    The first descends from the revision `parent`, and each further one from the one before it. A full history takes no
+    more: the node that would propose them refuses its build, and an entry must not fail.
+    """
+    for declaration in declarations:
+        if declaration.fingerprint not in history.numbers and len(history.revisions) < REVISIONS_MAX:
+            history = history.extended(revision_of(declaration, parent, is_gate_open=history.is_gate_open))
+        parent = history.numbers.get(declaration.fingerprint, parent)
+    return history
 
 
 @functools.lru_cache(256)
-def _as_meant(lineage: Lineage, parent: int, declarations: tuple[Declaration, ...]) -> Lineage:
-    plain = _extended(lineage, parent, declarations)
-    if plain is lineage or lineage.is_mended:
-        return plain
-    meant, new = _extended(lineage.mended(), parent, declarations), range(len(lineage.links), len(plain.links))
-    return plain if all(plain.meaning(it) == meant.meaning(it) for it in new) else meant
+def _extended_with_gate_if_needed(
+    history: ShapeHistory, parent: int, declarations: tuple[Declaration, ...]
+) -> ShapeHistory:
+    """As `_extended`, but first open the type gate if a new shape would otherwise not mean what its build declares.
+
+    The gate ends the way back to format 6, so it stays closed as long as it makes no difference.
+    """
+    without_gate = _extended(history, parent, declarations)
+    if without_gate is history or history.is_gate_open:  # nothing is new, or there is no choice
+        return without_gate
+    behind_gate = _extended(history.with_open_gate(), parent, declarations)
+    new_numbers = range(len(history.revisions), len(without_gate.revisions))
+    is_same = all(without_gate.gated_behaviour(number) == behind_gate.gated_behaviour(number) for number in new_numbers)
+    return without_gate if is_same else behind_gate
 
 
 @functools.lru_cache(1024)
-def _view(kind: Any, held: Schema, lineage: Lineage, number: int, declared: Schema | None) -> View:
-    view: View = kind(held, lineage, number, declared)
-    return view
+def _shared_adapter(
+    kind: Any, replica_schema: Schema, history: ShapeHistory, number: int, local_schema: Schema | None
+) -> ShapeAdapter:
+    """Make an adapter of the class `kind`, or find an equal one: thousands of groups share it, with its codecs."""
+    adapter: ShapeAdapter = kind(replica_schema, history, number, local_schema)
+    return adapter
 
 
-class Held:
+class RegisteredObject:
     """Its state is in the application's own instance if that has this kind and these keys, and otherwise in another."""
 
-    __slots__ = ("current", "keys", "kind", "lineage", "members", "own", "schema", "tables", "target")
+    __slots__ = (
+        "current",
+        "history",
+        "keys",
+        "kind",
+        "local_declaration",
+        "member_revisions",
+        "schema",
+        "tables",
+        "target",
+    )
 
-    def __init__(self, kind: str, keys: bytes, links: Iterable[Any], current: int, declared: Replicated | None) -> None:
+    def __init__(
+        self, kind: str, keys: bytes, revisions: Iterable[Any], current: int, declared: Replicated | None
+    ) -> None:
+        """`declared` is this build's object of the same name, if it has one."""
         self.kind, self.keys = kind, keys
-        self.lineage = lineage_of(tuple(Link(*it) for it in links))
+        self.history = history_of(tuple(Revision(*revision) for revision in revisions))
         self.current = current
-        """The shape of the node that has started last. It becomes the parent of the next new shape."""
-        self.members: tuple[int, ...] = ()
-        """The shapes of all members, or none. A write drops the fields whose removal each declares (rule E14)."""
-        self.schema = schema_of(held_class(kind, keys))
-        own = None if declared is None else declaration_of(declared._schema())
-        self.own = own if own is not None and self.matches(own) else None
+        """The revision of the node that has started last. It becomes the parent of the next new shape."""
+        self.member_revisions: tuple[int, ...] = ()
+        """The revisions of all members, or none. A write drops the fields whose removal each declares (rule E14)."""
+        self.schema = schema_of(replica_class(kind, keys))
+        """The schema of the class whose methods entries run, which leaves the values encoded."""
+
+        self.local_declaration: Declaration | None = None
         """This build's declaration, if `target` is the application's instance."""
-        self.target: Replicated = held_class(kind, keys)() if declared is None or self.own is None else declared
-        names: tuple[str, ...] = getattr(self.target, "_value_tables", ())
-        self.tables = {name: EncodedValues(self.schema.tables[name], self.lineage) for name in names}
+        declaration = None if declared is None else declaration_of(declared._schema())
+        if declared is not None and declaration is not None and self.matches(declaration):
+            self.local_declaration, self.target = declaration, declared
+        else:
+            self.target = replica_class(kind, keys)()
+        table_names: tuple[str, ...] = getattr(self.target, "_value_tables", ())
+        self.tables = {name: StoredValues(self.schema.tables[name], self.history) for name in table_names}
+        """The tables of `target` that have values of the application's type."""
 
     def save(self) -> tuple[Any, ...]:
         """Return the first arguments of the constructor."""
-        return self.kind, self.keys, self.lineage.links, self.current
+        return self.kind, self.keys, self.history.revisions, self.current
 
     def matches(self, declaration: Declaration) -> bool:
-        return (declaration.kind, key_form(declaration.keys)) == (self.kind, key_form(self.keys))
+        """Whether a declaration has this object's class and keys, apart from the members of enums."""
+        return declaration.kind == self.kind and key_form(declaration.keys) == key_form(self.keys)
+
+    @property
+    def has_passing_values(self) -> bool:
+        """Jobs and messages pass through, so the stored ones do not show which values are in use."""
+        return self.kind in ("Queue", "Topic")
+
+    @property
+    def overwrites_values(self) -> bool:
+        """Whether its commands replace stored values, and so merge them. The other kinds only add and remove."""
+        return self.kind in ("Dict", "List", "Map")
 
     @property
     def limits(self) -> Limits:
         return getattr(self.target, "_cache_limits", NO_LIMITS)
 
     def set_limits(self, limits: Limits) -> None:
-        if isinstance(target := self.target, Dict | Topic):
+        target = self.target
+        if isinstance(target, Dict | Topic):
             target._cache_limits = limits if any(limits) else NO_LIMITS
 
+    # Its shapes
+
     @property
-    def usual(self) -> Link:
-        """The shape in which this node serves callers without one."""
-        return self.lineage.links[self.current] if self.own is None else link_of(self.own, self.current)
+    def current_revision(self) -> Revision:
+        return self.history.revisions[self.current]
 
-    def with_shapes(self, declarations: Iterable[Declaration]) -> Lineage:
-        """Return the lineage after `Registration.declarations`, and after a mend if they need one."""
-        path = (*declarations,)
-        has_other_members = any(it.keys != self.keys and self.matches(it) for it in path)  # format 6 would skip it
-        return _as_meant(self.lineage.mended() if has_other_members else self.lineage, self.current, path)
+    @property
+    def host_revision(self) -> Revision:
+        """The shape in which this node serves the callers that have none: this build's, or else the current one."""
+        if self.local_declaration is None:
+            return self.current_revision
+        return revision_of(self.local_declaration, self.current)
 
-    def register(self, declarations: Iterable[Declaration]) -> None:
-        self.update(_extended(self.lineage, self.current, declarations), self.members)
+    @property
+    def has_new_local_shape(self) -> bool:
+        """Whether this build has a shape for the object that its history lacks, as far as the log is applied."""
+        return self.local_declaration is not None and self.local_declaration.fingerprint not in self.history.numbers
 
-    def add_member(self, stamp: int) -> None:
-        """A member has started, perhaps with a build that needs a removed field. A shape that is not in the lineage
-        yet will inherit the removals of its parent.
+    def history_with(self, declarations: Iterable[Declaration]) -> ShapeHistory:
+        """Return the history as it will be once these shapes are registered, after the type gate if they need that."""
+        path, history = (*declarations,), self.history
+        # Behind a closed gate, `REGISTER` skips a declaration whose keys have other members, as format 6 does.
+        if any(declaration.keys != self.keys and self.matches(declaration) for declaration in path):
+            history = history.with_open_gate()
+        return _extended_with_gate_if_needed(history, self.current, path)
+
+    def add_shapes(self, declarations: Iterable[Declaration]) -> None:
+        self.update(_extended(self.history, self.current, declarations), self.member_revisions)
+
+    def on_member_started(self, fingerprint: int | None) -> None:
+        """Stop dropping a removed field if a member has started with a build that needs it.
+
+        A shape that is not in the history yet does not count: it will inherit the removals of its parent.
         """
-        if self.members and (number := self.lineage.numbers.get(stamp)) is not None:
-            self.update(self.lineage, tuple(sorted({*self.members, number})))
+        if self.member_revisions and fingerprint is not None and fingerprint in self.history.numbers:
+            self.update(self.history, tuple(sorted({*self.member_revisions, self.history.numbers[fingerprint]})))
 
-    def update(self, lineage: Lineage, members: tuple[int, ...]) -> None:
-        self.lineage, self.members = lineage, members
+    def update(self, history: ShapeHistory, member_revisions: tuple[int, ...]) -> None:
+        self.history, self.member_revisions = history, member_revisions
         for values in self.tables.values():
-            values.lineage, values.members = lineage, members
+            values.history, values.member_revisions = history, member_revisions
 
-    def view(self, lineage: Lineage, generation: int, *, preferred: int = 0) -> View | None:
-        """Return the view for callers that name `generation`. Those without a stamp get the shape `preferred`, if that
-        is given; an entry must not depend on it.
+    def adapter(self, history: ShapeHistory, type_id: TypeId, *, preferred: int | None = None) -> ShapeAdapter | None:
+        """Return the adapter for the callers with these types, or None if `history` has no such revision.
+
+        A caller that names only its number of migrations gets the revision with the fingerprint `preferred`, if that
+        has this number. An entry must not depend on that choice, so leave it out for commands.
         """
-        declared = None if self.own is None else self.target._schema()
-        if generation >= STAMP_MIN:
-            kind, number = UntypedView if generation & UNCHECKED else View, lineage.numbers.get(generation & ~UNCHECKED)
+        kind: Any
+        if isinstance(type_id, ByFingerprint):
+            kind = UntypedAdapter if type_id.is_untyped else ShapeAdapter
+            number = history.numbers.get(type_id.fingerprint)
         else:
-            numbers = lineage.numbers.get(preferred, self.current), *reversed(range(len(lineage.links)))
-            kind, number = FormerView, next((it for it in numbers if lineage.links[it].generation == generation), None)
-        return None if number is None else _view(kind, self.schema, lineage, number, declared)
+            kind = FormerClientAdapter
+            first_choice = self.current if preferred is None else history.numbers.get(preferred, self.current)
+            candidates = first_choice, *reversed(range(len(history.revisions)))
+            number = next((n for n in candidates if history.revisions[n].migration_count == type_id.number), None)
+        if number is None:
+            return None
+        local_schema = None if self.local_declaration is None else self.target._schema()
+        return _shared_adapter(kind, self.schema, history, number, local_schema)
+
+    def why_writes_unreadable(self, history: ShapeHistory, fingerprint: int | None) -> str | None:
+        """Return why this build, whose shape is the last of `history`, cannot read what another one may yet write."""
+        if fingerprint is None or fingerprint not in self.history.numbers:  # it was refused, or is being judged too
+            return None
+        writer, local = self.history.numbers[fingerprint], shape_of(value_hint(self.target._schema()))
+        reading = history.migrating((writer,), len(history.revisions) - 1, local)
+        problems = reading.refusals + reading.narrowings if self.has_passing_values else reading.refusals
+        return next(iter(problems), None)
+
+    # Its keys and values
 
     @property
     def has_outdated_keys(self) -> bool:
         """Whether `keys` is of a build that was rolled back. It must follow `current`, to judge the next build."""
-        own = self.own
-        return own is not None and own.keys != self.keys and own.stamp == self.lineage.links[self.current].stamp
+        local = self.local_declaration
+        return local is not None and local.keys != self.keys and local.fingerprint == self.current_revision.fingerprint
 
     def key_problems(self) -> Iterator[str | None] | None:
         """Check that this build's enums or literals continue those in the nodes' keys. None if they are equal."""
-        if self.own is None or self.own.keys == self.keys:
+        if self.local_declaration is None or self.local_declaration.keys == self.keys:
             return None
-        own = shape_in(describe(shape_of(key_hint(self.target._schema()))))
-        return key_problems(self.keys, own, self.stored_keys())
+        local = parse_description(describe(shape_of(key_hint(self.target._schema()))))
+        return key_problems(self.keys, local, self.stored_keys())
 
     def stored_keys(self) -> Iterator[Any]:
-        """Return the present ones. Later changes do not affect them."""
+        """Return the present keys of a `Map` or `Set`. Later changes do not affect them."""
         target: Any = self.target
         if self.kind == "Set":
             return (key for keys, _ in target.elements._snapshot() for key in keys)
-        return (row[0] for _, row in target._items._under("")) if self.kind == "Map" else iter(())
+        if self.kind == "Map":
+            return (key for _, (key, _) in target._items._under(""))
+        return iter(())
 
-    def values(self) -> Iterator[bytes]:
-        """Return the present ones. Later changes do not affect them."""
+    def stored_values(self) -> Iterator[bytes]:
+        """Return the present values, with their prefixes. Later changes do not affect them."""
         tables: list[Table[Any, Any]] = [getattr(self.target, name) for name in self.tables]
-        return (bytes(value_in(row)) for rows in [it._under("") for it in tables] for _, row in rows)
-
-    def why_writes_misread(self, lineage: Lineage, stamp: int) -> str | None:
-        """Return why this build, whose shape is the last of `lineage`, cannot read what another one may yet write."""
-        if (writer := self.lineage.numbers.get(stamp)) is None:  # it was refused, or is being judged too
-            return None
-        reading = lineage.migrating((writer,), len(lineage.links) - 1, shape_of(value_hint(self.target._schema())))
-        return next(iter(reading.refusals + (reading.narrowings if self.has_passing_values else [])), None)
-
-    @property
-    def has_passing_values(self) -> bool:
-        """Jobs and messages pass through, so the stored ones do not show which values are in use."""
-        return self.kind in ("Queue", "Topic")
+        snapshots = [table._under("") for table in tables]
+        return (bytes(value_in(row)) for rows in snapshots for _, row in rows)

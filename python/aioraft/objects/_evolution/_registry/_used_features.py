@@ -1,6 +1,9 @@
-"""`Uses`: keeps a new build from taking an object out of the catalog while it needs the catalog (rule E15).
+"""`UsedFeatures`: keeps a new build from taking an object out of the registry while it needs to be there (rule E15).
 
-No entry depends on this. Format 6 leaves it out of its snapshots, so the rows of an object count as a use too.
+Some calls, such as `Queue.submit`, exist only for registered objects. If an application that uses one gave its object
+a command of its own, the call would begin to fail in the middle of a deployment. So that build is refused at its start.
+
+No entry's effect depends on this record.
 """
 
 from __future__ import annotations
@@ -10,56 +13,74 @@ from typing import Any, Final
 
 from ..._classes._replicated import Replicated
 from ..._former.announcements import digest_of_commands
-from ..._wire._announcements import Note
-from ._registered_object import Held
+from ..._wire._announcements import Announcement
+from ._registered_object import RegisteredObject
 
-_SHOWN_BY_ROWS: Final = {"_job_numbers": "submit", "_end_dates": "a date as ttl", "_by_subject": "publish"}
-
-
-def _uses_of(held: Held | None) -> list[str]:
-    target = None if held is None else held.target
-    by_rows = (use for table, use in _SHOWN_BY_ROWS.items() if getattr(target, table, None))
-    return sorted({*getattr(target, "_catalog_uses", ()), *by_rows})
+_FEATURES_BY_TABLE: Final = {"_job_numbers": "submit", "_end_dates": "a date as ttl", "_by_subject": "publish"}
 
 
-class Uses:
+def _features_of(registered: RegisteredObject | None) -> list[str]:
+    """Return the features of the registry that entries have used on an object, by their names for users.
+
+    Format 6 leaves the record out of its snapshots. So a feature also counts if a table that only it fills has rows.
+    """
+    if registered is None:
+        return []
+    target = registered.target
+    shown_by_rows = [feature for table, feature in _FEATURES_BY_TABLE.items() if getattr(target, table, None)]
+    return sorted({*target._registry_features, *shown_by_rows})
+
+
+class UsedFeatures:
+    """A class is identified by its object's name, and a digest of the names of its commands."""
+
     def __init__(self) -> None:
         self._accepted: set[tuple[str, int]] = set()
-        """The classes of the application that have run: each object's name, and a digest of its commands."""
-        self._former: set[tuple[str, int]] = set()
-        """The same from former releases, to which a class with only a query was one of the application too."""
+        """The own classes that have run. They must always start again."""
+        self._from_format_6: set[tuple[str, int]] = set()
+        """The same from former releases, to which a subclass with only a query was an own class too."""
 
-    def receive(self, note: Note, held: Mapping[str, Held], plain_before: Container[str] | None) -> None:
-        """`plain_before` is from the same node's previous note, if there is one."""
-        for name, commands in note.knows.items():
-            found = name, digest_of_commands(commands)
-            if not note.heeds_uses:
-                if name not in note.stamps:
-                    self._former.add(found)
-            elif name not in note.stamps:
-                if found in self._former or not _uses_of(held.get(name)):
-                    self._accepted.add(found)
-            elif plain_before is not None and name not in plain_before:
-                self._former.discard(found)  # it would admit a class with a new field, which has the same commands
+    def receive(
+        self,
+        announcement: Announcement,
+        objects: Mapping[str, RegisteredObject],
+        registrable_before: Container[str] | None,
+    ) -> None:
+        """`registrable_before` is from the same node's previous announcement, if there is one."""
+        for name, commands in announcement.commands.items():
+            identity = name, digest_of_commands(commands)
+            is_own_class = name not in announcement.fingerprints
+            if not announcement.protects_used_features:  # its release starts with any class
+                if is_own_class:
+                    self._from_format_6.add(identity)
+            elif is_own_class:
+                if identity in self._from_format_6 or not _features_of(objects.get(name)):
+                    self._accepted.add(identity)
+            elif registrable_before is not None and name not in registrable_before:
+                # The node's class has become registrable by an upgrade of aioraft. Its record would now admit a
+                # subclass with a new field, which has the same commands.
+                self._from_format_6.discard(identity)
 
-    def why_refused(self, name: str, held: Held, heir: Replicated) -> str | None:
-        if (name, digest_of_commands(heir._schema().listed)) in self._accepted | self._former or not (
-            uses := _uses_of(held)
-        ):
+    def why_refused(self, name: str, registered: RegisteredObject, own_object: Replicated) -> str | None:
+        """Return why this build's own class must not take an object."""
+        identity = name, digest_of_commands(own_object._schema().listed)
+        features = _features_of(registered)
+        if not features or identity in self._accepted or identity in self._from_format_6:
             return None
         return (
-            f"{name!r} would lose what the application uses: {', '.join(uses)}. A {held.kind} with commands or fields "
-            "of its own, or with a second name, lacks that. Keep it as it was, and write the command as a transaction; "
-            "or give the new object another name. Queries of your own are no obstacle, unless another object has this "
-            "one as an attribute"
+            f"{name!r} would lose what the application uses: {', '.join(features)}. A {registered.kind} with commands "
+            "or fields of its own, or with a second name, lacks that. Keep it as it was, and write the command as a "
+            "transaction; or give the new object another name. Queries of your own are no obstacle, unless another "
+            "object has this one as an attribute"
         )
 
-    def save(self, held: Mapping[str, Held]) -> dict[str, Any]:
-        used = {name: found for name, it in sorted(held.items()) if (found := _uses_of(it))}
-        return {"accepted": sorted(self._accepted), "former": sorted(self._former), "used": used}
+    def save(self, objects: Mapping[str, RegisteredObject]) -> dict[str, Any]:
+        by_name = {name: _features_of(registered) for name, registered in objects.items()}
+        used = {name: features for name, features in by_name.items() if features}
+        return {"accepted": sorted(self._accepted), "former": sorted(self._from_format_6), "used": used}
 
-    def restore(self, saved: Mapping[str, Any], held: Mapping[str, Held]) -> None:
+    def restore(self, saved: Mapping[str, Any], objects: Mapping[str, RegisteredObject]) -> None:
         self._accepted = {(name, digest) for name, digest in saved["accepted"]}
-        self._former = {(name, digest) for name, digest in saved["former"]}
-        for name, it in held.items():
-            it.target._catalog_uses = tuple(saved["used"].get(name, ()))
+        self._from_format_6 = {(name, digest) for name, digest in saved["former"]}
+        for name, registered in objects.items():
+            registered.target._registry_features = tuple(saved["used"].get(name, ()))

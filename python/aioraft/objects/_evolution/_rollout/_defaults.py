@@ -1,96 +1,115 @@
-"""Finds the fields of a build for which it is not clear what the values that lack them should read as."""
+"""Finds the fields of a build for which it is not clear what the values that lack them should read as (rule E13).
+
+Such values get the default of the build that has first added the field. If that was a canary with a wrong default, and
+the next build corrects it, they would silently keep the wrong one. So that build must say what it means, by
+`aioraft.added`.
+"""
 
 from __future__ import annotations
 
-import functools
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from ...._binding._codec._shapes import Origin, Shape
 from ...._binding._codec._values import builtin
-from .._describe._field_identity import describe_stored, fingerprint, matching_keys, matching_records, shape_in
-from .._convert._history import Lineage
+from .._convert._history import ShapeHistory
+from .._describe._encoding import parse_description, shape_digest
+from .._describe._field_identity import matching_keys, matching_records
 
-_MOMENTS: Final = frozenset(("datetime", "date", "time", "UUID"))
-"""The kinds whose defaults do not tell one build from another: `datetime.now()` differs in every process."""
-
-_CHOICES: Final = frozenset(("bool", "enum", "literal", "None"))
-"""The kinds whose defaults always do. Any other may be a host name, or the id of a process."""
+_CONSTANT_KINDS: Final = frozenset(("bool", "enum", "literal", "None"))
+"""The kinds whose defaults always tell one build from another. Any other may be a host name, or a process's id."""
 
 
-def without_moments(described: bytes) -> bytes:
-    """Return a description without the defaults that have a time or a UUID."""
-    root = shape_in(described)
-    for record in root.walk():
-        for key in (defaults := record.traits.get("defaults", {})):
-            if any(it.kind in _MOMENTS for it in record.parts[key].members):
-                defaults[key] = None
-    return describe_stored(root)
+class _OtherField(NamedTuple):
+    """A field of this build, as another revision has it."""
+
+    origin: Origin
+    is_declared_added: bool
 
 
-@functools.lru_cache(1024)
-def has_defaults(described: bytes) -> bool:
-    return any(it.traits.get("defaults") for it in shape_in(described).walk())
-
-
-def added_otherwise(
-    lineage: Lineage,
+def added_with_other_defaults(
+    history: ShapeHistory,
     number: int,
-    described: bytes,
+    description: bytes,
     running: Sequence[int],
-    ever: Sequence[int],
+    earlier: Sequence[int],
     *,
     may_be_restart: bool,
 ) -> Iterator[str]:
-    """Yield a problem for each field that the shapes `running` lack, and one of `ever` has with another default.
+    """Yield a problem for each field that no `running` revision has, and an `earlier` one has with another default.
 
-    The build has the shape `number`, and its own defaults in `described`. The lineage has only those of the first build
-    with that shape.
+    The build has the revision `number`. Its own defaults are in `description`, since the history has only those of the
+    first build with that shape. While a member runs with the field, another default is just a change for new values.
     """
-    root = lineage.shapes[number]
-    in_use, before = (_fields_of(root, [lineage.shapes[it] for it in numbers]) for numbers in (running, ever))
-    for record, own in zip(root.walk(), shape_in(described).walk(), strict=True):
-        for key in () if record.traits.get("derives") else _undeclared(record, may_be_restart=may_be_restart):
-            if not in_use[record, key] and any(_differ(own.origins[key], it) for it, _ in before[record, key]):
+    root = history.shapes[number]
+    in_running = _same_fields_in(root, [history.shapes[other] for other in running])
+    in_earlier = _same_fields_in(root, [history.shapes[other] for other in earlier])
+    for record, as_declared in zip(root.walk(), parse_description(description).walk(), strict=True):
+        if record.traits.get("derives"):  # its `__post_init__` decides what a missing field reads as
+            continue
+        for key in _fields_to_check(record, may_be_restart=may_be_restart):
+            if in_running[record, key]:
+                continue
+            if any(_have_other_defaults(as_declared.origins[key], other.origin) for other in in_earlier[record, key]):
                 yield f"an earlier build has added {record}.{key} with another default: {_remedy(record, key)}"
 
 
-def lost_declarations(lineage: Lineage, number: int, running: Sequence[int], *, may_be_restart: bool) -> Iterator[str]:
-    """Yield a problem for each field that the shape `number` reads otherwise than the shapes `running` declare."""
-    root = lineage.shapes[number]
-    in_use = _fields_of(root, [lineage.shapes[it] for it in running])
+def lost_declarations(
+    history: ShapeHistory, number: int, running: Sequence[int], *, may_be_restart: bool
+) -> Iterator[str]:
+    """Yield a problem for each field that the revision `number` reads otherwise than all `running` revisions declare.
+
+    That happens when a program deletes a line with `aioraft.added`, and so becomes equal to an earlier build again.
+    """
+    root = history.shapes[number]
+    in_running = _same_fields_in(root, [history.shapes[other] for other in running])
     for record in root.walk():
-        for key in _undeclared(record, may_be_restart=may_be_restart):
-            others, origin = in_use[record, key], record.origins[key]
-            if others and all((is_so or key in record.past.added) and _differ(origin, it) for it, is_so in others):
+        for key in _fields_to_check(record, may_be_restart=may_be_restart):
+            others, was_declared = in_running[record, key], key in record.field_history.added
+            if others and all(
+                (other.is_declared_added or was_declared) and _have_other_defaults(record.origins[key], other.origin)
+                for other in others
+            ):
                 yield f"this build has lost the declaration of {record}.{key}: {_remedy(record, key)}"
 
 
-def _undeclared(record: Shape, *, may_be_restart: bool) -> Iterator[str]:
-    """`may_be_restart`: perhaps only the process is new, and not the build."""
+def _fields_to_check(record: Shape, *, may_be_restart: bool) -> Iterator[str]:
+    """Yield the keys of a record's fields that lack `aioraft.added`, so that only their defaults say what is meant.
+
+    `may_be_restart`: perhaps only the process is new, and not the build. That must start again, so the defaults that
+    may differ between two processes do not count.
+    """
     for key in record.origins:
-        is_telling = not may_be_restart or all(it.kind in _CHOICES for it in record.parts[key].members)
-        if is_telling and key not in record.traits.get("added", ()):
+        if key in record.traits.get("added", ()):
+            continue
+        if not may_be_restart or all(member.kind in _CONSTANT_KINDS for member in record.parts[key].members):
             yield key
 
 
 def _remedy(record: Shape, key: str) -> str:
+    """Return the end of a message: the line that the program has to add."""
     return f"declare what older values read as, by aioraft.added({record}, {key}=...)"
 
 
-def _fields_of(root: Shape, shapes: Sequence[Shape]) -> dict[tuple[Shape, str], list[tuple[Origin, bool]]]:
-    """Return the origins that each field of `root` has in these shapes, and whether they are declared."""
-    found = defaultdict[tuple[Shape, str], list[tuple[Origin, bool]]](list)
-    for shape in shapes:
-        for other, record in matching_records(shape, root):
-            for stored, key in matching_keys(other, record).items():
-                found[record, key].append((other.origins[stored], stored in other.past.added))
+def _same_fields_in(root: Shape, others: Sequence[Shape]) -> dict[tuple[Shape, str], list[_OtherField]]:
+    """Return for each field in `root`, by its record and key, the same field in those of `others` that have it."""
+    found = defaultdict[tuple[Shape, str], list[_OtherField]](list)
+    for other_root in others:
+        for other, record in matching_records(other_root, root):
+            for other_key, key in matching_keys(other, record).items():
+                found[record, key].append(_OtherField(other.origins[other_key], other_key in other.field_history.added))
     return found
 
 
-def _differ(one: Origin, other: Origin) -> bool:
-    if one.default is None or other.default is None:
+def _have_other_defaults(one: Origin, other: Origin) -> bool:
+    """Whether two builds would read different values for a field that a stored value lacks."""
+    if one.default is None or other.default is None:  # one of them has no default, or none that may be stored
         return False
-    types = [{fingerprint(it) for it in origin.part.members} for origin in (one, other)]
-    return bool(types[0] & types[1]) and one.default != other.default and builtin(one.default) != builtin(other.default)
+    one_types, other_types = (
+        {shape_digest(member) for member in origin.default_shape.members} for origin in (one, other)
+    )
+    if one_types.isdisjoint(other_types):  # the field has another type, which is judged by its own rules
+        return False
+    # Different bytes may still be equal values, such as 1 and 1.0.
+    return one.default != other.default and builtin(one.default) != builtin(other.default)

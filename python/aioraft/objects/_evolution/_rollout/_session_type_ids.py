@@ -1,8 +1,11 @@
-"""`Generations`: by which number a session names the types of each object (see `_wire._catalog`).
+"""`SessionTypeIds`: how a client's session names its types for each object.
 
-It introduces its types, and the host answers with the number to use. Queries try the object's stamp first, which the
-nodes know if they run the same build. Commands do not: later ones would overtake those that the host declines.
-Nor do the queries of a type with defaults, which a stamp leaves out (rule E13).
+The session *introduces* an object's declaration to its host, which answers with the `TypeId` to use: the declaration's
+fingerprint if the object is registered and the type continues the nodes', and otherwise its number of migrations.
+
+A query first tries the fingerprint, which the nodes know if they run the same build. A command does not: later ones
+would overtake it if the host declined it. Nor does the query of a type with defaults, because a fingerprint leaves
+those out, and the host has to judge them (rule E13).
 """
 
 from __future__ import annotations
@@ -17,110 +20,155 @@ from ...._binding._errors import ConfigError, RemoteError
 from ...._binding._runtime import runtime
 from ...._binding._runtime._pacing import Deadline, ignore_failure
 from ..._classes._replicated import Replicated, Schema
-from .._own_classes._types import types_of
-from ._defaults import has_defaults
-from .._registry._declaring import declaration_of, is_plain, value_hint
-from ..._wire._registry import NAME_BYTES_MAX, STAMP_MIN, UNCHECKED
-from ..._wire._questions import OTHER_GENERATION, Introduce
+from ..._ready_made_bases import value_hint
+from ..._wire._questions import OTHER_TYPES, Introduce
+from ..._wire._registry import NAME_BYTES_MAX
+from ..._wire._type_ids import UNKNOWN_FINGERPRINT, ByFingerprint, ByMigrations, TypeId, parse_type_number
+from .._describe._encoding import parse_description
+from .._own_classes._classification import is_registrable
+from .._own_classes._types import local_types_of
+from .._registry._declaring import declaration_of
 from ._queued import Queued
 
-_REVIEW_S: Final = 10.0
-"""How often a busy session asks whether an object has entered the catalog."""
+_RETRY_S: Final = 10.0
+"""How often a busy session asks whether it may use a fingerprint by now, and how long such a question may take."""
 
 _Key: TypeAlias = tuple[str, Schema]
+"""An object's name and class. A client may use one object through several classes."""
 
 
-class Generations:
+class SessionTypeIds:
     def __init__(
         self, ask: Callable[[Introduce, float | None], Coroutine[Any, Any, int]], on_change: Callable[[], None]
     ) -> None:
+        """`ask` sends an introduction, and returns the host's type number. `on_change` is called when `of` changes."""
         self._ask, self._on_change = ask, on_change
-        self._known: dict[_Key, int] = {}
-        self._unconfirmed: dict[_Key, Introduce] = {}
-        """The objects whose stamp no host has seen."""
-        self.unjudged: set[_Key] = set()
-        """Those of them whose reads have to `show_defaults` first."""
+        self._type_ids: dict[_Key, TypeId] = {}
+        self._not_introduced: dict[_Key, Introduce] = {}
+        """The objects whose declaration no host has answered yet."""
+        self.with_unjudged_defaults: set[_Key] = set()
+        """Those of them whose reads have to `introduce_defaults` first."""
+        self._without_fingerprint: dict[_Key, Introduce] = {}
+        """The objects whose fingerprint a host has declined. It may accept it later, as after `aioraft switch`."""
         self.queued = Queued()
-        self._doubted: dict[_Key, Introduce] = {}
-        """The objects that have a stamp, and cannot use it yet."""
-        self._review_at = 0.0
-        self._reviewing: asyncio.Task[None] | None = None
+        self._retry_at = 0.0
+        self._retrying: asyncio.Task[None] | None = None
+        """Kept here because the event loop holds tasks only weakly."""
 
-    def of(self, target: Replicated) -> int:
+    def of(self, target: Replicated) -> TypeId:
+        """Return how the next call names its types."""
         key = target._name, target._schema()
-        if self._doubted:
-            self._review_if_due()
-        if (known := self._known.get(key)) is None:
-            if (own := _introduction(*key)) is not None:
-                self._unconfirmed[key] = own
-                if has_defaults(own.declaration.values):
-                    self.unjudged.add(key)
-            known = self._known[key] = (
-                types_of(key[1]).generation if own is None else own.declaration.stamp + own.is_untyped * UNCHECKED
-            )
-        return known
+        if self._without_fingerprint:
+            self._retry_if_due()
+        type_id = self._type_ids.get(key)
+        if type_id is None:
+            type_id = self._type_ids[key] = self._first_guess(key)
+        return type_id
+
+    def _first_guess(self, key: _Key) -> TypeId:
+        """Return what an object's calls name until a host has answered, and remember that it has to be introduced."""
+        introduction = _introduction(*key)
+        if introduction is None:  # it cannot have a fingerprint, so there is nothing to ask
+            _, schema = key
+            return local_types_of(schema).type_id
+        self._not_introduced[key] = introduction
+        if _has_defaults(introduction.declaration.values):
+            self.with_unjudged_defaults.add(key)
+        return ByFingerprint.of(introduction.declaration.fingerprint, is_untyped=introduction.is_untyped)
 
     def must_wait(self, target: Replicated) -> bool:
         """Whether a command has to wait in `queued`, for the introduction of its object or behind other commands."""
-        if self._doubted:
-            self._review_if_due()
-        if self._unconfirmed and (own := self._unconfirmed.get(key := (target._name, target._schema()))) is not None:
-            self.queued.hold_for(key, functools.partial(self._introduce, key, own, _REVIEW_S))
+        if self._without_fingerprint:
+            self._retry_if_due()
+        if self._not_introduced:
+            key = target._name, target._schema()
+            if key in self._not_introduced:
+                self.queued.hold_for(key, functools.partial(self._introduce, key, self._not_introduced[key], _RETRY_S))
         return self.queued.is_holding
 
-    async def show_defaults(self, target: Replicated, seconds: float | None) -> None:
-        """Raises `TypeError` if the host refuses the type."""
-        if (key := (target._name, target._schema())) in self.unjudged:
-            await self._introduce(key, self._unconfirmed[key], seconds)
+    async def introduce_defaults(self, target: Replicated, seconds: float | None) -> None:
+        """Before a read, have the host judge an object's defaults, if it has any.
 
-    async def follow(self, target: Replicated, sent: int, error: ConfigError, deadline: Deadline) -> None:
-        """Raise `error`, the host's answer to the generation `sent`, unless the call is worth repeating."""
-        key, is_other = (target._name, target._schema()), error.args[1:2] == (OTHER_GENERATION,)
-        if (own := _introduction(*key)) is not None and (is_other or key in self._unconfirmed):
-            await self._introduce(key, own, deadline.seconds())
-            if is_other and self._known[key] >= STAMP_MIN:
-                return
-        if is_other and types_of(key[1]).is_untyped:  # it has no types that could differ from the node's
-            self._set(key, error.args[2])
+        Raises TypeError if it refuses them.
+        """
+        key = target._name, target._schema()
+        if key in self.with_unjudged_defaults:
+            await self._introduce(key, self._not_introduced[key], seconds)
+
+    async def follow(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
+        """Handle the host's `error` for a call that has named `sent`. Raise it, unless the call is worth repeating."""
+        key = target._name, target._schema()
+        is_about_types = error.args[1:2] == (OTHER_TYPES,)
+        introduction = _introduction(*key)
+        if introduction is not None and (is_about_types or key in self._not_introduced):
+            await self._introduce(key, introduction, deadline.seconds())
+            if is_about_types and isinstance(self._type_ids[key], ByFingerprint):
+                return  # the host knows the fingerprint now, even if it is the same as before
+        if is_about_types and local_types_of(target._schema()).is_untyped:
+            self._set(key, ByMigrations(error.args[2]))  # it has no types that could differ from the node's
         if self.of(target) == sent:
             raise error
 
-    def _review_if_due(self) -> None:
-        if (now := runtime.monotonic()) >= self._review_at:
-            self._review_at = now + _REVIEW_S
-            self._reviewing = asyncio.create_task(self._review())
-            ignore_failure(self._reviewing)  # calls report the outage
+    def _retry_if_due(self) -> None:
+        """Every `_RETRY_S`, introduce in the background the objects whose fingerprints were declined.
 
-    async def _review(self) -> None:
-        for key, own in [*self._doubted.items()]:
-            await self._introduce(key, own, _REVIEW_S)
+        Calls trigger this instead of a timer, so that an idle session sends nothing.
+        """
+        now = runtime.monotonic()
+        if now >= self._retry_at:
+            self._retry_at = now + _RETRY_S
+            self._retrying = asyncio.create_task(self._retry())
+            ignore_failure(self._retrying)  # if the host is down, the calls themselves report that
 
-    async def _introduce(self, key: _Key, own: Introduce, seconds: float | None) -> None:
+    async def _retry(self) -> None:
+        """Ask the host again about each object whose fingerprint it has declined."""
+        for key, introduction in [*self._without_fingerprint.items()]:
+            await self._introduce(key, introduction, _RETRY_S)
+
+    async def _introduce(self, key: _Key, introduction: Introduce, seconds: float | None) -> None:
+        """Ask the host how an object's calls are to name their types, and use its answer from now on.
+
+        Raises TypeError if the host refuses the type. For an object that already works without its fingerprint, only a
+        fingerprint changes anything: its calls go on as they are, perhaps with a number that `follow` has set.
+        """
         try:
-            generation = await self._ask(own, seconds)
+            type_id = parse_type_number(await self._ask(introduction, seconds))
         except (ConfigError, RemoteError):  # the host lacks this object, which the call itself will report
-            generation = own.declaration.generation
+            type_id = ByMigrations(introduction.declaration.migration_count)
         except TypeError:
-            if key not in self._doubted:
-                self._set(key, STAMP_MIN)  # no host knows this one, so each call asks again, and gets the error
+            if key not in self._without_fingerprint:
+                self._set(key, UNKNOWN_FINGERPRINT)  # so each call is declined, asks again, and gets this error
             raise
-        if generation >= STAMP_MIN:
-            self._doubted.pop(key, None)
-            self._set(key, generation)
-        elif key not in self._doubted:
-            self._doubted[key], self._review_at = own, runtime.monotonic() + _REVIEW_S
-            self._set(key, generation)
-        self._unconfirmed.pop(key, None)
-        self.unjudged.discard(key)
+        if isinstance(type_id, ByFingerprint):
+            self._without_fingerprint.pop(key, None)
+            self._set(key, type_id)
+        elif key not in self._without_fingerprint:
+            self._without_fingerprint[key] = introduction
+            self._retry_at = runtime.monotonic() + _RETRY_S
+            self._set(key, type_id)
+        self._not_introduced.pop(key, None)
+        self.with_unjudged_defaults.discard(key)
 
-    def _set(self, key: _Key, generation: int) -> None:
-        if self._known.get(key) != generation:
-            self._known[key] = generation
+    def _set(self, key: _Key, type_id: TypeId) -> None:
+        """Use another `TypeId` for an object. The session's cached methods have the former one in their headers."""
+        if self._type_ids.get(key) != type_id:
+            self._type_ids[key] = type_id
             self._on_change()
 
 
 def _introduction(name: str, schema: Schema) -> Introduce | None:
-    declaration = declaration_of(schema)
-    if declaration is None or value_hint(schema) is None or not is_plain(schema) or len(name.encode()) > NAME_BYTES_MAX:
+    """Return the question that introduces an object to a host. None if its calls can never name a fingerprint."""
+    declaration, hint = declaration_of(schema), value_hint(schema)
+    if declaration is None or not is_registrable(schema):  # it is an own class
         return None
-    return Introduce(name, declaration, value_hint(schema) in (Any, raw()))
+    if hint is None:  # a `Counter` or `Set` has no values whose shape could differ
+        return None
+    if len(name.encode()) > NAME_BYTES_MAX:  # the header of an entry has no room for the fingerprint
+        return None
+    return Introduce(name, declaration, is_untyped=hint in (Any, raw()))
+
+
+@functools.lru_cache(1024)
+def _has_defaults(description: bytes) -> bool:
+    """Whether any record in a described shape has a field with a default."""
+    return any(part.traits.get("defaults") for part in parse_description(description).walk())

@@ -1,6 +1,6 @@
 """`Trial`: reads an object's keys and values with this build's new type, before that enters the log (rule E8).
 
-A million values take most of a minute. So it runs in steps, beside the node's other work.
+A million values take most of a minute. So a trial is a series of small jobs, which run beside the node's other work.
 """
 
 from __future__ import annotations
@@ -13,80 +13,104 @@ from collections.abc import Callable, Iterator
 from ...._binding._codec._shapes import shape_of
 from ...._binding._codec._values import decoder
 from ...._binding._runtime._pacing import JobQueue
-from .._convert._history import Lineage, Tag, split
-from .._convert._translation import Misfit, NeedsReader
-from .._registry._declaring import value_hint
-from .._registry._registered_object import Held
+from ..._ready_made_bases import value_hint
+from .._convert._history import ShapeHistory
+from .._convert._migrating import Migrating
+from .._convert._prefix import Writers, split_prefix
+from .._convert._translation import Misfit, NeedsReadersCode
+from .._registry._registered_object import RegisteredObject
 
 
 class Trial:
-    def __init__(self, held: Held, lineage: Lineage, earlier: Trial | None) -> None:
-        """The last shape of `lineage` is that of this build. `earlier` was made on an outdated copy."""
-        self.lineage = lineage
+    def __init__(self, registered: RegisteredObject, history: ShapeHistory, earlier: Trial | None) -> None:
+        """The last revision of `history` is this build's. `earlier` has run before this copy had caught up."""
+        self.history = history
         self.problem: str | None = None
         """Why this build cannot read a key or value that the nodes can."""
         self.is_outdated = False
-        self._held, hint = held, value_hint(held.target._schema())
-        self._own, self._read = shape_of(hint), decoder(hint)
-        self._passed: set[int] = earlier._passed if earlier and earlier.lineage.links == lineage.links else set()
-        self._number = len(lineage.links) - 1
-        has_doubts = any(
-            lineage.migrating((it,), self._number, self._own).has_doubts for it in range(len(held.lineage.links))
-        )
-        self._values = held.values() if has_doubts else iter(())
-        self._key_problems = held.key_problems()
-        self.is_running = has_doubts or self._key_problems is not None
+        """Set to end the trial: the copy has changed too much, or the verdict is no longer needed."""
+        self._registered = registered
+        hint = value_hint(registered.target._schema())
+        self._local, self._read = shape_of(hint), decoder(hint)
+        self._passed = set[int]()
+        """The hashes of the values that this build can read. A repeated trial tries only the others."""
+        if earlier is not None and earlier.history.revisions == history.revisions:
+            self._passed = earlier._passed
 
-    def steps(self) -> Iterator[Callable[[], None]]:
-        steps = itertools.chain(
-            (functools.partial(self._note, it) for it in self._key_problems or ()),
-            (functools.partial(self._try, it) for it in self._values),
+        # After a change such as a new field with a default, no value can fail, and none is read.
+        may_fail = any(self._translation((number,)).may_fail for number in range(len(registered.history.revisions)))
+        self._values = registered.stored_values() if may_fail else iter(())
+        self._key_problems = registered.key_problems()
+        self.is_running = may_fail or self._key_problems is not None
+
+    def jobs(self) -> Iterator[Callable[[], None]]:
+        """Return a job for each key and value. They end with the first problem."""
+        jobs = itertools.chain(
+            (functools.partial(self._set_problem, problem) for problem in self._key_problems or ()),
+            (functools.partial(self._try_value, stored) for stored in self._values),
         )
         self._key_problems, self._values = None, iter(())  # they keep the rows alive that are overwritten meanwhile
-        return itertools.takewhile(lambda _: self.problem is None and not self.is_outdated, steps)
+        return itertools.takewhile(lambda _: self.problem is None and not self.is_outdated, jobs)
 
-    def _note(self, problem: str | None) -> None:
+    def _set_problem(self, problem: str | None) -> None:
+        """The job for one key. `key_problems` has done the work when it yielded `problem`, which is None for a good
+        key.
+        """
         self.problem = problem
 
-    def _try(self, stored: bytes) -> None:
+    def _translation(self, writers: Writers) -> Migrating:
+        """Return how this build would read the values with this prefix, with its migrations."""
+        return self.history.migrating(writers, len(self.history.revisions) - 1, self._local)
+
+    def _try_value(self, stored: bytes) -> None:
+        """The job for one value: convert and decode it as a read would, and set `problem` if that fails."""
         if hash(stored) in self._passed:
             return
-        tag, data = split(stored)
+        writers, data = split_prefix(stored)
         try:
-            if (translation := self.lineage.migrating(tag, self._number, self._own)).has_doubts:
+            translation = self._translation(writers)
+            if translation.may_fail:
                 self._read(translation.of(data))
                 self._passed.add(hash(stored))
-        except Exception as problem:
-            if self._was_readable(tag, data):  # the text of another error may quote the value
-                self.problem = str(problem) if isinstance(problem, ValueError) else type(problem).__name__
+        except Exception as error:
+            if self._was_readable(writers, data):
+                # A `Misfit` and a decoder's error are ValueErrors. The text of any other may quote the value.
+                self.problem = str(error) if isinstance(error, ValueError) else type(error).__name__
 
-    def _was_readable(self, tag: Tag, data: bytes) -> bool:
+    def _was_readable(self, writers: Writers, data: bytes) -> bool:
+        """Whether the nodes' current build can read a value. If it cannot either, the value is no fault of this build.
+
+        That is so after a rollback has left values behind, and such values must not block all further deployments.
+        """
         try:
-            self._held.lineage.translation(tag, self._held.current).of(data)
-        except Misfit as problem:
-            return isinstance(problem, NeedsReader)
+            self._registered.history.translation(writers, self._registered.current).of(data)
+        except NeedsReadersCode:  # that build has had the migration, so it is taken to have read the value
+            return True
+        except Misfit:
+            return False
         return True
 
 
 class Trials:
-    """Those of all logs of a node. They take turns, since it may have thousands of groups."""
+    """Runs the trials of all logs of a node. They take turns, since it may have thousands of groups."""
 
     @functools.cached_property
-    def _jobs(self) -> JobQueue:
+    def _queue(self) -> JobQueue:
+        """It runs jobs for a short slice of each turn of the event loop. It is made late, when that loop runs."""
         return JobQueue(asyncio.get_running_loop())
 
     def run(self, trial: Trial, on_late_end: Callable[[], None]) -> None:
-        """That of a few values has ended when this returns."""
-        is_late = False
+        """Begin a trial. One with few values has ended when this returns. For any other, `on_late_end` is called."""
+        has_returned = False
 
-        def steps() -> Iterator[Callable[[], None]]:
+        def jobs() -> Iterator[Callable[[], None]]:
             try:
-                yield from trial.steps()
+                yield from trial.jobs()
             finally:
                 trial.is_running = False
-            if is_late and not trial.is_outdated:
+            if has_returned and not trial.is_outdated:
                 asyncio.get_running_loop().call_soon(on_late_end)
 
         if trial.is_running:
-            self._jobs.add(steps())
-            is_late = True
+            self._queue.add(jobs())
+            has_returned = True

@@ -14,7 +14,7 @@ from ...._binding._errors import RaftError
 from ...._binding._state_machine import LOCAL_ERRORS
 from ..._classes._methods import Method
 from ..._collections._ready_made import Set
-from ..._transactions._scopes import ready_made_methods
+from ..._ready_made_bases import ready_made_methods
 
 _OF_ANY_COMMAND: Final = (RaftError, ValueError, OverflowError, *LOCAL_ERRORS)
 """Refusals of an argument or a value, and the errors that stop the node."""
@@ -36,8 +36,8 @@ def log_if_defect(method: Method, error: Exception) -> None:
     if type(error) is TypeError and issubclass(target.__class__, Set):  # `Set[Any]` refuses an element only here
         return
     modules = (frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__))
-    # Outside of the catalog, a command can run the application's code, such as the `__eq__` of a value.
-    is_ours = method.in_catalog or all(it.startswith("aioraft.") for it in modules)
+    # Outside of the registry, a command can run the application's code, such as the `__eq__` of a value.
+    is_ours = method.is_registered or all(it.startswith("aioraft.") for it in modules)
     if is_ours and method.command in ready_made_methods(target.__class__):
         method.has_defect = True
         _log.error(

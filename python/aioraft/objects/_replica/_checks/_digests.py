@@ -13,17 +13,17 @@ from ...._binding._codec._values import has_floats
 from ...._binding._replica._checks._comparison import STATE_DIGEST_PART, Digests, value_digest
 from ...._binding._state_machine import StateMachine
 from ..._classes._replicated import Replicated, Schema
-from ..._evolution._own_classes._types import types_of
-from ..._evolution._describe._encoding import form
-from ..._former.digests import revision_of
+from ..._evolution._describe._encoding import encoding_digest
 from ..._evolution._own_classes._initial_fields import Fields
+from ..._evolution._own_classes._types import local_types_of
+from ..._former.digests import revision_of
 
 # Longer fields are left out: a digest encodes the whole field, and no entry can be applied meanwhile.
 _COMPARED_BYTES_MAX: Final = 1 << 16
 _CHECKED_BYTES_MAX: Final = 1 << 18
 
 _ENCODED_FORM: Final = 0
-"""The values of the catalog are the same bytes in every build."""
+"""The values of the registry are the same bytes in every build."""
 
 
 class ObjectDigests:
@@ -99,5 +99,5 @@ def _form(schema: Schema, name: str, *, is_check: bool) -> int:
     revision = revision_of(
         shape_of(schema.hints[name]), compares_floats=not is_check and _may_gain_floats(schema, name)
     )
-    vouched = crc32(" ".join(types_of(schema).vouched.get(name, ())).encode())
-    return (form(schema.hints[name]) ^ vouched) + types_of(schema).version - 1 + revision
+    vouched = crc32(" ".join(local_types_of(schema).vouched.get(name, ())).encode())
+    return (encoding_digest(schema.hints[name]) ^ vouched) + local_types_of(schema).version - 1 + revision

@@ -9,8 +9,8 @@ from typing import Any
 from ...._core import Entry, ReadyItems
 from ..._classes._replicated import Replicated, Unattached
 from ..._collections._ready_made import List
-from ..._evolution._registry._declaring import ready_made_base
 from ..._queues._queue import Queue
+from ..._ready_made_bases import ready_made_base
 from ._overlay import Overlay
 from ._past import Moment
 
@@ -41,7 +41,7 @@ class Draft:
     def at(self, entry: Entry, moment: Moment | None = None) -> Draft:
         """Without a `moment` it lies on the present state, which must not change meanwhile."""
         self._home._progress.entry, self._moment = entry, moment
-        self._home._has_mends = self._target._home._has_mends
+        self._home._is_gate_open = self._target._home._is_gate_open
         return self
 
     def begin(self) -> Any:

@@ -1,8 +1,9 @@
 """`Admission`: checks an entry before a node proposes it. One that a member could not apply would stop that member.
 
 Whether it has one command or several, every serving member must know their versions and hold their values
-(`Agreement`), and every voter needs memory for them (`Gate`). A client may run another build, so its arguments are
-decoded too. Only the single commands of the node itself go to those two directly: they can wait there in their order.
+(`Negotiator`), and every voter needs memory for them (`MemoryGate`). A client may run another build, so its arguments
+are decoded too. Only the single commands of the node itself go to those two directly: they can wait there in their
+order.
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError
 from ...._binding._memory import ROW_BYTES
 from ...._binding._wire._entries import OBJECT
-from ..._evolution._own_classes._argument_losses import has_unknown_fields
 from ..._classes._growth import check_decodable
 from ..._classes._methods import Method
-from ..._transactions._scopes import ready_made_methods
-from ..._wire._registry import STAMP_MIN, split_version
+from ..._evolution._own_classes._argument_losses import has_unknown_fields
+from ..._evolution._registry._lookup import Lookup, unknown_method_error
+from ..._evolution._registry._states import ObjectState
+from ..._ready_made_bases import ready_made_methods
 from ..._wire._headers import command_header, split_header
 from ..._wire._questions import AdmitCall, Admitted, TryCall
 from ..._wire._transactions import (
@@ -36,11 +38,11 @@ from ..._wire._transactions import (
     own_command_error,
     steps_of,
 )
-from ..._evolution._rollout._negotiator import Agreement
-from ..._evolution._registry._lookup import Lookup, unknown_method_error
+from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, split_version
 from .._dispatcher import Step
 from .._drafts._draft import NoSuchStateError
 from .._gate import NO_ROOM_YET
+from .._running_copy import RunningCopy
 from .._transactions._ledger import Ledger
 
 _RESULT_BYTES: Final = 1024
@@ -48,11 +50,12 @@ _RESULT_BYTES: Final = 1024
 
 
 class Admission:
-    def __init__(self, ledger: Ledger, lookup: Lookup, agreement: Agreement) -> None:
+    def __init__(self, ledger: Ledger, lookup: Lookup, running: RunningCopy) -> None:
         self._ledger = ledger
         self._lifting: asyncio.Future[Any] | None = None
         self._lookup = lookup
-        self._agreement, self._gate = agreement, agreement.gate
+        self._site, self._gate = running.site, running.memory_gate
+        self._negotiator, self._registrar = running.rollout.negotiator, running.rollout.registrar
         self._decoders = decoder_of(tuple[Guarded]), decoder_of(tuple[Commit])
 
     def check_record(self, record: Commit | Guarded) -> int | str:
@@ -63,11 +66,11 @@ class Admission:
 
     def _check_record(self, record: Commit | Guarded, steps: list[tuple[Method, bytes]]) -> int | str:
         for method, data in steps:
-            if (delay := self._agreement.delay(method, data)) is not None:
+            if (delay := self._negotiator.delay(method, data)) is not None:
                 return delay[1]
         for name, _, _ in record.reads if isinstance(record, Commit) else ():
-            is_everywhere = name in self._ledger.catalog.held or name == RECEIPTS
-            if not is_everywhere and (lacking := self._agreement.lacking_object(self._lookup.target(name))):
+            is_everywhere = name in self._ledger.registry.objects or name == RECEIPTS
+            if not is_everywhere and (lacking := self._negotiator.lacking_object(self._lookup.target(name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
         size_bytes = self._gate.check(what, steps, 0 if record.key is None else self._check_key(record))
@@ -83,7 +86,7 @@ class Admission:
 
     async def _lift_limit(self) -> None:
         with contextlib.suppress(RaftError):  # the next call with a key tries again
-            site = self._agreement.site
+            site = self._site
             await site.core.propose(UNLIMITED + encoder()(()), site.config.propose_timeout, OBJECT)
 
     # The entries of clients
@@ -112,8 +115,8 @@ class Admission:
 
     def _admits_calls(self, head: bytes, commands: list[bytes], *, is_trial: bool) -> bool:
         """Nearly all commands of clients come this way, so what depends on their method is checked once for all."""
-        method, agreement = self._lookup.command(head), self._agreement
-        if method is None or method.is_former or self._lookup.is_outdated(method) or agreement.lacking(method):
+        method, negotiator = self._lookup.command(head), self._negotiator
+        if method is None or method.needs_migration or self._lookup.is_outdated(method) or negotiator.lacking(method):
             return False
         sizes = self._gate.check_each(method, commands, is_trial=is_trial)  # first, because decoding takes memory
         if sizes is None:
@@ -122,7 +125,7 @@ class Admission:
         try:
             for data in commands:
                 arguments = check(data[start:])
-                if not method.in_catalog and (_doubt(method, data, arguments) or agreement.loss(method, data)):
+                if not method.is_registered and (_doubt(method, data, arguments) or negotiator.loss(method, data)):
                     return False
         except ValueError:
             return False
@@ -131,19 +134,19 @@ class Admission:
 
     def admit_call(self, question: AdmitCall | TryCall) -> Admitted:
         """Choose the version of a command that `admits_all` has declined. Raises if it is invalid."""
-        agreement, known = self._agreement, known_versions(self._lookup, question)
+        negotiator, known = self._negotiator, known_versions(self._lookup, question)
         if not known:
-            return 0, agreement.lacking_object(self._lookup.target(question.target))
-        lacking = [agreement.lacking(method) for method, _ in known]
+            return 0, negotiator.lacking_object(self._lookup.target(question.target))
+        lacking = [negotiator.lacking(method) for method, _ in known]
         if all(lacking):
-            agreement.note_wait(known[0][0], lacking[0])
+            negotiator.record_wait(known[0][0], lacking[0])
             return 0, lacking[0]
         method, data = command = known[lacking.index([])]
         size_bytes = self._gate.check(method.signature.what, [command], is_trial=isinstance(question, TryCall))
         if size_bytes is None:
             return 0, []  # the client asks again
         method.signature.read_arguments(data[len(method.head) :])
-        if (delay := agreement.delay(method, data)) is not None:
+        if (delay := negotiator.delay(method, data)) is not None:
             return 0, delay[0]
         self._gate.budget.promise([data], [size_bytes])
         return method.version, []
@@ -162,10 +165,10 @@ class Admission:
         if isinstance(verdict := self._check_record(record, steps), str):
             return verdict
         for method, step in steps:
-            if not method.in_catalog or self._lookup.is_outdated(method):
-                self._lookup.check_generation(method.target._name, method.generation)
+            if not method.is_registered or self._lookup.is_outdated(method):
+                self._lookup.check_type_id(method.target._name, method.type_id)
             arguments = _decode(method, step, is_tried=head == COMMIT)
-            if is_unchecked and not method.in_catalog and (doubt := _doubt(method, step, arguments)):
+            if is_unchecked and not method.is_registered and (doubt := _doubt(method, step, arguments)):
                 return doubt
         self._gate.budget.promise([data], [verdict])
         return None
@@ -173,7 +176,7 @@ class Admission:
     def check_trial(self, data: bytes) -> Step:
         """Decode a step before it runs on a draft. Its client may have agreed on it before the last upgrade."""
         arguments = _decode(method := self._method(data), data, is_tried=True)
-        if self._agreement.registrar.request_mends(method):
+        if self._registrar.open_gates_for(method):
             raise NoSuchStateError  # the transaction runs again
         return method, arguments
 
@@ -198,14 +201,14 @@ def _decode(method: Method, data: bytes, *, is_tried: bool) -> Sequence[Any]:
 
 
 def known_versions(lookup: Lookup, question: AdmitCall | TryCall) -> list[tuple[Method, bytes]]:
-    """Return a client's command in the versions that this node has; in none while its object awaits the catalog."""
+    """Return a client's command in the versions that this node has; in none while its object awaits the registry."""
     name, command, calls = question
     target, known = lookup.target(name), list[tuple[Method, bytes]]()
     declared = target._schema().commands.get(command, {})
     for version, arguments in calls:
-        generation = 0 if version in declared else split_version(version)[0]
-        lookup.check_generation(target._name, generation)
-        if declared and generation >= STAMP_MIN and lookup.is_awaited(target._name):
+        type_id = NO_MIGRATIONS if version in declared else split_version(version)[0]
+        lookup.check_type_id(target._name, type_id)
+        if declared and isinstance(type_id, ByFingerprint) and lookup.state_of(target._name) is ObjectState.AWAITED:
             return []
         if (method := lookup.command(command_header(target._name, command, version))) is not None:
             known.append((method, method.head + arguments))

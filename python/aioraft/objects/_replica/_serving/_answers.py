@@ -11,6 +11,9 @@ from ...._binding._wire._outcomes import of_error
 from ..._classes._growth import check_decodable
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
+from ..._evolution._registry._imported import convert_exported
+from ..._evolution._registry._lookup import Lookup
+from ..._evolution._rollout._negotiator import Negotiator
 from ..._tables._listing import Listing
 from ..._wire._questions import (
     AdmitCall,
@@ -30,14 +33,13 @@ from ..._wire._questions import (
     decode_object_question,
 )
 from ..._wire._transactions import Reading
-from ..._evolution._rollout._negotiator import Agreement
-from ..._evolution._registry._lookup import Lookup
+from ..._wire._type_ids import parse_type_number
 from .._drafts._past import Past
+from .._running_copy import RunningCopy
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
 from ._admission import Admission, known_versions
 from ._browsing import browse
-from ..._evolution._registry._imported import convert_exported
 
 _REASON_CHARS_MAX: Final = 1000
 
@@ -48,54 +50,57 @@ class Answers:
     def __init__(self, lookup: Lookup, ledger: Ledger) -> None:
         self._ledger = ledger
         self.lookup = lookup
+        self._negotiator: Negotiator | None = None
+        """None before the node has started."""
 
-    def attach(self, agreement: Agreement, past: Past, hides_keys: Callable[[], bool]) -> None:
-        self.admission = Admission(self._ledger, self.lookup, agreement)
+    def attach(self, running: RunningCopy, past: Past, hides_keys: Callable[[], bool]) -> None:
+        self._negotiator = running.rollout.negotiator
+        self.admission = Admission(self._ledger, self.lookup, running)
         self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, hides_keys)
 
-    def answer(self, question: bytes, agreement: Agreement | None) -> Any:
-        """Return the answer. Exceptions are sent to the client. `agreement` is None before the node has started."""
+    def answer(self, question: bytes) -> Any:
+        """Return the answer. Exceptions are sent to the client."""
         try:
-            return self._answer(decode_object_question(question), agreement)
+            return self._answer(decode_object_question(question), self._negotiator)
         except MemoryLimitError as error:
             raise to_client(error) from None
 
-    def _answer(self, question: ObjectQuestion, agreement: Agreement | None) -> Any:
+    def _answer(self, question: ObjectQuestion, negotiator: Negotiator | None) -> Any:
         match question:  # the most frequent come first
             case RunQuery():
                 return self.run_query(*question)
-            case ReadTogether() if agreement is not None:
+            case ReadTogether() if negotiator is not None:
                 return self.read_together(question)
             case AdmitCall() | TryCall():
-                if agreement is None:
+                if negotiator is None:
                     known_versions(self.lookup, question)  # for its errors
                     return 0, list[int]()
                 return self.admission.admit_call(question)
             case Introduce():
-                return self.lookup.introduce(question)
+                return self.lookup.introduce(question).number
             case ListBuilds(head):
                 method = self.lookup.command(head)
-                return [] if agreement is None or method is None else [*agreement.holders(method).items()]
+                return [] if negotiator is None or method is None else [*negotiator.receivers(method).items()]
             case Convert(target, exported):
                 return convert_exported(self.lookup, target, exported)
             case Browse(target):
-                return browse(self.lookup.target(target), self.lookup.held(target), question)
+                return browse(self.lookup.target(target), self.lookup.registered(target), question)
             case ReportWait(head, reason):
-                if agreement is not None and (method := self.lookup.command(head)) is not None:
-                    agreement.note_wait(method, [], reason[:_REASON_CHARS_MAX])
+                if negotiator is not None and (method := self.lookup.command(head)) is not None:
+                    negotiator.record_wait(method, [], reason[:_REASON_CHARS_MAX])
                 return None
             case AdmitEntries(entries) | TryEntries(entries):
                 is_trial = isinstance(question, TryEntries)
-                return agreement is not None and self.admission.admits_all(entries, is_trial=is_trial)
-            case AdmitRecord(entry) if agreement is not None:
+                return negotiator is not None and self.admission.admits_all(entries, is_trial=is_trial)
+            case AdmitRecord(entry) if negotiator is not None:
                 return self.admission.admit_record(entry)
-            case WasApplied() if agreement is not None:
+            case WasApplied() if negotiator is not None:
                 return self.reader.was_applied(*question)
             case AdmitRecord() | WasApplied() | ReadTogether():
                 raise NodeClosedError("a transaction: the node of this object is not started yet")
 
-    def run_query(self, name: str, query: str, arguments: bytes, generation: int) -> Any:
-        found, signature = self.find_query(name, query, arguments, generation)
+    def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any:
+        found, signature = self.find_query(name, query, arguments, type_number)
         result = signature.function(found, *signature.read_arguments(arguments))
         if type(result) is Listing:
             return result.written_by(signature.write)
@@ -106,8 +111,8 @@ class Answers:
             return None
         return reading[0], [it if it[2] is None else (*it[:2], of_error(it[2])) for it in reading[1]]
 
-    def find_query(self, name: str, query: str, arguments: bytes, generation: int = 0) -> tuple[Replicated, Signature]:
+    def find_query(self, name: str, query: str, arguments: bytes, type_number: int = 0) -> tuple[Replicated, Signature]:
         """Return the object and the query that a client names, if this node can run it with these arguments."""
-        target, signature = self.lookup.query(name, query, generation)
+        target, signature = self.lookup.query(name, query, parse_type_number(type_number))
         check_decodable(arguments, signature.what, signature.surplus)
         return target, signature

@@ -12,17 +12,17 @@ from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._wire._contents import InGroup, ListedJobs, ListedObject
 from ..._classes._replicated import Replicated, Schema, schema_of, tables_of
 from ..._codec._json import to_json
-from ..._evolution._convert._history import split
 from ..._codec._masking import Mask
 from ..._collections._ready_made import List, Map
-from ..._evolution._registry._declaring import key_hint, ready_made_base, value_hint
+from ..._evolution._convert._prefix import split_prefix
+from ..._evolution._registry._registered_object import RegisteredObject
 from ..._queues._jobs import JobStatus
 from ..._queues._queue import Queue
+from ..._ready_made_bases import key_hint, ready_made_base, value_hint
 from ..._tables._table import Table
 from ..._topics._topic import Topic
 from ..._wire._pages import Page, Row
 from ..._wire._questions import Browse
-from ..._evolution._registry._registered_object import Held
 
 _ROWS_MAX: Final = 100
 _PAGE_BYTES: Final = 128 * 1024
@@ -72,7 +72,7 @@ def _fields(schema: Schema) -> list[str]:
     return [it for it in schema.fields if _is_shown(schema, it)]
 
 
-def browse(target: Replicated, held: Held | None, asked: Browse) -> Page:
+def browse(target: Replicated, registered: RegisteredObject | None, asked: Browse) -> Page:
     """Raises `ConfigError`."""
     tables = _tables(schema := target._schema())
     parts = [*tables, *([_FIELDS] if _fields(schema) or not tables else [])]
@@ -80,7 +80,7 @@ def browse(target: Replicated, held: Held | None, asked: Browse) -> Page:
         raise ConfigError(f"{asked.target!r} has no part {safe_repr(part)}: it has {', '.join(map(repr, parts))}")
     if not 1 <= asked.limit <= _ROWS_MAX:
         raise ConfigError(f"limit = {asked.limit}: a page has 1 to {_ROWS_MAX} rows")
-    source = _FieldRows(target) if part == _FIELDS else _TableRows(target, held, tables[part])
+    source = _FieldRows(target) if part == _FIELDS else _TableRows(target, registered, tables[part])
     if asked.prefix and not source.is_sorted:
         raise ConfigError(f"the keys of {asked.target!r} are not text: leave out the prefix")
     found = source.find(asked.prefix, asked.start, asked.limit + 1)
@@ -115,16 +115,18 @@ class _FieldRows:
 
 
 class _TableRows:
-    def __init__(self, target: Replicated, held: Held | None, name: str) -> None:
+    def __init__(self, target: Replicated, registered: RegisteredObject | None, name: str) -> None:
         schema, has_values = target._schema(), name in getattr(target, "_value_tables", ())
         self._target = target
         self._table: Table[Any, Any] = getattr(target, name)
         self._base = ready_made_base(schema.cls) if has_values else None
-        self._held = held if has_values else None
+        self._registered = registered if has_values else None
         hint = value_hint(schema) if has_values else schema.tables[name]
         self._has_pairs = hint != schema.tables[name]
-        declared = shape_of(hint) if self._held is None or self._held.own is not None else None
-        self._mask = Mask(declared, () if self._held is None else self._held.lineage.shapes)
+        declared = (
+            shape_of(hint) if self._registered is None or self._registered.local_declaration is not None else None
+        )
+        self._mask = Mask(declared, () if self._registered is None else self._registered.history.shapes)
         self.is_sorted = schema.keys[name] is str and self._base is not Map
         """A `Map` stores its rows by their encoded keys, which may be secret."""
 
@@ -151,10 +153,11 @@ class _TableRows:
                 key = f"{key} {builtin(first)[0]}".rstrip()  # the position and the subject
         if self._base is List:
             key -= next(iter(self._table))
-        if self._held is not None:
-            tag, data = split(data)
-            links = self._held.lineage.links
-            needs_migration = links[tag[0]].generation != max(it.generation for it in (*links, self._held.usual))
+        if self._registered is not None:
+            writers, data = split_prefix(data)
+            revisions = self._registered.history.revisions
+            most_migrations = max(revision.migration_count for revision in (*revisions, self._registered.host_revision))
+            needs_migration = revisions[writers[0]].migration_count != most_migrations
         row = _row(start, key, data, self._mask, most_bytes, needs_migration=needs_migration)
         if self._base is Queue:
             self._add_job(row, cast("Queue[Any]", self._target)._status_of_job(key))

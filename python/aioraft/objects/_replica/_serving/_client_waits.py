@@ -16,6 +16,7 @@ from ...._binding._memory import check_read
 from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES, Encoded, of_error, of_result
 from ...._core import Core
 from ..._collections._dict import Dict
+from ..._evolution._handover._switch import OperatorChanges
 from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._topics._audience import Listening
@@ -23,7 +24,6 @@ from ..._topics._topic import Topic
 from ..._watching._waiting import Cursor
 from ..._wire._questions import RunQuery, Wait, decode_object_question
 from ._answers import Answers
-from ..._evolution._handover._switch import Orders
 from ._results import Results
 
 
@@ -39,7 +39,7 @@ class ClientWaits:
         """What has arrived before the node has started."""
         self._tasks: dict[int, asyncio.Task[None]] = {}
 
-    def attach(self, core: Core, orders: Orders) -> None:
+    def attach(self, core: Core, orders: OperatorChanges) -> None:
         self._core, self._orders = core, orders
         while self._early:
             self.handle(*self._early.popitem())

@@ -13,18 +13,19 @@ from ...._binding._runtime import runtime
 from ...._binding._wire._outcomes import digest_of
 from ..._classes._replicated import Replicated
 from ..._collections._ready_made import Map
-from ..._evolution._registry._declaring import ready_made_base
+from ..._evolution._registry._lookup import Lookup
 from ..._progress import Progress
+from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._listing import Listing
-from ..._transactions._scopes import ready_made_methods, scope_of
+from ..._transactions._scopes import scope_of
 from ..._watching._waiting import Waiters
 from ..._wire._questions import RunQuery
 from ..._wire._transactions import KEY
-from ..._evolution._registry._lookup import Lookup
+from ..._wire._type_ids import parse_type_number
 from .._journal import Journal
 
 OWN: Final = -1
-"""The generation of this build, which changes when an object enters the catalog."""
+"""Stands for the type number of this build, which changes when an object enters the registry."""
 
 _SLICE_S: Final = 0.001
 _PAUSE_FACTOR: Final = 3
@@ -58,10 +59,10 @@ class _Result:
     def refresh(self, lookup: Lookup) -> None:
         """Run the query, unless what it reads is unchanged. Raises what the query raises."""
         if self.changed_at is None or (self.key is None and self.changed_at != self._watched.trail.changed_at):
-            name, query, encoded, generation = self._asked
-            if generation == OWN:
-                generation = lookup.generation(lookup.target(name))
-            target, signature = lookup.query(name, query, generation)
+            name, query, encoded, type_number = self._asked
+            is_local = type_number == OWN
+            type_id = lookup.local_type_id(lookup.target(name)) if is_local else parse_type_number(type_number)
+            target, signature = lookup.query(name, query, type_id)
             arguments = signature.read_arguments(encoded)
             value = signature.function(target, *arguments)
             is_long = type(value) is Listing
@@ -120,8 +121,8 @@ class Results:
     async def next(self, asked: RunQuery, seen: bytes | None) -> bytes:
         """Return the encoded result of a query once its digest differs from `seen`; with None, once it is true."""
         name = (target := self._lookup.target(asked.target))._name  # it may have several
-        if self._lookup.is_own(asked.target, asked.generation):
-            asked = asked._replace(generation=OWN)
+        if self._lookup.has_local_types(asked.target, parse_type_number(asked.type_number)):
+            asked = asked._replace(type_number=OWN)
         watched = self.watched[name] = self.watched.get(name) or _Watched(self._journal, name)
         result = watched.results[asked] = watched.results.get(asked) or _Result(watched, asked, Waiters(target))
         result.watchers += 1

@@ -42,7 +42,7 @@ class Favoured:
         return None
 
     def overlaps(self, read: Read) -> bool:
-        """The rule of format 5, which holds until the log has a catalog."""
+        """The rule of format 5, which holds until the log has a registry."""
         name, scope, _ = read
         return name in self.objects and (scope != KEY or bool(self.objects[name]) or read in self.reads)
 

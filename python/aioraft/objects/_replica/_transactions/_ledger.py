@@ -16,12 +16,13 @@ from ...._core import Entry
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
 from ..._collections._dict import Dict
-from ..._evolution._registry._declaring import ready_made_base
+from ..._evolution._registry._registry import Registry
 from ..._progress import Progress
 from ..._queues._queue import Queue
+from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._history import Recent, shortened
 from ..._transactions._marks import NO_MARK, mark_in, mark_of_command, result_shape_in
-from ..._transactions._scopes import is_about_one_job, keyed_table, ready_made_methods
+from ..._transactions._scopes import is_about_one_job, keyed_table
 from ..._wire._ranges import Ranges
 from ..._wire._transactions import (
     KEY,
@@ -41,7 +42,6 @@ from ..._wire._transactions import (
     Verdict,
 )
 from .._checks._defects import log_if_defect
-from ..._evolution._registry._registry import Catalog
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal
@@ -91,13 +91,13 @@ class Ledger:
     def __init__(
         self,
         progress: Progress,
-        catalog: Catalog,
+        registry: Registry,
         journal: Journal,
         dispatcher: Dispatcher,
         move_alarm: Callable[[], None],
     ) -> None:
         """`move_alarm` is called when the first receipt to expire is another one."""
-        self.progress, self.catalog = progress, catalog
+        self.progress, self.registry = progress, registry
         self._dispatcher, self._move_alarm = dispatcher, move_alarm
         self.journal, self._trails = journal, journal.trails
         self._drafts: dict[str, Draft] = {}
@@ -125,7 +125,7 @@ class Ledger:
         reads = self._tracked_reads(commit, entry)
         if reads is None:
             return Verdict.UNTRACKED, None, None
-        is_former = not self.catalog.is_in_use
+        is_former = not self.registry.is_in_use
         if (changed := self._first_changed(reads, commit.read_index)) is not None:
             self._favours.note_conflict(commit, changed[0], entry.timestamp, is_former=is_former)
             return Verdict.CONFLICT, changed[0 if is_former else 1], None
@@ -146,7 +146,7 @@ class Ledger:
                     untracked.add(name)
         if not untracked:
             return commit.reads
-        woken_at = (self._trails[self.catalog.targets[name]._name].woken_at for name in untracked)
+        woken_at = (self._trails[self.registry.targets[name]._name].woken_at for name in untracked)
         is_next = entry.index == commit.read_index + 1 and entry.index not in woken_at
         return [read for read in commit.reads if read[0] not in untracked] if is_next else None
 
@@ -178,10 +178,10 @@ class Ledger:
 
     def _spoiled_by(self, commit: Commit, steps: list[Step], entry: Entry) -> Read | None:
         """Return what the steps would change of the reads of an older, favoured transaction."""
-        older = self._favours.older_than(commit, entry.timestamp) if self.catalog.is_in_use else []
+        older = self._favours.older_than(commit, entry.timestamp) if self.registry.is_in_use else []
         for name, target in {it.target._name: it.target for it, _ in steps}.items():
             readers = [it for it in older if name in it.objects]
-            if target._home._has_mends and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
+            if target._home._is_gate_open and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
                 soon = entry.timestamp + _WORKERS_WAIT_MAX_S
                 readers = [it for it in readers if it.until <= soon or (name, WHOLE, None) not in it.reads]
             if readers and (keys := _put_keys(target, steps)) is not None:  # this may save the draft
@@ -193,7 +193,7 @@ class Ledger:
         return None
 
     def _written_by(self, target: Replicated, steps: list[Step], entry: Entry) -> Written:
-        has_same_keys = target._name in self.catalog.held or ready_made_base(target.__class__) is Dict  # rule X2
+        has_same_keys = target._name in self.registry.objects or ready_made_base(target.__class__) is Dict  # rule X2
         with self.draft(target).at(entry) as draft:
             _run_on(draft, target, steps)
             if not has_same_keys or (table := keyed_table(draft)) is None or (rows := table._rows).is_emptied:
@@ -215,7 +215,7 @@ class Ledger:
         method, _ = step = self._dispatcher.decode_step(guarded.step)
         if key is not None:
             mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
-            receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.in_catalog)
+            receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.is_registered)
             if receipt is not None:
                 return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
             try:
@@ -232,8 +232,8 @@ class Ledger:
             raise
         if key is not None:
             receipt = Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result)))
-            # In the catalog, the values in a result have their own tags.
-            self._remember(key, mark, receipt, b"" if method.in_catalog else method.signature.result_shape)
+            # In the registry, the values in a result have their own prefixes.
+            self._remember(key, mark, receipt, b"" if method.is_registered else method.signature.result_shape)
         return Receipt(entry.index, result)
 
     def lift_limit(self) -> None:
@@ -264,13 +264,13 @@ class Ledger:
                 if self.receipts.find(key, entry.timestamp) is not None:
                     return read, read
                 continue
-            if (target := self.catalog.targets.get(name)) is None:  # it was dropped
+            if (target := self.registry.targets.get(name)) is None:  # it was dropped
                 return read, read
             trail = self._trails[target._name]
             history = trail.history or self.journal.history(target)
             if trail.changed_at <= index:
                 continue
-            if scope == PREFIX or (scope in (RANGE, KEYS) and self.catalog.is_in_use):
+            if scope == PREFIX or (scope in (RANGE, KEYS) and self.registry.is_in_use):
                 ranges.setdefault(history.resized if scope == KEYS else history.keys, []).append(read)
             elif history.has_changed(key, index) if scope == KEY else scope != SIZE or history.resized_at > index:
                 return read, read
@@ -284,14 +284,14 @@ class Ledger:
         return None
 
     def begin_ranges(self) -> None:
-        """The log gets its catalog. Until now, a replica that restored a snapshot has lost `History.resized`."""
+        """The log gets its registry. Until now, a replica that restored a snapshot has lost `History.resized`."""
         for _, history in self.journal.histories():
             history.forget_resized(self.progress.entry)
 
     def begin_job_keys(self) -> None:
-        """The log gets the mends. Until now, the histories of queues had only their leases."""
+        """The command gate opens. Until now, the histories of queues had only their leases."""
         for name, history in self.journal.histories():
-            if isinstance(self.catalog.targets.get(name), Queue):
+            if isinstance(self.registry.targets.get(name), Queue):
                 history.note_all(self.progress.entry)
 
     def forget(self, name: str) -> None:
@@ -310,7 +310,7 @@ class Ledger:
         so former releases read the snapshots of unchanged programs.
         """
         parts: list[tuple[Any, ...]] = [
-            ("history", name, history.save(self._trails[name].changed_at, is_former=not self.catalog.is_in_use))
+            ("history", name, history.save(self._trails[name].changed_at, is_former=not self.registry.is_in_use))
             for name, history in self.journal.histories()
             if history.replicated_at is not None
         ]
@@ -323,7 +323,7 @@ class Ledger:
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""
         self.receipts, self.rejected, self._favours = saved.receipts, saved.rejected, saved.favours
-        targets = self.catalog.targets
+        targets = self.registry.targets
         for name, history in self.journal.histories():
             self._trails[name].changed_at = history.restore(None, self.progress.entry)
         for name in saved.histories.keys() & targets.keys():
@@ -360,8 +360,8 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
     target: Any = method.target
     if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
         return True
-    if method.in_catalog:
-        return bool(target._items._encoded.may_refuse(arguments[1]))
+    if method.is_registered:
+        return bool(target._items._encoded.may_need_merge(arguments[1]))
     target._items._write(arguments[1])  # the caller may have left a field to its default
     return False
 

@@ -14,9 +14,10 @@ from ...._core import Entry
 from ..._classes._growth import check_decodable
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
+from ..._evolution._registry._lookup import Lookup
+from ..._ready_made_bases import ready_made_methods
 from ..._tables._listing import Listing
-from ..._transactions._scopes import Earlier, narrowed, read_of, ready_made_methods
-from ..._wire._registry import STAMP_MIN
+from ..._transactions._scopes import Earlier, narrowed, read_of
 from ..._wire._transactions import (
     AS_PARCEL,
     KEY,
@@ -32,7 +33,7 @@ from ..._wire._transactions import (
     has_draft,
     reads_objects,
 )
-from ..._evolution._registry._lookup import Lookup
+from ..._wire._type_ids import ByFingerprint, TypeId, parse_type_number
 from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
 from .._drafts._past import Moment, Past
@@ -41,8 +42,8 @@ from ._ledger import Ledger
 _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""
 
-_Call: TypeAlias = tuple[Replicated, str, Signature, Sequence[Any], int]
-"""An object; a method, by its name and its signature; the arguments; and the caller's generation."""
+_Call: TypeAlias = tuple[Replicated, str, Signature, Sequence[Any], TypeId]
+"""An object; a method, by its name and its signature; the arguments; and the caller's type id."""
 
 
 class Reader:
@@ -56,7 +57,7 @@ class Reader:
     ) -> None:
         """`hides_keys` is that of the `Upkeep`."""
         self._ledger, self._lookup, self._past = ledger, lookup, past
-        self._progress, self._catalog = ledger.progress, ledger.catalog
+        self._progress, self._registry = ledger.progress, ledger.registry
         self._check_step, self._hides_keys = check_step, hides_keys
 
     def read(self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask]) -> Reading:
@@ -69,7 +70,7 @@ class Reader:
         if self._hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
             return None  # the caller asks again, until an entry has removed them (rule E10)
         index = now if index is None else index
-        self._ledger.journal.note_read(index)
+        self._ledger.journal.on_read(index)
         try:
             if not any(map(has_draft, asks)):
                 answers = _while_they_fit(map(self._answer, asks))
@@ -93,7 +94,7 @@ class Reader:
         return True if rejected.horizon <= after and epoch_of(after) == epoch_of(self._progress.entry.index) else None
 
     def _answer_at(self, index: int, ask: Ask) -> Answer:
-        target = self._catalog.targets.get(ask.name)
+        target = self._registry.targets.get(ask.name)
         is_ready_made = ask.query is None or ask.query in ready_made_methods(target.__class__)
         if target is not None and is_ready_made and (moment := self._past.at(index, target)) is not None:
             return self._answer(ask, moment)
@@ -105,24 +106,24 @@ class Reader:
         return answer
 
     def _answer(self, ask: Ask, moment: Moment | None = None) -> Answer:
-        name, generation, query, data, steps = ask
+        name, type_number, query, data, steps = ask
         if name == RECEIPTS:
             receipt = self._ledger.receipts.find(
-                query, self._progress.entry.timestamp, data, as_parcel=generation == AS_PARCEL
+                query, self._progress.entry.timestamp, data, as_parcel=type_number == AS_PARCEL
             )
             return (RECEIPTS, KEY, query), encoder()(receipt), None
-        target = self._lookup.target(name)
+        target, type_id = self._lookup.target(name), parse_type_number(type_number)
         self._ledger.journal.history(target)
         if query is None:
-            self._lookup.check_generation(name, generation)
+            self._lookup.check_type_id(name, type_id)
             method, arguments = self._check_step(data)
             called, signature = method.command, method.signature
         else:
-            called, (_, signature) = query, self._lookup.query(name, query, generation)
+            called, (_, signature) = query, self._lookup.query(name, query, type_id)
             signature = signature.unfiltered or signature  # a state must not change with this node's clock
             check_decodable(data, signature.what, signature.surplus)
             arguments = signature.read_arguments(data)
-        call = target, called, signature, arguments, generation
+        call = target, called, signature, arguments, type_id
         if moment is None and query is not None and not steps:
             return self._run(call, target, None, ())
         if moment is None or not has_draft(ask):
@@ -137,11 +138,11 @@ class Reader:
 
     def _run(self, call: _Call, state: Any, earlier: Earlier | None, new_steps: Sequence[bytes]) -> Answer:
         """An exception is a result too: it tells the transaction something about the state."""
-        target, called, signature, arguments, generation = call
+        target, called, signature, arguments, type_id = call
         if earlier is not None and (failure := self._run_steps(state, earlier, new_steps)) is not None:
             return (target._name, WHOLE, None), b"", failure
         read = read_of(target, called, arguments, earlier)
-        if read is not None and read[1] == PREFIX and generation >= STAMP_MIN and self._catalog.is_in_use:
+        if read is not None and read[1] == PREFIX and isinstance(type_id, ByFingerprint) and self._registry.is_in_use:
             read = narrowed(read, state, called, arguments, earlier)
         try:
             if type(result := signature.function(state, *arguments)) is Listing:

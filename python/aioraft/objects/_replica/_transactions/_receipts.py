@@ -18,7 +18,7 @@ from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
-from ..._evolution._convert._results import STAMP_BYTES, Stamped, parcel_of_declared
+from ..._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, parcel_of_declared
 from ..._transactions._marks import NO_MARK, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
@@ -31,12 +31,12 @@ _KEYS_MAX: Final = 1 << 20
 _RECORD: Final = struct.Struct("20s9s8s19p")
 """The digest, the expiry, the mark, and the receipt unless it is long. An encoded time sorts as its bytes do.
 
-The padding of the receipt ends with the stamp of its result's shape, where former releases do not look."""
+The padding of the receipt ends with the id of its result's shape, where former releases do not look."""
 
 _SHORT_BYTES_MAX: Final = 18
-_STAMPED_BYTES_MAX: Final = _SHORT_BYTES_MAX - STAMP_BYTES
+_STAMPED_BYTES_MAX: Final = _SHORT_BYTES_MAX - SHAPE_ID_BYTES
 _WIDE_HEADER: Final = b"\xdd\0\0\0\3"
-"""Makes a receipt long that leaves no room for a stamp: `restore_rows` knows the long ones by their size."""
+"""Makes a receipt long that leaves no room for that id: `restore_rows` knows the long ones by their size."""
 _SHARD_BYTES: Final = 200
 """What a shard takes besides its records."""
 
@@ -49,8 +49,8 @@ class Receipts:
     def __init__(self) -> None:
         self.count = 0
         self.is_limited = True
-        self.shapes: dict[bytes, Stamped] = {}
-        """Those of the results, by their stamps."""
+        self.shapes: dict[bytes, PackedShape] = {}
+        """Those of the results, by their ids."""
         self._shards: dict[int, bytes] = {}
         self._first_ends, self._long = Rows(), Rows()
         self._first_ends.index_times()
@@ -76,7 +76,7 @@ class Receipts:
         if end <= encoder()(now):
             return None
         receipt: Receipt = decoder_of(Receipt)(data or self._long.get(digest) or b"")
-        shape = self.shapes.get(shard[at : at + _RECORD.size][-STAMP_BYTES:])
+        shape = self.shapes.get(shard[at : at + _RECORD.size][-SHAPE_ID_BYTES:])
         if as_parcel and shape and receipt.result and len(data) <= _STAMPED_BYTES_MAX:
             receipt = receipt._replace(result=parcel_of_declared(receipt.result, shape))
         return reused_key_receipt(receipt.applied_at, first_mark, mark) or receipt
@@ -90,12 +90,12 @@ class Receipts:
                 "release of aioraft: upgrade it, call without a key, or lower Config.key_lifetime"
             )
 
-    def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt, shape: Stamped = b"") -> None:
+    def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt, shape: PackedShape = b"") -> None:
         data = encoder()(receipt)
-        if stamp := shape[:STAMP_BYTES]:
-            self.shapes.setdefault(stamp, shape)
+        if shape_id := shape[:SHAPE_ID_BYTES]:
+            self.shapes.setdefault(shape_id, shape)
             data = _WIDE_HEADER + data[1:] if len(data) > _STAMPED_BYTES_MAX else data
-        self._put(key.digest, encoder()(now + key.lifetime_s), mark, data, stamp)
+        self._put(key.digest, encoder()(now + key.lifetime_s), mark, data, shape_id)
 
     def expire(self, now: float, most: int = 500) -> None:
         """Remove the expired keys of `most` shards."""
@@ -119,7 +119,7 @@ class Receipts:
             at = shard.find(wanted, at + 1)
         return number, shard, at
 
-    def _put(self, digest: str, end: bytes, mark: bytes, data: bytes, stamp: bytes = b"") -> None:
+    def _put(self, digest: str, end: bytes, mark: bytes, data: bytes, shape_id: bytes = b"") -> None:
         number, shard, at = self._locate(digest)
         if at >= 0:
             shard = shard[:at] + shard[at + _RECORD.size :]
@@ -128,7 +128,7 @@ class Receipts:
             self._long.put(digest, data)
             data = b""
         at = _position_after(shard, end)
-        record = _RECORD.pack(_packed(digest), end, mark, data)[: _RECORD.size - len(stamp)] + stamp
+        record = _RECORD.pack(_packed(digest), end, mark, data)[: _RECORD.size - len(shape_id)] + shape_id
         self._replace(number, shard[:at] + record + shard[at:])
 
     def _replace(self, number: int, shard: bytes) -> None:

@@ -1,0 +1,68 @@
+"""`Members`: which members of a log a command has to wait for, and what each has announced about an object."""
+
+from __future__ import annotations
+
+import asyncio
+
+from ..._site import ObjectSite
+from ..._wire._registry import NO_LIMITS, Limits
+from .._announcements import Announcements
+from ._planner import Member
+
+
+class Members:
+    """Each method reads the core's status, which takes a while. Call them only when the answer is needed."""
+
+    def __init__(self, site: ObjectSite, announcements: Announcements) -> None:
+        self._site, self._announcements = site, announcements
+        self._time = asyncio.get_running_loop().time
+        self._connected_by = self._time() + site.config.election_timeout
+        """Until then, a learner without a connection may be serving: this node has only just started."""
+
+    def serving(self, level: int = 0) -> list[int]:
+        """Return the members that must know a command before it is proposed. See `serving_and_absent`."""
+        return self.serving_and_absent(level)[0]
+
+    def serving_and_absent(self, level: int = 0) -> tuple[list[int], list[int]]:
+        """Return the members that must know a command before it is proposed, and the learners that will when they
+        return.
+
+        Voters count, and so does any member whose release of aioraft is below the command's `level` (rule R1). A
+        learner counts while it is connected, once it has announced its build: before that it serves nothing.
+
+        Further Raft groups (`Node.groups`) are created at any time, also while a node is down. So a group's commands do
+        not wait for a node that is not connected or hangs, and has announced nothing in the group's log. If that node
+        returns with an older build of the program that does not know a command, its replica of the group stops, until
+        the node runs the newer build.
+        """
+        members, unreachable = self._site.members(), self._site.unreachable_nodes()
+        too_old = self._site.nodes_below(level) if level else []
+        is_starting = self._time() < self._connected_by
+        serving, absent = list[int](), list[int]()
+        for node, member in members.items():
+            has_announced = node in self._announcements.commands
+            if has_announced:
+                counts = member.votes or member.connected or is_starting
+            else:
+                counts = member.votes and node not in unreachable
+            if counts or node in too_old:
+                serving.append(node)
+            elif has_announced:
+                absent.append(node)
+        return serving, absent
+
+    def about(self, name: str) -> list[Member]:
+        """Return what each member, serving or not, has announced about an object."""
+        announcements, registry = self._announcements, self._announcements.registry
+        serving = self.serving()
+        return [
+            Member(
+                node,
+                is_serving=node in serving,
+                has_announced=node in announcements.commands,
+                declares_object=announcements.declares(node, name),
+                fingerprint=registry.fingerprint_on(node, name),
+                limits=Limits(*registry.member_limits.get(node, {}).get(name, NO_LIMITS)),
+            )
+            for node in self._site.members()
+        ]

@@ -1,0 +1,70 @@
+"""`NodeRegistries`: what the registries of all logs on one node learn from each other."""
+
+from __future__ import annotations
+
+import enum
+import logging
+from collections.abc import Callable
+from typing import Final
+
+from ..._site import ObjectSite
+from .._convert._history import ShapeHistory
+from .._handover._unswitched import UnswitchedLogs
+from ._trials import Trials
+
+_log: Final = logging.getLogger("aioraft.objects")
+
+
+class Permission(enum.Enum):
+    """Whether a node may propose the first entry of a registry by itself. A release before format 6 stops at it."""
+
+    GRANTED = enum.auto()
+    NEEDS_SWITCH = enum.auto()
+    """Such a release has run in this cluster, so only an operator may end the way back to it."""
+    UNKNOWN = enum.auto()
+    """The first group has not caught up: an entry that it has yet to apply may be of such a release."""
+
+
+class NodeRegistries:
+    def __init__(self) -> None:
+        self.is_any_in_use = False
+        """Whether the registry of any log is in use. The way back has ended then, so all logs may use theirs."""
+        self.permission_by_origin: Callable[[], Permission] = lambda: Permission.NEEDS_SWITCH
+        """What the first group's log says about the releases that have written it. That log's `Rollout` sets this."""
+        self.group_histories: dict[ShapeHistory, None] = {}
+        """The histories of the objects in all groups, as an ordered set."""
+        self.trials = Trials()
+        self.unswitched = UnswitchedLogs(self.permission)
+        self._warnings: set[str] = set()
+        self._refusing_groups: set[int] = set()
+        """The copies of groups in which this build is refused, by the `id` of their `ObjectSite`."""
+
+    @classmethod
+    def of(cls, site: ObjectSite) -> NodeRegistries:
+        if cls not in site.shared:
+            site.shared[cls] = cls()
+        shared: NodeRegistries = site.shared[cls]
+        return shared
+
+    def permission(self) -> Permission:
+        return Permission.GRANTED if self.is_any_in_use else self.permission_by_origin()
+
+    def warn_once(self, message: str) -> None:
+        """Log a warning, unless another log has: a node may have thousands of groups of one kind."""
+        if message not in self._warnings:
+            self._warnings.add(message)
+            _log.warning("%s", message)
+
+    def is_refused_in(self, group: ObjectSite) -> bool:
+        """Whether the last verdict on this build in a group was a refusal."""
+        return id(group) in self._refusing_groups
+
+    def set_refused(self, group: ObjectSite, *, is_refused: bool) -> None:
+        """Record whether a group refuses the build. While any group does, no member counts this node (rule H3)."""
+        if is_refused == self.is_refused_in(group):
+            return
+        if is_refused:
+            self._refusing_groups.add(id(group))
+        else:
+            self._refusing_groups.discard(id(group))
+        group.node_core.set_refused(bool(self._refusing_groups))

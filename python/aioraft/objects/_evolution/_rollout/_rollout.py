@@ -1,0 +1,232 @@
+"""`Rollout`: this node's part in the deployments of one log. It has the other parts,
+and passes them the log's events.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from typing import Final
+
+from ...._binding._runtime._chores import Chores
+from ..._site import ObjectSite
+from ..._wire._announcements import Announcement
+from ..._wire._registry import Registration
+from .._announcements import Announcements
+from .._command_gate import CommandGate
+from .._describe._migrations import TypeChanged
+from .._handover._switch import OperatorChanges
+from .._registry._lookup import Lookup
+from .._registry._states import ObjectState, has_rows
+from ._announcer import Announcer
+from ._judge import Judge
+from ._members import Members
+from ._negotiator import Negotiator
+from ._node_registries import NodeRegistries, Permission
+from ._registrar import Registrar
+from ._startup_warnings import StartupWarnings
+
+_ELECTIONS_UNTIL_LEADER: Final = 5
+"""A copy that knows no leader this many election timeouts after its start may never get one."""
+
+
+class Rollout:
+    def __init__(
+        self,
+        site: ObjectSite,
+        announcements: Announcements,
+        command_gate: CommandGate,
+        lookup: Lookup,
+        chores: Chores,
+        *,
+        has_state_machine: bool,
+    ) -> None:
+        """Call `announcer.announce_when_led` next. `chores` lets the logs of a node propose a few at a time."""
+        self._site, self._announcements, self._chores = site, announcements, chores
+        self._has_state_machine = has_state_machine
+        self._registry = registry = announcements.registry
+        self._node_registries = NodeRegistries.of(site)
+        self._loop = asyncio.get_running_loop()
+        self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * site.config.election_timeout
+
+        members = Members(site, announcements)
+        self.judge = judge = Judge(site, registry, lookup, members, self._on_trial_end)
+        self.announcer = Announcer(site, announcements, chores, lambda: judge.has_caught_up)
+        self.registrar = Registrar(site, announcements, command_gate, lookup, members, judge)
+        self.negotiator = Negotiator(site, announcements, lookup, members, self.announcer, judge, self.registrar)
+        self.operator_changes = OperatorChanges(site, announcements)
+        self._warnings = StartupWarnings(site, registry, lookup, members, judge)
+
+        announcements.types.node = site.id
+        registry.states.may_register = self.registrar.may_register
+        lookup.attach(judge, self._node_registries.group_histories if site.is_group else ())
+        if not site.is_group:
+            self._node_registries.permission_by_origin = self._permission_by_origin
+        self.on_registry_change()
+
+    @property
+    def awaits_verdict(self) -> bool:
+        """Whether this build may still be refused. It is judged at its announcement, so never if that cannot be
+        written.
+        """
+        if self.judge.has_caught_up:
+            return self.judge.may_refuse
+        if self.announcer.error is not None or self._site.core.stopped is not None:
+            return False
+        if not self._site.is_group:
+            return True
+        # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
+        # its majority. If one refuses the build later, it reports that.
+        may_get_leader = self._site.knows_leader or self._loop.time() < self._leader_by
+        return may_get_leader and bool(self.judge.objects_with_new_shapes())
+
+    def build_of(self, node: int) -> dict[str, str] | None:
+        """Return a digest for each object that a member has announced. None for a former member,
+        whose record may stay.
+        """
+        if node in self._announcements.commands and node in self._site.members():
+            return self._announcements.digests(node)
+        return None
+
+    # Events. All but the last two are called inside `apply`, after the entry has changed the replicated state.
+
+    def on_announcement(self, announcement: Announcement) -> None:
+        """Raises `TypeChanged` if it is this node's own, and this build is refused."""
+        if announcement.asks_for_repeats and announcement.node != self._site.id:
+            self._loop.call_soon(self.announcer.announce)
+        self.operator_changes.receive(announcement)
+        if announcement.run == self.announcer.run:
+            self._on_local_announcement()
+        self._update_status()
+        # In a new log, the leader alone registers the objects, to save entries. Beside a state machine even that waits
+        # for the first call: the build before may have had no objects, and a rollback would stop at the entry.
+        if self._registry.is_in_use or (self._site.core.leads and not self._has_state_machine):
+            self._plan_soon()
+
+    def _on_local_announcement(self) -> None:
+        """Judge this build, now that the copy has all entries from before the node's start. Raises `TypeChanged`.
+
+        A later announcement of this run matters only after a trial has failed: see `_on_trial_end`.
+        """
+        judge = self.judge
+        if not judge.has_caught_up:
+            judge.has_caught_up = True
+            judge.outdate_trials()  # they have not seen the values that were written while this node was down
+            self._warnings.log_all()
+        elif not judge.has_failed_trial:
+            return
+        refusal = judge.pronounce()
+        if refusal is not None:
+            raise TypeChanged(refusal)
+        self._switch_soon()
+
+    def on_registrations(self, registrations: list[Registration]) -> None:
+        if self._registry.local_limits:  # a member may have announced other limits since the entry was proposed
+            self._plan_soon()
+        if any(registration.takes_rows for registration in registrations):
+            # After a switch, no other build may replay the entries before it: it would encode their rows differently.
+            self._site.unawaited(lambda: self._site.core.snapshot(None))
+
+    def on_type_gate(self) -> None:
+        self._plan_soon()  # this build's shape may have waited for the gate
+
+    def on_release(self) -> None:
+        if self._site.core.leads:  # the object may have left only to convert its keys, and can return now
+            self._switch_soon()
+
+    def on_registry_change(self) -> None:
+        """Also call this after a snapshot was restored."""
+        self.judge.end_needless_trials()
+        self._node_registries.is_any_in_use |= self._registry.is_in_use
+        if self._site.is_group:
+            histories = {registered.history: None for registered in self._registry.objects.values()}
+            self._node_registries.group_histories |= histories
+        self._update_status()
+
+    def on_end(self) -> None:
+        """This copy has stopped, or has moved to another node."""
+        self.judge.outdate_trials()
+        self._update_status()
+
+    def _on_trial_end(self) -> None:
+        """Act on the result of a long trial: register the shape, or stop the node.
+
+        A node can only stop at an entry. So it announces its build again, and `_on_local_announcement` raises.
+        """
+        if not self.judge.has_caught_up or self._site.core.stopped is not None:
+            return  # the trial is repeated once the copy has caught up, or no verdict is needed any more
+        if self.judge.pronounce() is not None:
+            self.announcer.announce_when_led()
+        self.registrar.propose_due_entries()
+
+    def _plan_soon(self) -> None:
+        """Have the registrar propose what is due: after the running `apply`, and when it is this log's turn."""
+        self._loop.call_soon(self._chores.add, self.registrar.propose_due_entries)
+
+    # Objects that are outside of the registry, although they could be in it
+
+    def _permission_by_origin(self) -> Permission:
+        """Say whether this cluster may begin to use the registry without `aioraft switch`, by its first group's log.
+
+        A node older than format 6 stops at the registry's first entry. So a node writes that by itself only if no such
+        node has ever written to the log, and so no rollback to one is possible.
+        """
+        if self._registry.has_legacy_entries:
+            return Permission.NEEDS_SWITCH
+        if not self.judge.has_caught_up:  # an entry that this copy has not applied yet may come from such a node
+            return Permission.UNKNOWN
+        return Permission.GRANTED
+
+    def _switch_soon(self) -> None:
+        """Have the objects of `_candidates_for_switch` switched: after the running `apply`, and at this log's turn."""
+        if self._registry.registrable_outside:
+            switch = functools.partial(self.operator_changes.switch_automatically, self._candidates_for_switch)
+            self._loop.call_soon(self._chores.add, switch)
+
+    def _candidates_for_switch(self) -> list[str]:
+        """Return the objects with rows that may be switched without an operator, because all members declare them
+        alike.
+
+        They were own classes until a rollback, or until a newer aioraft could admit them.
+        """
+        registry = self._registry
+        # A log that a release before the registry has written keeps its way back, even if other logs have left theirs.
+        is_permitted = self._node_registries.permission() is Permission.GRANTED and not registry.has_legacy_entries
+        if not self.judge.has_caught_up or not (registry.is_in_use or is_permitted):
+            return []
+        return [
+            name
+            for name in registry.registrable_outside
+            if has_rows(registry.targets[name])  # an empty one is registered without a comparison
+            and all(
+                registry.fingerprint_on(node, name) == registry.registrable[name].fingerprint
+                for node in self._site.members()
+            )
+        ]
+
+    def _needs_switch(self) -> bool:
+        """Whether the node's status should tell operators to run `aioraft switch` for this log."""
+        states = [self._registry.states.of(name) for name in self._registry.registrable_outside]
+        if all(state is ObjectState.AWAITED for state in states):  # they enter the registry by themselves
+            return False
+        # While a new cluster waits for one of its founders, a switch would fail, and may turn out to be needless. Only
+        # the first group has founders: other groups are created later.
+        is_founding = (
+            not self._site.is_group
+            and not self._registry.has_legacy_entries
+            and bool(self.registrar.blocking_first_entry())
+        )
+        return not is_founding
+
+    def _update_status(self) -> None:
+        """Report to the node whether this log needs a switch,
+        and withdraw its refusal of the build if that has ended.
+        """
+        site, node_registries = self._site, self._node_registries
+        if site.node_core.stopped is not None:  # the whole node has ended, and has no status any more
+            return
+        is_running = site.core.stopped is None
+        has_objects_outside = is_running and self.judge.has_caught_up and bool(self._registry.registrable_outside)
+        node_registries.unswitched.report(site.node_core, self._needs_switch, has_objects_outside=has_objects_outside)
+        if node_registries.is_refused_in(site) and (not is_running or self.judge.first_refusal() is None):
+            node_registries.set_refused(site, is_refused=False)

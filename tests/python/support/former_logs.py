@@ -1,0 +1,28 @@
+"""Lets a new log behave as one that an earlier release has written."""
+
+from unittest import mock
+
+from aioraft.objects._evolution._rollout._node_registries import Permission
+from aioraft.objects._evolution._rollout._registrar import Registrar
+from aioraft.objects._evolution._rollout._rollout import Rollout
+from aioraft.objects._site import ObjectSite
+
+
+def founded_before_the_registry(*, is_so=True):
+    """Inside this context, the objects of a new cluster stay outside of the registry until `aioraft switch`."""
+    permission = Permission.NEEDS_SWITCH if is_so else Permission.GRANTED
+    return mock.patch.object(Rollout, "_permission_by_origin", return_value=permission)
+
+
+def keep_gates_closed(monkeypatch, is_held=lambda: True, *, member=9):
+    """Rule R2: while `is_held()`, commands do what they did in format 6, and `member` lacks those of format 7."""
+    open_gates_for, nodes_below = Registrar.open_gates_for, ObjectSite.nodes_below
+
+    def request_unless_held(registrar, method):
+        return not is_held() and open_gates_for(registrar, method)
+
+    def below(site, level):
+        return [member] if is_held() and level > 6 else nodes_below(site, level)
+
+    monkeypatch.setattr(Registrar, "open_gates_for", request_unless_held)
+    monkeypatch.setattr(ObjectSite, "nodes_below", below)
