@@ -296,7 +296,8 @@ class _AboutValue(RaftError):
 
 class UnknownFieldError(_AboutValue, NotCommittedError):
     """The call would replace a value with a part that this build does not know, and that cannot be kept: it is in an
-    item of a list that the call changes, or has had a later migration. Nothing was changed.
+    item of a list that the call changes, or the stored value has had other migrations than this build. Nothing was
+    changed. Repeating the call does not help: the message says what does.
     """
 
 

@@ -33,6 +33,7 @@ from .._binding._errors import (
     SnapshotTimeoutError,
     TransferError,
     TransferTimeoutError,
+    UnknownFieldError,
 )
 
 RETRY_AFTER_S: Final = 1
@@ -60,6 +61,7 @@ STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
     (TransferError, 409, "no other node can lead now"),
     (MembershipError, 409, "the members cannot be changed like that now"),
     (LockTimeoutError, 503, "a lock that this request needs is held: try again"),
+    (UnknownFieldError, 503, "this version of the application cannot change this data"),
     (NotCommittedError, 503, _TRY_AGAIN),
     (ReadTimeoutError, 503, _TRY_AGAIN),
     (NodeClosedError, 503, _TRY_AGAIN),
@@ -85,6 +87,14 @@ def _leaves(error: BaseException) -> list[BaseException]:
     return [leaf for it in cast("BaseExceptionGroup[BaseException]", error).exceptions for leaf in _leaves(it)]
 
 
+def describe_unknown_field(error: UnknownFieldError) -> str:
+    """Return the error with the very line that ends it. Its own text is an entry's result, and so cannot change."""
+    record, _, field = error.field.partition(".")
+    if not field or "aioraft.removed(" in str(error):
+        return f"UnknownFieldError: {error}"
+    return f'UnknownFieldError: {error}. The declaration is aioraft.removed({record}, "{field}")'
+
+
 def refusal_for(raised: BaseException) -> Refusal | None:
     """Return the answer for an error that no handler has caught, and log the error. None if the web server must handle
     it, as it must if a task group has also raised an error without a status.
@@ -99,5 +109,11 @@ def refusal_for(raised: BaseException) -> Refusal | None:
         return Refusal(500, "the application uses an object that is missing from objects= of its node or client\n", {})
     found = next((status, text) for kind, status, text in STATUSES if isinstance(error, kind))
     status, text = (504, _CHECK_FIRST) if error.outcome is Outcome.UNKNOWN else found
+    if isinstance(error, UnknownFieldError):
+        # It is no outage: the same request fails until the application is changed. So it gets no Retry-After.
+        _log.error(
+            "a request was answered with %d, and so will each like it: %s", status, describe_unknown_field(error)
+        )
+        return Refusal(status, f"{text}\n", {})
     _log.warning("a request was answered with %d: %s: %s", status, type(error).__name__, error)
     return Refusal(status, f"{text}\n", {"Retry-After": str(RETRY_AFTER_S)} if status == 503 else {})

@@ -155,7 +155,7 @@ def _error_response(
     headers: Mapping[str, str] | None = None,
 ) -> web.Response:
     kept = {name: value for name, value in (headers or {}).items() if name in _COPIED_HEADERS}
-    if status == 503:
+    if status == 503 and not isinstance(error, aioraft.UnknownFieldError):  # repeating that one does not help
         kept["Retry-After"] = "1"
     sentence = str(error).strip()
     if not request.path.startswith(("/objects", "/transaction")) and "application/json" not in request.headers.get(

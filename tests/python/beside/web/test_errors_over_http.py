@@ -116,13 +116,24 @@ async def test_each_error_has_its_status(serve: Any, caplog: pytest.LogCaptureFi
                 text = await response.text()
                 assert (response.status, response.headers.get("Retry-After")) == (
                     status,
-                    "1" if status == 503 else None,
+                    "1" if status == 503 and not isinstance(error, aioraft.UnknownFieldError) else None,
                 )
                 assert response.content_type == "text/plain"
                 assert text.endswith("\n")
                 assert PLACE not in text
             assert caplog.records[-1].name == "aioraft.web"
             assert str(error) in caplog.records[-1].getMessage()
+
+
+@SERVERS
+async def test_a_refused_edit_does_not_ask_to_try_again_and_logs_its_remedy(serve, caplog):
+    error = aioraft.UnknownFieldError("the value of 'a' was not replaced", "a", "Line.note")
+    async with serve(raising(error)) as url, ClientSession(timeout=DEADLINE) as session, session.get(url) as response:
+        assert (response.status, response.headers.get("Retry-After")) == (503, None)
+        assert "again" not in await response.text()
+    [record] = [it for it in caplog.records if it.name == "aioraft.web"]
+    assert record.levelname == "ERROR"
+    assert 'aioraft.removed(Line, "note")' in record.getMessage()
 
 
 @SERVERS
