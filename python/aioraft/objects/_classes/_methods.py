@@ -23,6 +23,7 @@ class Method:
         "head",
         "is_gated",
         "is_registered",
+        "may_lose_fields",
         "needs_migration",
         "short_bytes",
         "short_growth_bytes",
@@ -42,6 +43,7 @@ class Method:
         *,
         needs_migration: bool = False,
         is_registered: bool = False,
+        may_lose_fields: bool = False,
     ) -> None:
         self.target = target
         self.command = command
@@ -52,6 +54,8 @@ class Method:
         """Whether the arguments in its entries need migrations."""
         self.is_registered = is_registered
         """Whether a replica runs it on encoded values."""
+        self.may_lose_fields = may_lose_fields
+        """Whether each call must pass `check_overwrites`, since some stored values could not keep a field."""
         self.has_defect = False
         """Whether it has raised an exception that was logged as a defect of aioraft."""
         self.signature = signature

@@ -194,6 +194,8 @@ class Replicated:
         _alarm: float | None
         _registry_features: tuple[str, ...]
         _home: Home
+        _is_left_over: bool
+        """Whether its node has it only because a worker of this process did, which is closed by now."""
         _is_remade: bool
         """Whether a `Blueprint` has made it. Only entries of former releases depend on that."""
         _known_schema: Schema | None
@@ -205,6 +207,7 @@ class Replicated:
         __orig_class__: Any
     else:  # hidden from type checkers, which would allow any attribute otherwise
         _registry_features = ()
+        _is_left_over = False
 
         def __setattr__(self, name: str, value: object) -> None:
             object.__setattr__(self, name, self._checked(self, name, value))
@@ -498,7 +501,16 @@ _RESERVED_NAMES: Final = frozenset({"entry", "load", "now", "on", "save", "wake"
 
 
 _INTERNAL: Final = frozenset(
-    {"__orig_class__", "_alarm", "_registry_features", "_home", "_known_schema", "_name", "_quiet_until"}
+    {
+        "__orig_class__",
+        "_alarm",
+        "_registry_features",
+        "_home",
+        "_is_left_over",
+        "_known_schema",
+        "_name",
+        "_quiet_until",
+    }
 )
 """Attributes that are not part of the state."""
 

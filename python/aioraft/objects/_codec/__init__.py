@@ -2,7 +2,7 @@
 
 | module | what |
 |---|---|
-| `_derived`, `_determinism` | updates the fields that a hook computes; whether a hook gives the same result everywhere |
+| `_derived`, `_determinism` | updates the fields that a hook computes; whether it gives the same result everywhere |
 | `_round_trip` | says how a value would come back changed |
 | `_weights` | the memory that models take |
 | `_json`, `_masking` | show values to operators, without their secrets |

@@ -40,7 +40,7 @@ class Announcements:
     ) -> bytes:
         """Return the announcement of this node. `more` has further attributes of an `Announcement`."""
         registry = self.registry
-        limits = {"limits": registry.local_limits} if registry.local_limits else {}
+        optional = {"limits": registry.local_limits, "skipped_migrations": registry.skipped_migrations.announced}
         return encode_announcement(
             node=node,
             commands=self._local_commands,
@@ -49,7 +49,7 @@ class Announcements:
             types=self.types.announced,
             former_members=former_members,
             protects_used_features=True,
-            **limits,
+            **{name: value for name, value in optional.items() if value},
             defaults={name: digest_of_defaults(declaration) for name, declaration in registry.registrable.items()},
             fingerprints=registry.local_fingerprints,
             **more,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ..._binding._runtime._code_digest import digest_of
@@ -39,10 +39,13 @@ class Blueprint:
             for name, target in self._originals.items()
         }
 
-    def make(self) -> dict[str, Replicated]:
-        """Return new objects."""
+    def make(self, *, left_over: Iterable[str] = ()) -> dict[str, Replicated]:
+        """Return new objects. `left_over` names those that only closed workers of this process have declared."""
         made: dict[str, Replicated] = {name: object.__new__(it._made_with[0]) for name, it in self._originals.items()}
-        return self._initialise(made)
+        self._initialise(made)
+        for name in left_over:
+            made[name]._is_left_over = True
+        return made
 
     def reset(self) -> dict[str, Replicated]:
         """Return the original objects, in their initial state. Their node must be closed."""

@@ -69,6 +69,8 @@ class LocalBackend(Backend):
         if method is None or budget is None:
             return None
         data, size_bytes = method.head + method.signature.encode(args, kwargs), method.short_growth_bytes
+        if method.may_lose_fields:
+            self._answers.admission.check_overwrite(method, data)
         # The usual case of `MemoryGate.check`, inlined.
         if len(data) <= method.short_bytes and budget.taken_bytes + size_bytes <= budget.allowance_bytes:
             return data, method, size_bytes, False, False
@@ -79,6 +81,7 @@ class LocalBackend(Backend):
         method, data = await self._running.rollout.negotiator.negotiate_version(
             *cast(Call, request), deadline.seconds()
         )
+        self._answers.admission.check_overwrite(method, data)
         return data, method, None, False, False
 
     async def reserve(self, request: Request, data: bytes, version: Method | None, deadline: Deadline) -> int:

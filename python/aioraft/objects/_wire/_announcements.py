@@ -39,6 +39,8 @@ class Announcement:
     """A random number, which tells this announcement from those of the node's earlier runs."""
     protects_used_features: bool = False
     """Whether the node refuses a new class that lacks a feature in use. Since format 7."""
+    skipped_migrations: dict[str, list[str]] = dataclasses.field(default_factory=dict[str, list[str]])
+    """For each stored class, the migrations of its bases that do not run for it. Former releases list no classes."""
 
     # The rest makes an announcement carry a message of another kind.
 

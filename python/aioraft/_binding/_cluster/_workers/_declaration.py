@@ -145,7 +145,12 @@ class Build:
         )
 
     def make(self, settings: dict[str, Any]) -> Node[Any]:
-        made = [it.blueprint.make() for it in reversed(self._parts) if it.blueprint is not None]
+        in_use = {name for it in self._parts if it is self.own or not it.is_closed for name in it.classes}
+        made = [
+            it.blueprint.make(left_over=it.classes.keys() - in_use)
+            for it in reversed(self._parts)
+            if it.blueprint is not None
+        ]
         objects = {name: target for it in made for name, target in it.items()}
         machine: Any = next((it.make_machine() for it in self._parts if it.make_machine is not None), None)
         node: Node[Any] = Node(**settings, objects=objects if made else None, state_machine=machine)

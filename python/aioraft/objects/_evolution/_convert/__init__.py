@@ -13,6 +13,7 @@ A value of a ready-made object stays as its writer has encoded it, and each read
 | `_conversion` | converts the state of an own class once, when a replica restores or applies it |
 | `_originals` | keeps the fields that a build lacks beside the rows of an own class |
 | `_migration_runner`, `_migration_call`, `_former_fields` | run a migration; build its argument; the records in that |
+| `_former_field_errors` | whether a migration has raised because of a removed field's value, or only of its presence |
 | `_values` | walks over a value of builtin types along its shape |
 
 `Translation` and `Conversion` look alike. They stay apart, because replays and digests depend on the results of each.

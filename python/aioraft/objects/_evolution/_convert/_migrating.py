@@ -28,6 +28,8 @@ class Migrating(Translation):
     Those still find the stored fields that they have lost since: see `_former_fields`.
     """
 
+    is_trial = False
+
     def __init__(
         self,
         old: Shape,
@@ -42,7 +44,7 @@ class Migrating(Translation):
         """
         self._local_parts = local_parts
         self._named = {part.name: part for part in local_parts if part.name}
-        self._runner = MigrationRunner()
+        self._runner = MigrationRunner(is_trial=self.is_trial)
         self.narrowings: list[str] = []
         """The changes that some values of `old` do not survive, and for which a migration is the remedy. A queue is
         refused for these, because its stored jobs do not show which values other members will still write."""
@@ -164,6 +166,12 @@ class Migrating(Translation):
             # A union, a container, or a class that is gone: the classes inside it may still exist.
             copy.parts[key] = self._with_present_parts(part, beside, made)
         return copy
+
+
+class TrialMigrating(Migrating):
+    """For a new build, which may still be refused: every error of a migration about a stored value counts."""
+
+    is_trial = True
 
 
 class _MigrationChain:

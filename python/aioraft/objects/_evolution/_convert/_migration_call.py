@@ -46,6 +46,8 @@ class MigrationCall:
         """The keys of all former fields that the argument has had, listed or hidden."""
         self.returned: Any = None
         """The function's result, before it is encoded."""
+        self.error_with_removed_fields: Exception | None = None
+        """What the function has raised while those were listed, if it has then succeeded without them."""
 
     # Calling the function
 
@@ -57,18 +59,47 @@ class MigrationCall:
         """Call the function with the removed fields listed. If it raises, try two other forms of its argument."""
         try:
             return function(over_records(deep_copy(self._value), self._previous, self._add_former_fields))
-        except Exception:
+        except Exception as error:
             if not self.former_keys:  # the other forms would be the same
                 raise
+            self.error_with_removed_fields = error
         try:
             # It may take only today's fields, as `Address(**old["address"])` does.
             return function(deep_copy(self._value))
         except Exception:
+            self.error_with_removed_fields = None
             if self._lists_hidden or not self._hidden_values:  # there is nothing more to list
                 raise
         # It may need a hidden field in a copy, as `dict(old["address"])["phone"]` does.
         self._lists_hidden = True
         return self._call_with_fallbacks(function)
+
+    def error_in_disguise(
+        self, function: Callable[[Any], Any], disguise: Callable[[str, Any], tuple[str, Any]]
+    ) -> Exception | None:
+        """Return what the function raises if each listed former field has the key and value that `disguise` makes of
+        it.
+
+        The function still finds the real fields by their names. This call's own state does not change.
+        """
+        experiment = MigrationCall(
+            self._value, self._previous, is_previous_exact=self._is_previous_exact, lists_hidden=self._lists_hidden
+        )
+
+        def add_disguised_fields(fields: Any, record: Shape) -> Any:
+            present_keys = {*fields}
+            experiment._add_former_fields(fields, record)
+            for key in [key for key in fields if key not in present_keys]:
+                new_key, value = disguise(key, dict[str, Any].pop(fields, key))  # its own `pop` would forget the field
+                fields[new_key] = value
+            return fields
+
+        argument = over_records(deep_copy(self._value), self._previous, add_disguised_fields)
+        try:
+            function(argument)
+        except Exception as error:
+            return error
+        return None
 
     def _add_former_fields(self, fields: Any, record: Shape) -> Any:
         """Give one record of the argument the fields that it had as `record`, in the previous build. Works in place."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import logging
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,6 +18,7 @@ from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._state_machine import LOCAL_ERRORS
 from .._describe._migrations import TypeChanged
 from .._describe._remedies import missing_migration_message
+from ._former_field_errors import merely_rejects_fields, site_of
 from ._migration_call import MigrationCall
 from ._values import is_map
 
@@ -24,7 +26,11 @@ _PACKAGE_FOLDER: Final = Path(__file__).parents[3]
 
 
 class MigrationRunner:
-    def __init__(self) -> None:
+    def __init__(self, *, is_trial: bool = False) -> None:
+        """`is_trial`: the build is new, and may still be refused."""
+        self._is_trial = is_trial
+        self._checked_errors: set[Hashable] = set()
+        """The sites of the errors that `_check_error_with_removed_fields` has let pass."""
         self._repeatable: set[Callable[[Any], Any]] = set()
         """The functions that have given the same result twice for their first value."""
 
@@ -58,6 +64,7 @@ class MigrationRunner:
                 "the value, for example with uuid.uuid5, and use no clock"
             )
         self._repeatable.add(function)
+        self._check_error_with_removed_fields(call, function, subject)
 
         result = call.finish(builtin(data), is_last=is_last)
         second_call = call.with_hidden_listed()
@@ -65,6 +72,30 @@ class MigrationRunner:
             with contextlib.suppress(TypeError, ValueError, OverflowError):  # a hidden value does not fit its new place
                 call.add_moved_values(result, builtin(_encode_result(second_call.call(function))))
         return result
+
+    def _check_error_with_removed_fields(
+        self, call: MigrationCall, function: Callable[[Any], Any], subject: str
+    ) -> None:
+        """Raise `TypeChanged` in a trial if a migration has succeeded only because it was given less data.
+
+        An accepted build must go on reading what it has read, so it only gets a warning.
+        """
+        error = call.error_with_removed_fields
+        # A function that rejects the fields does so for every value. One look at each of its lines is enough.
+        if error is None or site_of(error) in self._checked_errors:
+            return
+        if not merely_rejects_fields(call, function, error):
+            problem = f"{subject} failed with {_describe_failure(error)}"
+            if self._is_trial:
+                raise TypeChanged(f"{problem}: correct it")
+            _warn_once(f"{problem}, and was run again without the removed fields of inner records: correct it")
+        self._checked_errors.add(site_of(error))
+
+
+@functools.cache
+def _warn_once(message: str) -> None:
+    """Log a warning, unless this process has. Each stored shape has a runner of its own, which would repeat it."""
+    logging.getLogger("aioraft.objects").warning("%s", message)
 
 
 def _describe_failure(error: Exception) -> str:

@@ -7,7 +7,7 @@ import functools
 import logging
 import typing
 from collections.abc import Callable
-from typing import Annotated, Any, NewType, NoReturn, TypeVar
+from typing import Annotated, Any, NamedTuple, NewType, NoReturn, TypeVar
 
 from ...._binding._codec._hints import field_names, label_of, style_of
 from ...._binding._codec._shapes import MIGRATION_SOURCE, Migrations
@@ -133,6 +133,7 @@ def removed(kind: type, /, *fields: str) -> None:
 
 
 def _still_a_field_error(kind: type, name: str) -> ConfigError:
+    """Return the error for `removed` with a name that the class still has, and has not declared as a new field."""
     return ConfigError(
         f"removed({kind.__name__}): {name} is still a field: delete it from the class. If it is a new field with that "
         f"name, declare aioraft.added({kind.__name__}, {name}=...) after the removal"
@@ -140,35 +141,39 @@ def _still_a_field_error(kind: type, name: str) -> ConfigError:
 
 
 def _names_for(declaration: str, kind: type) -> list[str]:
-    """Return the fields of a class that can still get a declaration."""
+    """Return the fields of a class for `rename`, `added` or `removed`. Raises `ConfigError` if it cannot get that."""
     if style_of(kind) is None:
         raise ConfigError(
             f"{declaration}({safe_repr(kind)}): it must be a class with fields, such as a dataclass or model"
         )
-    if kind in _in_use:
+    if kind in _in_use:  # its shape is cached, and would lack the declaration
         raise ConfigError(
             f"{declaration}({kind.__name__}): an object uses this type already: declare this right after the type"
         )
-    return _names_of(kind)
+    return _field_names(kind)
 
 
-def _names_of(kind: type) -> list[str]:
+def _field_names(kind: type) -> list[str]:
+    """As `field_names`, which is about the attributes of instances. A `TypedDict` has keys instead."""
     return [*kind.__annotations__] if style_of(kind) == "typed dict" else field_names(kind)
 
 
 def additions_of(kind: type) -> dict[str, object]:
     """Return the declared values of a record's fields, also those of its base classes."""
-    return {name: it for base in reversed(kind.__mro__) for name, it in _additions.get(base, {}).items()}
+    return {name: value for base in reversed(kind.__mro__) for name, value in _additions.get(base, {}).items()}
 
 
 def removals_of(kind: type) -> set[str]:
-    """Return the removed fields of a record and its base classes, unless they have only moved to a subclass."""
+    """Return the removed fields of a record and its base classes. Raises `ConfigError` if one is still there."""
     found = set[str]()
     for base in kind.__mro__:
         for name in _removals.get(base, ()):
-            if name in _names_of(base) and name not in (*_additions.get(base, ()), *renames_of(base).values()):
+            is_in_base = name in _field_names(base)
+            is_declared_anew = name in _additions.get(base, ()) or name in renames_of(base).values()
+            if is_in_base and not is_declared_anew:
                 raise _still_a_field_error(base, name)
-            if name in _names_of(base) or name not in _names_of(kind):
+            has_moved_to_subclass = not is_in_base and name in _field_names(kind)
+            if not has_moved_to_subclass:
                 found.add(name)
     return found
 
@@ -179,15 +184,21 @@ def renames_of(kind: type) -> dict[str, str]:
 
 
 def _key(kind: Any) -> Any:
-    """Leave out other metadata, which a field may add to such a name."""
+    """Return what a type's migrations are filed under: the type itself, unless it is a name for a builtin one.
+
+    Of `Annotated[int, "cents"]`, only the type and the label count. A field may add further metadata, such as a limit.
+    """
     return (kind.__origin__, label_of(kind)) if typing.get_origin(kind) is Annotated else kind
 
 
 def _can_have_migrations(kind: Any) -> bool:
+    """Whether a type has a name under which a shape can record its version: it is a class, or names a builtin type."""
     if isinstance(kind, NewType) or label_of(kind):
         named: Any = kind.__supertype__ if isinstance(kind, NewType) else kind.__origin__
         origin = typing.get_origin(named) or named
+        # A record has a name and versions of its own, and the members of a union have theirs.
         return isinstance(origin, type) and style_of(origin) is None and not origin.__name__.startswith("Union")
+    # A migration of `int` or `datetime` itself would run for every such field of the program.
     return isinstance(kind, type) and kind.__module__ not in ("builtins", "datetime", "decimal", "typing", "uuid")
 
 
@@ -197,32 +208,75 @@ def migrations_of(kind: Any) -> Migrations:
     for candidate in kind.__mro__ if isinstance(kind, type) else [_key(kind)]:
         try:
             _in_use.add(candidate)
-        except TypeError:  # `Annotated` with metadata that cannot be hashed
+        except TypeError:  # `Annotated` with metadata that cannot be hashed, which can have no migrations
             break
         further = _declared.get(candidate, {})
-        if found and (earlier := {at: it for at, it in further.items() if at < max(found) and at not in found}):
-            found |= earlier  # in place: a type is counted by the identity of this dict
-        found = found or further
-        for version, function in further.items():
-            if function not in (retired, *found.values()) and found.get(version) is not retired:
-                _warn_of_hidden(kind, candidate, version, max(found))
+        # The result is the declaring class's own dict, and no copy: a type is counted by the identity of that dict.
+        if found:
+            found |= {
+                version: function
+                for version, function in further.items()
+                if version < max(found) and version not in found
+            }
+        else:
+            found = further
+    for skipped in _skipped_among(kind, found):
+        _warn_of_skipped(skipped)
     return found
 
 
+class SkippedMigration(NamedTuple):
+    """A migration of a base class that does not run for a subclass, which has migrations of its own."""
+
+    subclass: str
+    base: str
+    version: int
+    next_version: int
+    """The version under which the subclass would have to declare the function."""
+
+    @property
+    def label(self) -> str:
+        """Identifies the migration in announcements."""
+        return f"{self.base}/{self.version}"
+
+    def __str__(self) -> str:
+        return (
+            f"the migration of {self.base} to version {self.version} does not run for its subclass {self.subclass}, "
+            "which counts its own versions: if its stored values need that function, add "
+            f"@aioraft.migration({self.subclass}, version={self.next_version}) to it"
+        )
+
+
+def skipped_migrations(kind: Any) -> list[SkippedMigration]:
+    return _skipped_among(kind, migrations_of(kind))
+
+
+def _skipped_among(kind: Any, migrations: Migrations) -> list[SkippedMigration]:
+    """Return the functions of a class's bases that are not among its own `migrations`, under any version."""
+    if not isinstance(kind, type):  # a name for a builtin type has no bases
+        return []
+    return [
+        SkippedMigration(kind.__name__, base.__name__, version, max(migrations) + 1)
+        for base in kind.__mro__
+        for version, function in _declared.get(base, {}).items()
+        # A retired migration has run for all values, in the base or in the subclass.
+        if function not in (retired, *migrations.values()) and migrations.get(version) is not retired
+    ]
+
+
 @functools.cache
-def _warn_of_hidden(kind: type, base: type, version: int, latest: int) -> None:
-    """Running it unasked would also convert the values that were written since: their version does not tell."""
-    logging.getLogger("aioraft.objects").warning(
-        "the migration of %s to version %d does not run for its subclass %s, which counts its own versions: if its "
-        "stored values need that function, add @aioraft.migration(%s, version=%d) to it",
-        *(base.__name__, version, kind.__name__, kind.__name__, latest + 1),
-    )
+def _warn_of_skipped(skipped: SkippedMigration) -> None:
+    """Warn once. A node refuses a new build for this, but a client, and a build that has run before, go on."""
+    logging.getLogger("aioraft.objects").warning("%s", skipped)
 
 
 def base_with_migration(kind: Any, version: int) -> type | None:
     """Return the base class for which the function of this version of a record was written, if there is one."""
     function = migrations_of(kind).get(version) if isinstance(kind, type) else None
-    return function and next((it for it in kind.__mro__[:0:-1] if function in _declared.get(it, {}).values()), None)
+    if function is None:
+        return None
+    bases_from_root = kind.__mro__[:0:-1]
+    return next((base for base in bases_from_root if function in _declared.get(base, {}).values()), None)
 
 
 MIGRATION_SOURCE.connect(migrations_of)

@@ -47,8 +47,8 @@ def why_unreadable(name: str, registered: RegisteredObject, successor: Replicate
     """Return why `release` would fail at a stored value or key, and so stop every node. This reads all rows."""
     read_value = value_reader(registered, successor)
     try:
-        for value in registered.stored_values():
-            read_value(value)
+        for _, row in registered.stored_rows():
+            read_value(value_in(row))
     except ValueError as problem:
         return f"a stored value of {name!r} cannot be read: {problem}"
 

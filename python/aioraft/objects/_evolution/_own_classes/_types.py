@@ -16,7 +16,7 @@ from ..._former.classes import todays_types
 from ..._wire._type_ids import ByMigrations
 from .._convert._conversion import Conversion
 from .._describe._encoding import dump, load
-from .._describe._migrations import migrations_of
+from .._describe._migrations import SkippedMigration, migrations_of, skipped_migrations
 from .._describe._traits import add_traits, reused_keys, traits_in
 
 EncodedTypes: TypeAlias = bytes | None
@@ -60,6 +60,14 @@ class LocalTypes:
         versions = {id(part.migrations): part.version for part in all_parts}  # one type can have several shapes
         self.migration_count = self.version - 1 + sum(version - 1 for version in versions.values())
         self.type_id = ByMigrations(self.migration_count)
+
+        classes = {part.cls for part in stored_parts if part.style is not None or part.kind == "enum"}
+        if not schema.cls.__module__.startswith("aioraft."):
+            classes.add(schema.cls)
+        self.skipped_migrations: dict[str, list[SkippedMigration]] = {}
+        """For each of the application's stored classes, by its name: the migrations of its bases that it lacks."""
+        for cls in classes:
+            self.skipped_migrations.setdefault(cls.__name__, []).extend(skipped_migrations(cls))
 
     @functools.cached_property
     def encoded(self) -> bytes:

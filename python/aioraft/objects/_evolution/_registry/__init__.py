@@ -12,6 +12,6 @@ and builds with different types can run side by side (rule E6).
 | `_lookup` | finds the method that an entry or a call names, for the caller's types |
 | `_adapters`, `_former_clients` | run a method for the callers with one shape; for those that name none |
 | `_own_queries` | runs the queries that a subclass adds, on decoded values |
-| `_accepted_defaults`, `_used_features` | what earlier builds have run with, by which a new one is judged |
+| `_accepted_defaults`, `_used_features`, `_skipped_migrations` | what earlier builds have run with |
 | `_imported` | converts the values of an exported file |
 """

@@ -20,6 +20,7 @@ from ..._wire._questions import OTHER_TYPES, Introduce
 from ..._wire._registry import NEEDS_REGISTRY, Declaration
 from ..._wire._type_ids import NO_MIGRATIONS, ByFingerprint, ByMigrations, TypeId, split_version, version_on_wire
 from .._convert._history import ShapeHistory
+from .._convert._unmigrated import unmigrated_fields
 from .._describe._encoding import load
 from .._describe._keys import why_keys_misread
 from .._own_classes._methods import Methods
@@ -258,7 +259,16 @@ class Lookup:
         signature = None if adapter is None or version == 0 else adapter.signature(command, version)
         if signature is None:  # it may be a command of this build's own class, which waits for the object's release
             return self._methods.by_head.get(head)
-        method = Method(registered.target, command, version, signature, type_id, is_registered=True)
+        may_lose_fields = (
+            registered.overwrites_values
+            and isinstance(signature, AdaptedSignature)
+            and signature.writes_values
+            and command != "_rewrite"  # erasing fields is its purpose
+            and bool(unmigrated_fields(signature.adapter.history, signature.adapter.number))
+        )
+        method = Method(
+            registered.target, command, version, signature, type_id, is_registered=True, may_lose_fields=may_lose_fields
+        )
         if method.head != head:  # its number is written in an unusual way, as with a leading zero
             return None
         return self._commands.setdefault(head, method)
@@ -331,10 +341,10 @@ class Lookup:
         signature = target._schema().queries.get(query)
         # Whatever is about to enter the registry is not cached, so that no caller keeps a provisional answer.
         may_be_cached = isinstance(type_id, ByMigrations)
+        refusal = None if self._node is None else self._node.refusal_in_group(name, type_id)
+        if refusal is not None:
+            raise ConfigError(refusal)
         if registered is not None and signature is not None:
-            refusal = None if self._node is None else self._node.refusal_in_group(name, type_id)
-            if refusal is not None:
-                raise ConfigError(refusal)
             adapter = self._adapter(name, registered, type_id, registered.host_revision.fingerprint)
             signature = _adapted_query(registered, adapter, query, signature)
             may_be_cached = adapter is not None and len(adapter.history.revisions) == len(registered.history.revisions)

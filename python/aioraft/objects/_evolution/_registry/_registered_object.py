@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import itertools
 from collections.abc import Iterable, Iterator
 from typing import Any
 
 from ...._binding._codec._shapes import shape_of
+from ...._binding._errors import safe_repr
 from ..._classes._replicated import Replicated, Schema, schema_of
 from ..._collections._dict import Dict
 from ..._ready_made_bases import key_hint, value_hint
@@ -15,7 +17,7 @@ from ..._topics._topic import Topic
 from ..._wire._registry import NO_LIMITS, Declaration, Limits
 from ..._wire._type_ids import ByFingerprint, TypeId
 from .._convert._history import REVISIONS_MAX, Revision, ShapeHistory, history_of
-from .._convert._stored_values import StoredValues, value_in
+from .._convert._stored_values import StoredValues
 from .._describe._encoding import describe, parse_description, with_gate
 from .._describe._keys import key_form, key_problems
 from ._adapters import ShapeAdapter, UntypedAdapter
@@ -228,8 +230,21 @@ class RegisteredObject:
             return (key for _, (key, _) in target._items._under(""))
         return iter(())
 
-    def stored_values(self) -> Iterator[bytes]:
-        """Return the present values, with their prefixes. Later changes do not affect them."""
+    def stored_rows(self) -> Iterator[tuple[Any, Any]]:
+        """Return the present rows that have values, each with its key in its table.
+
+        Later changes do not affect them.
+        """
         tables: list[Table[Any, Any]] = [getattr(self.target, name) for name in self.tables]
-        snapshots = [table._under("") for table in tables]
-        return (bytes(value_in(row)) for rows in snapshots for _, row in rows)
+        return itertools.chain.from_iterable([table._under("") for table in tables])
+
+    def describe_row(self, key: Any, row: Any) -> str:
+        """Say in a message by what the application finds one of the `stored_rows`."""
+        target: Any = self.target
+        if self.kind == "Queue":
+            return f"the job {safe_repr(target._id_of_job(key, target._record_of_job(key)))}"
+        if self.kind == "List":  # the keys of its table do not begin at 0
+            return f"at the position {key - target._first}"
+        if self.kind == "Topic":
+            return f"the message at the position {safe_repr(key)}"
+        return f"under the key {safe_repr(row[0] if self.kind == 'Map' else key)}"

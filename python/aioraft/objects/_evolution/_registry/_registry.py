@@ -20,6 +20,7 @@ from .._own_classes._initial_fields import InitialFields, read_fields
 from ._accepted_defaults import AcceptedDefaults
 from ._declaring import declaration_of, replica_class
 from ._registered_object import RegisteredObject, revision_of
+from ._skipped_migrations import SkippedMigrations
 from ._states import ObjectStates, has_rows
 from ._used_features import UsedFeatures
 
@@ -71,6 +72,7 @@ class Registry:
         carries the one that its proposer has seen, so that replicas notice if a member has restarted in between."""
         self.accepted_defaults = AcceptedDefaults()
         self.used_features = UsedFeatures()
+        self.skipped_migrations = SkippedMigrations(declared.values())
 
     @property
     def local_fingerprints(self) -> dict[str, tuple[int, int]]:
@@ -123,6 +125,11 @@ class Registry:
                 registered.current = number
                 self._on_change(name, False)
         self.used_features.receive(announcement, self.objects, before)
+        has_new_shapes = any(
+            name in self.objects and fingerprint not in self.objects[name].history.numbers
+            for name, (fingerprint, _) in fingerprints.items()
+        )
+        self.skipped_migrations.receive(announcement.skipped_migrations, has_new_shapes=has_new_shapes)
         return fingerprints != before
 
     def apply_registrations(self, registrations: list[Registration]) -> None:
@@ -279,6 +286,8 @@ class Registry:
         if self.member_limits or object_limits:
             saved |= {"limits": dict(sorted(self.member_limits.items())), "caches": object_limits}
         saved["accepted"] = self.accepted_defaults.save()
+        if self.skipped_migrations.save():
+            saved["skipped_migrations"] = self.skipped_migrations.save()
         member_revisions = {name: registered.member_revisions for name, registered in objects.items()}
         if any(member_revisions.values()):
             saved["members"] = {name: revisions for name, revisions in member_revisions.items() if revisions}
@@ -305,6 +314,7 @@ class Registry:
         for name, member_revisions in saved.get("members", {}).items():
             staged[name].update(staged[name].history, tuple(member_revisions))
         self.accepted_defaults.restore(saved["accepted"])
+        self.skipped_migrations.restore(saved.get("skipped_migrations", {}))
         self.states.restore(staged, dropped)
         self._update_targets()
         for name in sorted(affected):

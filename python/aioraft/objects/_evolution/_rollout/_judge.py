@@ -64,7 +64,7 @@ class Judge:
             return self.is_trying or is_stopping
         with_new_shapes = self.objects_with_new_shapes()
         if not self._site.is_group:
-            return bool(with_new_shapes)
+            return bool(with_new_shapes) or self._registry.skipped_migrations.is_any_skipped
         # Thousands of groups take long to catch up, and one without a majority never does.
         has_new_migration = any(
             registered.host_revision.migration_count > registered.current_revision.migration_count
@@ -75,6 +75,17 @@ class Judge:
     def objects_with_new_shapes(self) -> list[RegisteredObject]:
         return [registered for registered in self._registry.objects.values() if registered.has_new_local_shape]
 
+    def refusal_of_skipped_migration(self, *, is_guess: bool = False) -> str | None:
+        """Return why this build is refused if a class of it newly lacks a migration of its base. That holds for all its
+        objects: once one of its new shapes is in the log, the build may no longer be recognised as new.
+        """
+        # A copy that has not caught up may lack shapes that other nodes have registered long ago.
+        has_new_shapes = (is_guess or self.has_caught_up) and bool(self.objects_with_new_shapes())
+        skipped = self._registry.skipped_migrations.first_new(has_new_shapes=has_new_shapes)
+        if skipped is None:
+            return None
+        return f"{skipped}. Otherwise declare it for the other subclasses, instead of {skipped.base}"
+
     # The verdict on one object
 
     def refusal(self, name: str, *, is_guess: bool = False) -> str | None:
@@ -83,6 +94,9 @@ class Judge:
         Until this copy has caught up, the builds of the other members count only for a guess: they may have stopped
         long ago.
         """
+        skipped = self.refusal_of_skipped_migration(is_guess=is_guess)
+        if skipped is not None:
+            return skipped
         registered, declared = self._registry.objects.get(name), self._registry.declared.get(name)
         if registered is None or declared is None:  # an own class is judged when it reads a snapshot or an entry
             return None
@@ -128,16 +142,20 @@ class Judge:
         return False
 
     def refusal_in_group(self, name: str, type_id: TypeId) -> str | None:
-        """Return why a caller with this build's shape is refused, although the history has that shape.
+        """Return why a caller with this build's types is refused, although the log has its shape, or needs none.
 
         A node does not stop for a group, so its calls are refused instead. That includes its queries, which would
-        return a wrong default.
+        return a wrong value.
         """
-        registered = self._registry.objects[name]
-        local = registered.local_declaration
-        if not self._site.is_group or local is None or type_id != ByFingerprint(local.fingerprint):
+        if not self._site.is_group:
             return None
-        return self._refusal_of_defaults(name, registered)
+        registered = self._registry.objects.get(name)
+        if registered is None:  # an own class serves every caller with this build's types
+            return self.refusal_of_skipped_migration()
+        local = registered.local_declaration
+        if local is None or type_id != ByFingerprint(local.fingerprint):
+            return None
+        return self.refusal_of_skipped_migration() or self._refusal_of_defaults(name, registered)
 
     # Trials
 

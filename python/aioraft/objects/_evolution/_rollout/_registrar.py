@@ -220,6 +220,7 @@ class Registrar:
         name, registry = target._name, self._registry
         is_settled_outside = registry.states.of(name) in (ObjectState.OWN_CLASS, ObjectState.UNSWITCHED, None)
         if is_settled_outside and not registry.is_state_elsewhere(target):  # its other name may be `LEAVING`
+            _raise_if_refused(self._judge.refusal_of_skipped_migration())
             return None
         if self._judge.has_caught_up:
             _raise_if_refused(self._judge.refusal(name) or self._release_obstacle(name))

@@ -118,6 +118,8 @@ class Rollout:
         refusal = judge.pronounce()
         if refusal is not None:
             raise TypeChanged(refusal)
+        if self._node_registries.is_refused_in(self._site):  # commands that were cleared before must be refused too
+            self._announcements.agreed.clear()
         self._switch_soon()
 
     def on_registrations(self, registrations: list[Registration]) -> None:

@@ -14,10 +14,11 @@ from ..._site import ObjectSite
 from ..._tables._table import Table
 from ..._wire._registry import Declaration
 from .._convert._stored_values import value_in
+from .._convert._unmigrated import remedy_for_unmigrated, unmigrated_fields
 from .._registry._lookup import Lookup
 from .._registry._registered_object import RegisteredObject
 from .._registry._registry import Registry
-from .._registry._states import ObjectState
+from .._registry._states import ObjectState, has_rows
 from ._judge import Judge
 from ._members import Members
 from ._node_registries import NodeRegistries
@@ -43,6 +44,29 @@ class StartupWarnings:
             is_outside = registry.states.of(name) in (ObjectState.UNSWITCHED, ObjectState.DROPPED)
             if is_outside and registry.has_legacy_entries:
                 _log.warning("the size limit of %r takes effect only after `aioraft switch`", name)
+        for name, declaration in registry.registrable.items():
+            if registry.states.of(name) is ObjectState.AWAITED:
+                self._warn_of_renamed_object(name, declaration)
+
+    def _warn_of_renamed_object(self, name: str, declaration: Declaration) -> None:
+        """Warn if a new, empty object has the class and type of one with data that this build no longer declares.
+
+        That looks like a rename in `objects=`, which moves no data. It may also be meant, so it is no refusal. The
+        warning comes once: at the next start the new name is in the registry.
+        """
+        for former_name, former in self._registry.objects.items():
+            declared = self._registry.declared.get(former_name)
+            if declared is not None and not declared._is_left_over:
+                continue
+            if declaration.fingerprint not in former.history.numbers:  # it covers the class, the keys and the values
+                continue
+            has_count = former.kind == "Counter" and bool(vars(former.target)["total"])  # it has no rows
+            if has_count or has_rows(former.target):
+                self._warn_once(
+                    f"{name!r} is new and empty, and this build no longer has {former_name!r}, a {former.kind} of the "
+                    f"same type with data. A new name in objects= moves no data: if this is a rename, keep the name "
+                    f"{former_name!r}, or copy its data. Nothing was deleted"
+                )
 
     def _warn_of_other_shapes(self, name: str, registered: RegisteredObject, local: Declaration) -> None:
         """Warn of what this build cannot read or write in an object whose values other builds have written too."""
@@ -86,18 +110,28 @@ class StartupWarnings:
         number = history.numbers.get(registered.local_declaration.fingerprint)
         if number is None:  # the history is full
             return
-        if cursor == 0 and not history.may_block_edits(number):  # the shapes alone rule it out
+        # The members will all come to declare the removals that this build declares.
+        unmigrated = unmigrated_fields(history, number, (number,))
+        if cursor == 0 and not (history.may_block_edits(number) or unmigrated):  # the shapes alone rule it out
             return
 
         table: Table[Any, Any] = getattr(registered.target, next(iter(registered.tables)))
         keys, cursor = table._rows.page(cursor, _ROWS_PER_TURN)
         for key in keys:
-            field = history.field_blocking_edits(bytes(value_in(table[key])), number)
+            stored = bytes(value_in(table[key]))
+            field = history.field_blocking_edits(stored, number)
             if field is not None:
                 record, _, lacking = field.partition(".")
                 self._warn_once(
                     f"lists in {name!r} have items with the field {field}, which this build lacks, so editing them "
                     f'raises UnknownFieldError: if it is gone for good, declare aioraft.removed({record}, "{lacking}")'
+                )
+                return
+            field = unmigrated.lost_by_overwriting(stored) if unmigrated else None
+            if field is not None:
+                self._warn_once(
+                    f"{name!r} has values from before a migration, which cannot keep the field {field} that this build "
+                    f"lacks, so overwriting them raises UnknownFieldError: {remedy_for_unmigrated(field)}"
                 )
                 return
         if keys:

@@ -9,14 +9,16 @@ import asyncio
 import functools
 import itertools
 from collections.abc import Callable, Iterator
+from typing import Any
 
 from ...._binding._codec._shapes import shape_of
 from ...._binding._codec._values import decoder
 from ...._binding._runtime._pacing import JobQueue
 from ..._ready_made_bases import value_hint
 from .._convert._history import ShapeHistory
-from .._convert._migrating import Migrating
+from .._convert._migrating import Migrating, TrialMigrating
 from .._convert._prefix import Writers, split_prefix
+from .._convert._stored_values import value_in
 from .._convert._translation import Misfit, NeedsReadersCode
 from .._registry._registered_object import RegisteredObject
 
@@ -39,7 +41,7 @@ class Trial:
 
         # After a change such as a new field with a default, no value can fail, and none is read.
         may_fail = any(self._translation((number,)).may_fail for number in range(len(registered.history.revisions)))
-        self._values = registered.stored_values() if may_fail else iter(())
+        self._rows = registered.stored_rows() if may_fail else iter(())
         self._key_problems = registered.key_problems()
         self.is_running = may_fail or self._key_problems is not None
 
@@ -47,9 +49,9 @@ class Trial:
         """Return a job for each key and value. They end with the first problem."""
         jobs = itertools.chain(
             (functools.partial(self._set_problem, problem) for problem in self._key_problems or ()),
-            (functools.partial(self._try_value, stored) for stored in self._values),
+            (functools.partial(self._try_row, key, row) for key, row in self._rows),
         )
-        self._key_problems, self._values = None, iter(())  # they keep the rows alive that are overwritten meanwhile
+        self._key_problems, self._rows = None, iter(())  # they keep the rows alive that are overwritten meanwhile
         return itertools.takewhile(lambda _: self.problem is None and not self.is_outdated, jobs)
 
     def _set_problem(self, problem: str | None) -> None:
@@ -60,10 +62,11 @@ class Trial:
 
     def _translation(self, writers: Writers) -> Migrating:
         """Return how this build would read the values with this prefix, with its migrations."""
-        return self.history.migrating(writers, len(self.history.revisions) - 1, self._local)
+        return self.history.migrating(writers, len(self.history.revisions) - 1, self._local, kind=TrialMigrating)
 
-    def _try_value(self, stored: bytes) -> None:
-        """The job for one value: convert and decode it as a read would, and set `problem` if that fails."""
+    def _try_row(self, key: Any, row: Any) -> None:
+        """The job for one row: convert and decode its value as a read would, and set `problem` if that fails."""
+        stored = bytes(value_in(row))
         if hash(stored) in self._passed:
             return
         writers, data = split_prefix(stored)
@@ -75,7 +78,8 @@ class Trial:
         except Exception as error:
             if self._was_readable(writers, data):
                 # A `Misfit` and a decoder's error are ValueErrors. The text of any other may quote the value.
-                self.problem = str(error) if isinstance(error, ValueError) else type(error).__name__
+                reason = str(error) if isinstance(error, ValueError) else type(error).__name__
+                self.problem = f"{reason}. It is {self._registered.describe_row(key, row)}"
 
     def _was_readable(self, writers: Writers, data: bytes) -> bool:
         """Whether the nodes' current build can read a value. If it cannot either, the value is no fault of this build.

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from ...._binding._codec._values import decoder_of, encoder
-from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError
+from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError, UnknownFieldError
 from ...._binding._memory import ROW_BYTES
 from ...._binding._wire._entries import OBJECT
 from ..._classes._growth import check_decodable
@@ -44,6 +44,7 @@ from .._drafts._draft import NoSuchStateError
 from .._gate import NO_ROOM_YET
 from .._running_copy import RunningCopy
 from .._transactions._ledger import Ledger
+from ._overwrites import check_overwrites
 
 _RESULT_BYTES: Final = 1024
 """What the result of a command counts for until it is known."""
@@ -72,9 +73,14 @@ class Admission:
             is_everywhere = name in self._ledger.registry.objects or name == RECEIPTS
             if not is_everywhere and (lacking := self._negotiator.lacking_object(self._lookup.target(name))):
                 return f"node {lacking[0]} has not reported the object {name!r}: start it with this build"
+        check_overwrites(self._ledger, steps)
         what = "the transaction" if isinstance(record, Commit) else steps[0][0].signature.what
         size_bytes = self._gate.check(what, steps, 0 if record.key is None else self._check_key(record))
         return NO_ROOM_YET if size_bytes is None else size_bytes
+
+    def check_overwrite(self, method: Method, data: bytes) -> None:
+        """Raise `UnknownFieldError` if a single command would lose a field."""
+        check_overwrites(self._ledger, [(method, data)])
 
     def _check_key(self, record: Commit | Guarded) -> int:
         """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
@@ -127,7 +133,9 @@ class Admission:
                 arguments = check(data[start:])
                 if not method.is_registered and (_doubt(method, data, arguments) or negotiator.loss(method, data)):
                     return False
-        except ValueError:
+                if method.may_lose_fields and not is_trial:
+                    self.check_overwrite(method, data)
+        except (ValueError, UnknownFieldError):  # the client asks for each command again, and gets its error
             return False
         self._gate.budget.promise(commands, sizes)
         return True
@@ -148,6 +156,8 @@ class Admission:
         method.signature.read_arguments(data[len(method.head) :])
         if (delay := negotiator.delay(method, data)) is not None:
             return 0, delay[0]
+        if isinstance(question, AdmitCall):  # a `TryCall` is for a step, which is checked with its whole transaction
+            self.check_overwrite(method, data)
         self._gate.budget.promise([data], [size_bytes])
         return method.version, []
 

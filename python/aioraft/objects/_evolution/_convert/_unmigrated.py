@@ -1,0 +1,128 @@
+"""Finds the overwrites that would lose a field because the stored value has not had a migration yet (rule E7).
+
+Suppose that a type has had a migration, and a later build drops a field. When that build overwrites a value of the
+present version, `Merging` keeps the field for a rollback. For a value from before the migration it cannot: only the
+migration of the build with that field knows what the field would be, and no replica runs it. Such a write replaces the
+value whole, and entries must keep that effect. So a node refuses the write before it proposes it.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterator
+from typing import Any
+
+from ...._binding._codec._shapes import Shape
+from ...._binding._codec._values import builtin
+from .._describe._field_identity import matching_keys, matching_records
+from .._describe._pairing import counterpart, paired_parts
+from ._history import ShapeHistory
+from ._merging import FieldSet, removed_by_all
+from ._prefix import split_prefix
+from ._values import member_of, parts_in
+
+
+class UnmigratedFields:
+    """The fields that the writes of one revision may lose in this way."""
+
+    def __init__(self, history: ShapeHistory, writer: int, member_revisions: tuple[int, ...]) -> None:
+        """A field may go if all `member_revisions` declare its removal (rule E14)."""
+        self._history, root = history, history.shapes[writer]
+        self._versions = {part.name: part.version for part in root.walk() if part.version > 1}
+        """The version of each of the writer's types that has had a migration."""
+        self._richer: list[tuple[Shape, FieldSet]] = []
+        """Each shape that has the version of such a type, with its fields that the writer lacks."""
+        members = [history.shapes[number] for number in member_revisions]
+        for shape in history.shapes:
+            if not any(self._versions.get(part.name) == part.version for part in shape.walk()):
+                continue
+            lacking = {
+                (old, key)
+                for old, new in matching_records(shape, root)
+                for key in old.parts
+                if key not in matching_keys(old, new)
+            }
+            lacking -= removed_by_all(members, shape)
+            if lacking:
+                self._richer.append((shape, lacking))
+
+    def __bool__(self) -> bool:
+        """Whether any value can be affected."""
+        return bool(self._richer)
+
+    def lost_by_overwriting(self, stored: bytes) -> str | None:
+        """Return the name of a field that this stored value would lose, such as "Order.note"."""
+        writers, data = split_prefix(stored)
+        shape = self._history.shape(writers)
+        stored_versions = {part.name: part.version for part in shape.walk()}  # a migration may have renamed a class
+        if all(stored_versions.get(name, 0) >= version for name, version in self._versions.items()):
+            return None  # it has had all migrations, which is the usual case, and needs no decoding
+        value = builtin(data)
+        for richer, lacking in self._richer:
+            for unmigrated, migrated in self._unmigrated_parts(value, shape, richer):
+                for record in migrated.walk():
+                    for key in record.parts:
+                        if (record, key) in lacking and self._may_have_value(record, key, unmigrated):
+                            return f"{record}.{key}"
+        return None
+
+    def _unmigrated_parts(self, value: Any, stored: Shape, richer: Shape) -> Iterator[tuple[Shape, Shape]]:
+        """Yield the shape of each part of a value that lacks a migration, with the part of `richer` that it becomes.
+
+        The value itself is followed, since a member of a union that it does not have cannot lose anything.
+        """
+        member, value = member_of(stored, value)
+        migrated = None if member is None else counterpart(stored, member, richer)
+        if member is None or migrated is None:
+            return
+        if member.version < migrated.version:
+            # With any other version than the writer's, a migration lies in between, which may drop what it likes.
+            if migrated.version == self._versions.get(migrated.name):
+                yield member, migrated
+            return
+        if member.is_record and migrated.is_record:
+            successors = {
+                member.parts[old]: migrated.parts[new] for old, new in matching_keys(member, migrated).items()
+            }
+        else:
+            successors = {old: new for old, new in paired_parts(member, migrated).values() if new is not None}
+        for index, part in parts_in(value, member):
+            if part in successors:
+                yield from self._unmigrated_parts(value[index], part, successors[part])
+
+    def _may_have_value(self, record: Shape, key: str, unmigrated: Shape) -> bool:
+        """Whether a migration may give the field `key` of `record` a value, from a stored part of this shape.
+
+        It may if that part has a field of this name. Otherwise it may only if the field came together with it. A field
+        that a later release has added just reads as its default, before and after the overwrite.
+        """
+        first_key = record.origins[key].first_key
+        if any(part.is_record and (key in part.parts or first_key in part.parts) for part in unmigrated.walk()):
+            return True
+        return (record.name, first_key) not in self._added_without_migration
+
+    @functools.cached_property
+    def _added_without_migration(self) -> set[tuple[str, str]]:
+        """The name of the record and the first key of each field that a release without a new migration has added."""
+        history, found = self._history, set[tuple[str, str]]()
+        for number, revision in enumerate(history.revisions):
+            if revision.migration_count != history.revisions[revision.parent].migration_count:
+                continue
+            for old, new in matching_records(history.shapes[revision.parent], history.shapes[number]):
+                added = new.parts.keys() - matching_keys(old, new).values()
+                found |= {(new.name, new.origins[key].first_key) for key in added}
+        return found
+
+
+@functools.lru_cache(256)
+def unmigrated_fields(history: ShapeHistory, writer: int, member_revisions: tuple[int, ...] = ()) -> UnmigratedFields:
+    """Return `UnmigratedFields`, which the objects of all groups with this history share."""
+    return UnmigratedFields(history, writer, member_revisions)
+
+
+def remedy_for_unmigrated(field: str) -> str:
+    record, _, name = field.partition(".")
+    return (
+        f'if the field is gone for good, declare aioraft.removed({record}, "{name}") on every member, or call '
+        "rewrite(). To keep it, call rewrite() in a build that has it"
+    )
