@@ -98,6 +98,7 @@ site_map = {
         "docs/contributing/verification",
         "docs/contributing/releasing",
         "docs/contributing/core",
+        "docs/contributing/changing-types",
         "SECURITY",
     ],
 }
