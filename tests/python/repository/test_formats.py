@@ -115,7 +115,9 @@ async def test_r3_the_first_job_of_a_group_raises_the_format_of_each_copy(
         assert formats() == [7, 7, 2]
         desk = await (await cluster.restart(3)).groups("desks", Queue[str]).open("north")
         assert await desk.state.size() == 1
-        assert (desk.status().snapshot_index > 0, formats()) == (way == "snapshot", [7, 7, 7])
+        assert formats() == [7, 7, 7]
+        # The status names a received snapshot once the log has recorded it, which may be after the restore.
+        await until(lambda: (desk.status().snapshot_index > 0) == (way == "snapshot"), f"the job came by the {way}")
         await until(lambda: caplog.text.count("now has format 7") == 3, "each node has logged its new format")
 
 
