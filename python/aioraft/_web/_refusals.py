@@ -112,7 +112,9 @@ def refusal_for(raised: BaseException) -> Refusal | None:
     if isinstance(error, UnknownFieldError):
         # It is no outage: the same request fails until the application is changed. So it gets no Retry-After.
         _log.error(
-            "a request was answered with %d, and so will each like it: %s", status, describe_unknown_field(error)
+            "a request was answered with %d, and so will each like it with these builds: %s",
+            status,
+            describe_unknown_field(error),
         )
         return Refusal(status, f"{text}\n", {})
     _log.warning("a request was answered with %d: %s: %s", status, type(error).__name__, error)

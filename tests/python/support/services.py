@@ -24,6 +24,8 @@ class Service(dict):
     def __init__(self, size):
         self.world = World(1, processes=size, main=self._idle)
         self.in_group = False
+        self.groups = None
+        """Those of the machine that has started last."""
 
     async def _idle(self):
         await asyncio.Event().wait()
@@ -41,7 +43,8 @@ class Service(dict):
         async def main(process):
             try:
                 async with aioraft.Node.from_env(objects={} if self.in_group else {"it": make()}) as worker:
-                    group = await worker.groups("tenants", make).open("a") if self.in_group else None
+                    self.groups = worker.groups("tenants", make) if self.in_group else None
+                    group = await self.groups.open("a") if self.in_group else None
                     await worker.ready(timeout=30)
                     started.set_result(Remote(process, worker, group.state if group else worker.objects["it"]))
                     await worker.wait_stopped()

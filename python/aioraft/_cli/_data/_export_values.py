@@ -27,7 +27,7 @@ class ExportedValues:
         """The arguments are those of `RegisteredObject.save`."""
         self._registered = registered = RegisteredObject(kind, encoder()("Any"), revisions, current, None)
         self.target = registered.target
-        for table, values in registered.tables.items():
+        for table, values in registered.value_tables.items():
             getattr(self.target, table)._set_encoded(values)
         if kind == "Map":
             vars(self.target)["_items"]._read = _read_pair
@@ -40,7 +40,7 @@ class ExportedValues:
 
     def decode(self, stored: Any) -> tuple[Any, Record | None]:
         """Return the value of the next line as builtin types, and the line's types if it needs some."""
-        if not self._registered.tables:
+        if not self._registered.value_tables:
             is_first, self._needs_types = self._needs_types, False
             return stored, self._of_keys or None if is_first else None
         writers, data = split_prefix(bytes(stored))

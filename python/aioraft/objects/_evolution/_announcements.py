@@ -40,7 +40,7 @@ class Announcements:
     ) -> bytes:
         """Return the announcement of this node. `more` has further attributes of an `Announcement`."""
         registry = self.registry
-        optional = {"limits": registry.local_limits, "skipped_migrations": registry.skipped_migrations.announced}
+        optional = {"limits": registry.local_limits, "base_migrations": registry.skipped_migrations.announced}
         return encode_announcement(
             node=node,
             commands=self._local_commands,
@@ -48,7 +48,7 @@ class Announcements:
             asks_for_repeats=asks_for_repeats,
             types=self.types.announced,
             former_members=former_members,
-            protects_used_features=True,
+            protects_used_features=True,  # tells this release from those without `UsedFeatures`
             **{name: value for name, value in optional.items() if value},
             defaults={name: digest_of_defaults(declaration) for name, declaration in registry.registrable.items()},
             fingerprints=registry.local_fingerprints,
@@ -89,7 +89,11 @@ class Announcements:
         return name in self.commands.get(node, ())
 
     def lacking(self, nodes: Iterable[int], method: Method) -> list[int]:
-        """Return the nodes for which a command of an object outside of the registry has to wait."""
+        """Return the nodes for which a command of an object outside of the registry has to wait.
+
+        Those are the ones among `nodes` that do not know it. If all do, it may still wait for the announcement of this
+        node's own types, or for an older build whose types conflict with these.
+        """
         return [node for node in nodes if not self._knows(node, method)] or self.types.blocking(method)
 
     def _knows(self, node: int, method: Method) -> bool:
@@ -99,9 +103,7 @@ class Announcements:
         return argument_counts.get(method.version) == method.signature.count
 
     def digests(self, node: int) -> dict[str, str]:
-        """Return a digest of the commands and types of each object of a member,
-        by which operators tell builds apart.
-        """
+        """Return a digest of the commands and types of each object of a member. Operators tell builds apart by it."""
         found = dict[str, str]()
         for name, commands in sorted(self.commands[node].items()):
             content = encoder()((sorted(commands.items()), self.types.encoding_on(node, name)))
@@ -111,6 +113,11 @@ class Announcements:
     # Snapshots
 
     def forget_former_members(self, members: Container[int]) -> None:
+        """Forget the builds of removed nodes, before a snapshot is taken, so that it does not grow with each of them.
+
+        Their types stay, because they decide how entries are decoded: only an entry may remove those, and
+        `Announcement.former_members` does.
+        """
         registry = self.registry
         self.commands = {node: commands for node, commands in self.commands.items() if node in members}
         registry.member_fingerprints = {

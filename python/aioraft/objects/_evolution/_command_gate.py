@@ -24,7 +24,10 @@ class CommandGate:
         self.is_open, self.salt, self._last_draw = is_open, salt, (0, 0)
 
     def draw_salt(self, entry: Entry) -> str:
-        """Return the same text on all replicas, and never again in any log."""
+        """Return the same text on all replicas, and never again in any log. Queues add it to the ids of their jobs.
+
+        Commands call this inside `apply`, and only while the gate is open.
+        """
         index, count = self._last_draw
         self._last_draw = entry.index, count + 1 if index == entry.index else 1
         # Two restores of one backup differ only in their times.

@@ -105,7 +105,7 @@ class StagedSnapshot:
             target = self._targets[name]
             if name in self.registered:  # its values stay as they are
                 as_it_is = reader_for(local_types_of(target._schema()).encoded, target._schema())
-                self._readers[key] = _ObjectReader(name, target, as_it_is, self.registered[name].tables)
+                self._readers[key] = _ObjectReader(name, target, as_it_is, self.registered[name].value_tables)
                 continue
             reader = self._readers[key] = _ObjectReader(name, target, reader_for(types.get(name), target._schema()), {})
             later = later_builds(dict(builds.get(name, ())), self._node, local_types_of(target._schema()).encoded)

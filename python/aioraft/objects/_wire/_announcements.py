@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from ..._binding._codec._hints import msgspec
 from ..._binding._codec._values import encoder
@@ -12,6 +12,14 @@ from .._former.announcements import todays_announcement
 
 Versions: TypeAlias = dict[str, dict[str, dict[int, int]]]
 """The number of arguments of each command, by the name of the object, the name of the command, and the version."""
+
+
+class BaseMigrations(NamedTuple):
+    """The migrations that the bases of a class have in one build."""
+
+    versions: list[int]
+    """One for each migration of each base. They have no names here, because a base or a function may be renamed."""
+    is_any_skipped: bool
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -39,8 +47,8 @@ class Announcement:
     """A random number, which tells this announcement from those of the node's earlier runs."""
     protects_used_features: bool = False
     """Whether the node refuses a new class that lacks a feature in use. Since format 7."""
-    skipped_migrations: dict[str, list[str]] = dataclasses.field(default_factory=dict[str, list[str]])
-    """For each stored class, the migrations of its bases that do not run for it. Former releases list no classes."""
+    base_migrations: dict[str, BaseMigrations] = dataclasses.field(default_factory=dict[str, BaseMigrations])
+    """For each stored class, by its name. Former releases list no classes."""
 
     # The rest makes an announcement carry a message of another kind.
 
@@ -80,6 +88,7 @@ def encode_announcement(**attributes: object) -> bytes:
 
 
 def decode_announcement(data: bytes) -> Announcement:
-    attributes = {_ATTRIBUTES.get(key, key): value for key, value in msgspec().msgpack.decode(data).items()}
+    on_wire: dict[str, object] = msgspec().msgpack.decode(data)
+    attributes = {_ATTRIBUTES.get(key, key): value for key, value in on_wire.items()}
     announcement: Announcement = msgspec().convert(todays_announcement(attributes), Announcement)
     return announcement

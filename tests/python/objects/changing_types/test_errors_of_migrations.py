@@ -1,5 +1,8 @@
 """A migration that raises for a stored value refuses a new build. One that only rejects removed fields does not."""
 
+import decimal
+import re
+
 import msgspec
 import pydantic
 import pytest
@@ -45,7 +48,16 @@ def checked(address):
     return by_prefix(address)
 
 
+def number(value):
+    if not isinstance(value, str) or not value.isdigit():
+        raise ValueError("bad phone")
+    return int(value)
+
+
 USING = {
+    "a constant message": lambda it: [number(it[key]) for key in it if key != "street"],
+    "a pattern": lambda it: [int(re.match("[0-9]+", it[key]).group()) for key in it if key != "street"],
+    "a decimal": lambda it: [int(decimal.Decimal(it[key])) for key in it if key != "street"],
     "a loop over some names": by_prefix,
     "a loop over all others": lambda it: [int(it[key]) for key in it if key != "street"],
     "its own check": checked,
@@ -73,7 +85,7 @@ def tried(value, kind):
 def test_a_trial_fails_at_a_value_for_which_the_function_raises(function, value):
     kind = person(USING[function])
     assert 456 in tried(GOOD, kind).phones
-    with pytest.raises(Misfit, match=r"failed with \w+Error in line"):
+    with pytest.raises(Misfit, match=r"failed with \w+ in line"):
         tried(value, kind)
 
 

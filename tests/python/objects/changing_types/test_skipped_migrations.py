@@ -18,15 +18,16 @@ def to_cents(old):
     return {**old, "price": 100 * old["price"]}
 
 
-def order(*, in_cents=False, follows=False, **fields):
-    base = migrated(record("Priced", price=int), *[to_cents] * in_cents)
+def order(*, in_cents=False, follows=False, base_name="Priced", **fields):
+    base = migrated(record(base_name, price=int), *[to_cents] * in_cents)
     kind = dataclasses.make_dataclass("Order", [(name, *it) for name, it in fields.items()], bases=(base,), frozen=True)
     return migrated(kind, dict, *[to_cents] * follows)
 
 
 def as_the_last_release():
-    """That has neither announced nor refused skipped migrations."""
-    return mock.patch.multiple(SkippedMigrations, announced={}, first_new=lambda *_, **__: None)
+    """That has neither announced nor refused skipped migrations, since it has known no classes."""
+    initialize = SkippedMigrations.__init__
+    return mock.patch.object(SkippedMigrations, "__init__", lambda self, declared: initialize(self, {}))
 
 
 @pytest.mark.parametrize("kind", [Dict, OwnDict])
@@ -76,3 +77,37 @@ async def test_after_the_last_release_a_new_shape_shows_that_the_build_is_new(se
 async def test_a_new_cluster_has_no_values_that_could_need_it(service):
     await (await service.deploy(Dict[kind := order(in_cents=True)])).put("a", kind(500))
     assert await (await service.deploy(Dict[kind])).get("a") == kind(500)
+
+
+@played(1)
+async def test_a_rollback_from_the_remedy_and_a_renamed_base_are_no_new_skips(service):
+    skipping = order(in_cents=True)
+    with as_the_last_release():
+        await (await service.deploy(Dict[skipping])).put("a", skipping(5))
+    await service.deploy(Dict[order(in_cents=True, follows=True)])
+    assert await (await service.deploy(Dict[skipping])).get("a") == skipping(5)
+    renamed = order(in_cents=True, base_name="WithPrice")
+    assert await (await service.deploy(Dict[renamed])).get("a") == renamed(5)
+
+
+@played(1)
+async def test_what_has_run_after_going_back_to_the_last_release_starts_again(service):
+    await (await service.deploy(Dict[first := order()])).put("a", first(5))
+    skipping = order(in_cents=True)
+    with as_the_last_release():
+        await (await service.deploy(Dict[skipping], crash=True)).put("a", skipping(500))
+    assert await (await service.deploy(Dict[skipping], crash=True)).get("a") == skipping(500)
+
+
+@played(1)
+async def test_a_build_that_one_group_refuses_writes_to_no_new_group(service):
+    service.in_group, first, skipping = True, order(), order(in_cents=True)
+    await (await service.deploy(Dict[first])).put("a", first(5))
+    with pytest.raises(aioraft.RaftError, match=REMEDY):
+        await (await service.deploy(Dict[skipping])).delete("a")
+
+    async def write_to_new_group():
+        await (await service.groups.open("b")).state.put("a", skipping(500))
+
+    with pytest.raises(aioraft.RaftError, match=REMEDY):
+        await service.world.machines[0].processes[-1].call(write_to_new_group)

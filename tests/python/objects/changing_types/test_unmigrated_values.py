@@ -149,3 +149,14 @@ async def test_only_a_write_that_may_lose_a_field_is_refused(service, chain):
     else:
         await values.put("a", written)
         assert await values.get("a") == written
+
+
+@played(1)
+async def test_none_replaces_an_older_value_as_it_does_a_newer_one(service):
+    await (await service.deploy(Dict[First | None])).put("older", OLDER)
+    await (await service.deploy(Dict[Noted | None])).put("newer", NEWER)
+    orders = await service.deploy(Dict[Lacking | None])
+    with pytest.raises(UnknownFieldError):
+        await orders.put("older", EDIT)
+    await orders.update({"older": None, "newer": None})
+    assert await orders.items() == {"older": None, "newer": None}

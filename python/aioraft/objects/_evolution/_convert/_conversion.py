@@ -230,9 +230,7 @@ class Conversion:
         return unchanged  # the decoder refuses these values
 
     def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
-        """Plan for a type whose stored version is older: convert the classes inside a value,
-        then run the migrations.
-        """
+        """Plan for a type whose stored version is older: convert the classes inside it, then run the migrations."""
         self._needs_converter = True
         convert_inner = self._plan_parts(old, new if new.kind == old.kind else None, place, is_for_migration=True)
         previous = _with_trivial_origins(old)
@@ -331,7 +329,7 @@ class Conversion:
 
     def _plan_reused_names(self, old: Shape, new: Shape) -> list[Converter]:
         """Plan for a field that `new` declares as removed while it has another of that name, unlike `old`."""
-        # Without traits, the release of `old` has not stored whether its field was the new one already.
+        # A record without traits is from a release of aioraft that stored none. Its field may be the new one already.
         if not (self._is_old_certain and old.traits):
             return []
         declared, removed = declared_fields(new)
@@ -366,9 +364,7 @@ class Conversion:
         return checks
 
     def _check_default(self, record: Shape, field: Field) -> None:
-        """Add a refusal unless a new field has a default that is the same on every node,
-        for the values that lack it.
-        """
+        """Add a refusal unless a new field has a default for older values that is the same on every node."""
         remedy = remedy_for_added(record, field.key)
         if field.default is None:
             self.refusals.append(f"{record}.{field.key} is new and has no default: give it one, or {remedy}")
@@ -393,7 +389,8 @@ class Conversion:
     def _refusing(self, message: str, affects: Callable[[Any], bool], *, affects_all: bool = True) -> Converter:
         """Return a converter that refuses the values which a change `affects`.
 
-        If it `affects_all` ordinary values, it refuses the whole build. Otherwise no such value may be stored.
+        `affects_all`: an ordinary value is affected, so the build is refused before any is read. Otherwise the build
+        may run as long as no such value is stored.
         """
         self._needs_converter = True
         findings = self.refusals if affects_all else self._narrowings

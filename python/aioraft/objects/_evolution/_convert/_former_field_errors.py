@@ -11,15 +11,28 @@ from __future__ import annotations
 
 import itertools
 import traceback
-from collections.abc import Callable, Hashable
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
 
 from ._migration_call import MigrationCall
 
 _MADE_UP: Final = "aioraft_made_up"
 
 
-def site_of(error: Exception) -> Hashable:
+class _TouchedError(Exception):
+    pass
+
+
+class _Untouchable:
+    """A value that may be passed on, and raises `_TouchedError` if a function looks at it, even by `isinstance`."""
+
+    def _touch(self, *arguments: object) -> NoReturn:
+        raise _TouchedError
+
+    __getattribute__ = __bool__ = __eq__ = __hash__ = __str__ = __format__ = _touch
+
+
+def site_of(error: Exception) -> object:
     """Return the class of a migration's error, and the lines through which it has passed, from the function inwards."""
     frames = [(frame.f_code, line) for frame, line in traceback.walk_tb(error.__traceback__)]
     return type(error), tuple(frames[1:])  # the first frame is the caller's, which has caught the error
@@ -35,5 +48,10 @@ def merely_rejects_fields(call: MigrationCall, function: Callable[[Any], Any], e
         return False  # it has no objection to unknown fields
     if not site_of(error) == site_of(with_other_names) == site_of(with_other_values):
         return False  # it has got further, or less far, so it looks at the names or the values
-    # A validator raises at one line for any value. A complaint about a field names it, or only counts the fields.
-    return _MADE_UP in str(with_other_names) or str(with_other_names) == str(with_other_values)
+    if _MADE_UP in str(with_other_names):  # it complains of a field by its name
+        return True
+    if str(with_other_names) != str(with_other_values):  # a validator raises at one line, but quotes the value
+        return False
+    # With a constant text, it either counts the fields, or is a validator after all. Only the latter looks at them.
+    with_untouchables = call.error_in_disguise(function, lambda key, value: (f"{key}_{_MADE_UP}", _Untouchable()))
+    return with_untouchables is not None and site_of(with_untouchables) == site_of(error)

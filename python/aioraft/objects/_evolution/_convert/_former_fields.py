@@ -105,9 +105,7 @@ def unlist_former_fields(former_keys: set[str], fields: Any, record: Shape) -> A
 
 
 def with_fields_of_subclass(result: Any, argument: Any, base: Shape, subclass: Shape) -> Any:
-    """Complete the result of a base class's migration, which may have only the fields that it knows,
-    from its argument.
-    """
+    """Complete the result of a base class's migration with the subclass's fields from its argument."""
     if result.get(TAG, base.name) != base.name:  # it has returned an instance of another class, on purpose
         return result
     added_by_subclass = subclass.parts.keys() - base.parts

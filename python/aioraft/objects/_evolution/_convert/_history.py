@@ -118,7 +118,7 @@ class ShapeHistory:
             # A client of a former release has left out the fields that it does not know. They must not count, so they
             # are filled in from the stored value.
             expected_writers, expected_data = split_prefix(self.merge(stored, expected))
-        reader = expected_writers[0]
+        reader = next(iter(expected_writers))
         seen = self.translation(stored_writers, reader, Mode.CANONICAL).builtin(stored_data)
         return bool(seen == self.translation(expected_writers, reader, Mode.CANONICAL).builtin(expected_data))
 
@@ -129,7 +129,9 @@ class ShapeHistory:
     ) -> bytes:
         """Return what to store when `written` replaces `stored`: with the fields that its writer lacks (rule E7).
 
-        A field is dropped only if all `member_revisions` declare its removal. Raises `Misfit`.
+        Such a field is dropped if all `member_revisions` declare its removal, if it has its default and not
+        `keeps_defaults`, or if `stored` is from before a migration. `check_overwrites` refuses the last case before the
+        log. Raises `Misfit`.
         """
         stored_writers, stored_data = split_prefix(stored)
         writers, written_data = split_prefix(written)
@@ -211,7 +213,10 @@ class ShapeHistory:
         )
 
     def last_keeps_field_removed_by(self, number: int) -> bool:
-        """Whether the last revision continues a field of its parent whose removal the revision `number` declares."""
+        """Whether the last revision continues a field of its parent whose removal the revision `number` declares.
+
+        That tells a build from before a removal from one that adds a new field of that name: see `_ancestry`.
+        """
         parent, last = self.shapes[self.revisions[-1].parent], self.shapes[-1]
         continued = {(old, key) for old, new in matching_records(parent, last) for key in matching_keys(old, new)}
         return not continued.isdisjoint(removed_by_all([self.shapes[number]], parent))
@@ -254,6 +259,8 @@ class ShapeHistory:
                     if (f"{old}.{gone}", f"{new}.{added}") in self._distinct_names
                 ]
                 origins = [(origin.first_key, origin.default) for origin in new.origins.values()]
+                # The stored fields whose names a rename has given to others. Behind a closed gate, those get their
+                # values.
                 taken_by_renames = new.field_history.rename_targets & (old.parts.keys() - keys)
                 # A hook or a migration may set a missing field too, unless `added` declares its value.
                 has_code = new.traits.get("derives") or new.version > 1

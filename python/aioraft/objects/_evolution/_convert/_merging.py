@@ -152,14 +152,17 @@ def _may_keep(old: Shape, new: Shape, distinct_names: DistinctNames) -> bool:
 class Merging:
     """Its methods take a stored and a written value as builtin types, each with its shape.
 
-    They return the written value itself, and no copy, if nothing has to stay. Callers test that with `is`.
+    If nothing has to stay, those for records return the written value itself, and no copy. A caller that gets it
+    back, as it tests with `is`, has nothing to do.
     """
 
     def __init__(
         self, distinct_names: DistinctNames, removed: FieldSet = frozenset(), *, keeps_defaults: bool = False
     ) -> None:
-        """The fields in `removed` are dropped. With `keeps_defaults`, a field also stays if it has its default, since a
-        later build may declare another one. That is so from the type gate on.
+        """The fields in `removed` are dropped.
+
+        With `keeps_defaults`, a field also stays if it has its default, since a later build may declare another one.
+        That is so from the type gate on.
         """
         self._distinct_names, self._removed, self._keeps_defaults = distinct_names, removed, keeps_defaults
         self._without_defaults = Merging(distinct_names, removed) if keeps_defaults else self
@@ -203,9 +206,7 @@ class Merging:
         return written if merged is unlabelled else merged
 
     def _as_read(self, value: Any, old: Shape, new: Shape) -> Any:
-        """Return a value of the shape `old` as a reader with the shape `new` gets it,
-        in a form that can be compared.
-        """
+        """Return a value of the shape `old` as a reader with the shape `new` gets it, in a comparable form."""
         if (old, new) not in self._translations:
             self._translations[old, new] = Translation(old, new, self._distinct_names, Mode.CANONICAL | Mode.LENIENT)
         return self._translations[old, new].convert(value)
@@ -233,13 +234,13 @@ class Merging:
         if new.kind == "row":
             # It is stored by positions, so all fields before a kept one must be present, and in their order.
             left_out = fields_in(new, self._as_read(stored, old, new)) if "is_partial" in new.traits else {}
-            further = {
+            further = {  # even the removed ones, which hold the positions of those behind them
                 _key_to_keep_under(key, old, new): stored_fields[key]
                 for key in old.parts
                 if key in stored_fields and key not in keys
             }
             with_defaults = fields_in(new, self._as_read(written, new, new))
-            written_fields = with_defaults | left_out | written_fields | further
+            written_fields = with_defaults | left_out | written_fields | further  # the later one wins
         return record_of(new, written_fields | kept)
 
     def _keep_field(

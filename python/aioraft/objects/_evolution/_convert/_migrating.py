@@ -67,7 +67,8 @@ class Migrating(Translation):
             self.narrowings.append(moved.message)
         elif new.kind in ("enum", "literal") and not (old_values and old_values <= values_of(new)):
             self.narrowings.append(f"{place.name} takes fewer values now: {remedy_for(place.type_to_migrate(new))}")
-        elif old.kind in ("str", "float") and new.kind not in (old.kind, "Decimal"):  # such as str to UUID
+        elif old.kind in ("str", "float") and new.kind not in (old.kind, "Decimal"):
+            # Not every text is a UUID, and not every float an int. A Decimal is taken to hold both.
             self.narrowings.append(change_message(old, new, place))
         return super()._plan_scalar(old, new, place)
 
@@ -94,10 +95,15 @@ class Migrating(Translation):
             former_fields: dict[str, Any] = without(stored, *old.parts, TAG, UNSET_KEY) if has_extra_fields else {}
             for key in lost.keys() & stored:
                 first_key = old.origins[key].first_key
+                # The migration may have been written before or after the field was renamed.
                 former_fields[key] = former_fields[first_key] = lost[key](stored[key])
-                if key in new.parts and new.field_history.excludes(key, first_key):
-                    # Another field has its name now, and would hide it.
+                is_name_reused = key in new.parts and new.field_history.excludes(key, first_key)
+                if is_name_reused:
+                    # The new field of that name hides it. So it also gets a key that no field can have, under which
+                    # `MigrationCall.with_former_meanings` looks for it.
                     former_fields[first_key + KEPT_SUFFIX] = former_fields[key]
+            # A renamed field is found under its former names too. The record remembers which field each of these stands
+            # for, so that an edit under the former name reaches today's field.
             successors = {name: key for name, key in renamed.items() if key in result}
             former_fields |= {name: result[key] for name, key in successors.items()}
             return with_former_fields(result, former_fields, successors)
@@ -105,9 +111,7 @@ class Migrating(Translation):
         return translate_with_former_fields
 
     def _plan_lost_field(self, old: Shape) -> Converter:
-        """Plan for a field that today's record lacks. A migration may move it elsewhere,
-        so it gets today's form too.
-        """
+        """Plan for a field that today's record lacks. A migration may move it, so it gets today's form too."""
         if not any(part.name in self._named for part in old.walk()):  # it contains none of today's classes
             return unchanged
         present = self._named.get(old.name) or self._with_present_parts(old, None, {})
@@ -124,18 +128,20 @@ class Migrating(Translation):
 
     def _plan_migration(self, old: Shape, new: Shape, place: Place) -> Converter:
         """Plan for a type whose stored version is older: bring a value into the first migration's form, and run all."""
+        # A shape that this build has no type for is its own stand-in. It has no functions, and so is refused below.
         local = self._local_parts.get(new, new)
         for version in range(old.version, new.version):
-            if local.migrations.get(version + 1, retired) is retired:
+            if local.migrations.get(version + 1, retired) is retired:  # the function is missing, or was given up
                 message = missing_migration_message(new, version)
-                self.refusals.append(message)
-                return self._refusing(message, place)
+                self.refusals.append(message)  # for those who judge the shapes before there is a value
+                return self._refusing(message, place)  # fails each read of such a value
         self.may_fail = True  # a migration may raise
 
         last_shapes = _last_shape_of_each_version(new)
         expected = _with_stray_fields(last_shapes.get(old.version, old), old, new)
-        beside = new if new.kind == expected.kind else None
-        prepare = self._plan(old, self._with_present_parts(expected, beside, {}), place)
+        # If a migration has changed the kind, as from a tuple to a record, the parts cannot be paired by their places.
+        present = new if new.kind == expected.kind else None
+        prepare = self._plan(old, self._with_present_parts(expected, present, {}), place)
         migrated_types = [part for part in self._local_parts if part.version > 1]
         is_outermost = not any(new in inner.walk() for outer in migrated_types for inner in outer.parts.values())
         chain = _MigrationChain(self._runner, old, expected, new, local, last_shapes, is_outermost=is_outermost)
@@ -157,14 +163,14 @@ class Migrating(Translation):
             return made[old]
         copy = made[old] = dataclasses.replace(old, parts={})
         for key, (part, paired) in paired_parts(old, new).items():
-            beside = new if old.kind == "union" else paired  # the members of a union have no fixed places
+            present = new if old.kind == "union" else paired  # the members of a union have no fixed places
             if part.kind != "union":
-                beside = present_form(part, beside, self._named)
-                if beside is not None and beside.name:
-                    copy.parts[key] = beside
+                present = present_form(part, present, self._named)
+                if present is not None and present.name:
+                    copy.parts[key] = present
                     continue
             # A union, a container, or a class that is gone: the classes inside it may still exist.
-            copy.parts[key] = self._with_present_parts(part, beside, made)
+            copy.parts[key] = self._with_present_parts(part, present, made)
         return copy
 
 
@@ -221,7 +227,8 @@ class _MigrationChain:
             value = self._run_one(call, version, value if is_record else None)
             former_keys |= call.former_keys
 
-        # Most decoders drop unknown keys by themselves, which saves this walk.
+        # This walk gives renamed fields their present keys, and takes former fields out. Most decoders drop unknown
+        # keys by themselves, so the latter alone rarely calls for it.
         if self._has_renames or (former_keys and (self._minds_unknown_fields or not self._is_outermost)):
             value = over_records(value, self._new, functools.partial(unlist_former_fields, former_keys), former_keys)
         if self._is_outermost or self._new.kind != "record":
@@ -344,7 +351,8 @@ def _left_to_class_defaults(instance: Any, argument: Any, local: Shape, record: 
 def _keys_of_former_fields(result: Any, argument: Any, expected: Shape, record: Shape) -> set[str]:
     """Return the keys in a migration's result that stand for former fields, whose names `record` has given to others.
 
-    `expected` is the shape of `argument`. The new fields must not get these values.
+    `expected` is the shape of `argument`. The new fields must not get these values. A field is a pair here, of its key
+    and its first key, and `excludes` says whether a `removed` or a `rename` declares it to be none of `record`'s.
     """
     history = record.field_history
     if not (history.removed or history.rename_targets):  # only these two declarations free a name
@@ -374,6 +382,7 @@ def _with_later_fields(result: Any, record: Shape) -> Any:
         return result
     listed = with_present_keys(result, record).keys()
     for key, origin in record.origins.items():
+        # A class that derives fields, as in `__post_init__`, computes a missing one itself, unless `added` declares it.
         is_left_to_hook = record.traits.get("derives") and key not in record.field_history.added
         if key not in listed and origin.default is not None and not is_left_to_hook:
             result[key] = builtin(origin.default)

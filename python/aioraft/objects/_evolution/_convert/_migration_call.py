@@ -28,8 +28,10 @@ class MigrationCall:
     def __init__(
         self, value: Any, previous: Shape = _UNKNOWN, *, is_previous_exact: bool = True, lists_hidden: bool = False
     ) -> None:
-        """`previous` is the value's shape in the previous build. If the cluster has skipped that build, it is an
-        earlier shape, and not `is_previous_exact`: which fields the function expects is not known then.
+        """`previous` is the value's shape in the previous build.
+
+        If the cluster has skipped that build, it is an earlier shape, and not `is_previous_exact`: which fields the
+        function expects is not known then.
         """
         self._value, self._previous = value, previous
         self._is_previous_exact, self._lists_hidden = is_previous_exact, lists_hidden
@@ -77,8 +79,7 @@ class MigrationCall:
     def error_in_disguise(
         self, function: Callable[[Any], Any], disguise: Callable[[str, Any], tuple[str, Any]]
     ) -> Exception | None:
-        """Return what the function raises if each listed former field has the key and value that `disguise` makes of
-        it.
+        """Return what the function raises if `disguise` has replaced the key and value of each listed former field.
 
         The function still finds the real fields by their names. This call's own state does not change.
         """
@@ -110,7 +111,9 @@ class MigrationCall:
             if key in listed:
                 continue
             if not self._is_previous_exact and key not in successors:
-                continue  # the skipped build may have removed this field already
+                # The skipped build may have removed this field already. A renamed or replaced one stays hidden, and so
+                # does no harm.
+                continue
             self.former_keys.add(key)
             stored_key = key if key in former_fields else first_key  # the value may be older than a rename
             if stored_key not in former_fields:
@@ -156,7 +159,8 @@ class MigrationCall:
         for key, second_item in second_result.items():
             if not is_outermost and key not in listed:
                 continue
-            # An empty field may take any hidden value. One with a value gives way only to the field of its own name.
+            # An empty field, which is what `.get(name, "")` gives for a name that a copy has lost, may take any hidden
+            # value. One with a value gives way only to the field of its own name.
             candidates = [self._hidden_values.get(key, [])] if listed.get(key) else self._hidden_values.values()
             if any(second_item in values for values in candidates):
                 result[key] = second_item
@@ -170,7 +174,7 @@ class MigrationCall:
 
         def restore_former_fields(fields: Any, record: Shape) -> Any:
             for key, origin in record.origins.items():
-                kept_key = origin.first_key + KEPT_SUFFIX
+                kept_key = origin.first_key + KEPT_SUFFIX  # where `Migrating` has put the field that lost its name
                 if kept_key in fields:
                     fields[key] = fields[kept_key]
                     self._reused_keys.setdefault(record.name, set()).add(key)
@@ -219,6 +223,8 @@ class MigrationCall:
         """
         for key, value, copy in self._replaced:
             if self._is_changed(copy, value):
+                # An inner migration has replaced the field, so an edit has no place. Passing it on unchanged is none,
+                # and neither is the None that `.get()` gives on a copy.
                 raise self._lost_edit_error(key)
         if is_last and not self._hidden_values:
             return result

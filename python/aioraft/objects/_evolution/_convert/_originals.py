@@ -68,7 +68,7 @@ class Originals:
             self.rows.put(key, whole)
 
     def as_row(self, original: bytes) -> bytes | None:
-        """Return an original in this build's type. None if that needs a migration."""
+        """Return an original in this build's type. None if it does not fit, as when it needs a migration."""
         writers, data = split_prefix(original)
         try:
             return self.history.translation(writers, self._local_revision).of(data)
@@ -85,7 +85,11 @@ class Originals:
             self._offered.clear()
 
     def offer(self, entry: object, arguments: Any, sent: Shape, reencode: Callable[[bytes], bytes]) -> None:
-        """A build whose rows have the shape `sent` has written these arguments. The command may store some as rows."""
+        """A build whose rows have the shape `sent` has written these arguments. The command may store some as rows.
+
+        `reencode` returns a value as this build would store it, or unchanged if it is no row. `on_put` recognises it by
+        that.
+        """
         self._begin(entry)
         prefix = prefix_of((self.revision_of(sent),))
         for data in map(encoder(), _containers_in(arguments)):

@@ -42,7 +42,7 @@ _TYPED_MARKER: Final = b"\xc1"
 
 # The codes of the extensions. Each holds the id of a shape, and then the encoded value.
 _DECLARED: Final = 0x64
-"""A whole result, whose shape is its function's annotation."""
+"""The result of a function that has run under an idempotency key. Its shape is that function's annotation."""
 _INSTANCE: Final = 0x69
 """An instance that a job's handler has returned, whose shape is its class."""
 _INSTANCES: Final = 0x6C
@@ -148,7 +148,7 @@ def parcel_of(kept: bytes, find_shape: Callable[[bytes], PackedShape | None]) ->
 
 
 def parcel_of_declared(data: bytes, shape: PackedShape) -> bytes:
-    """Return the parcel for a bare result whose function has declared this shape."""
+    """Return the parcel for a result that an idempotency key remembers, whose shape is stored apart from it."""
     return _TYPED_MARKER + encoder()(([shape], msgspec().msgpack.Ext(_DECLARED, shape[:SHAPE_ID_BYTES] + data)))
 
 

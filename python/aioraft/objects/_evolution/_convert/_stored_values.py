@@ -58,7 +58,8 @@ class StoredValues:
 
     def may_need_merge(self, written: Any) -> bool:
         """Whether `merge` can do anything but return `written`."""
-        # With a single revision, only the partial value of a former release's client has a prefix.
+        # With a single revision, a value has a prefix only if a client of a former release has sent it. Such a client
+        # names no shape, so its value may lack any field.
         return self.history.has_named_types and (len(self.history.revisions) > 1 or has_prefix(bytes(written)))
 
     def merge(self, key: object, stored: Any, written: Any) -> Any:
@@ -71,8 +72,8 @@ class StoredValues:
         except Misfit as problem:
             raise UnknownFieldError(
                 f"the value of {safe_repr(key)} was not replaced: {problem}. Write it from a build that knows this, "
-                "or delete it first. If the field is gone for good, declare aioraft.removed on every member, or call "
-                "rewrite()",
+                "or delete it first. If the field is gone for good, declare aioraft.removed, which counts once every "
+                "member runs with it, or call rewrite()",
                 key_for_errors(key),
                 problem.field,
             ) from None
@@ -106,8 +107,9 @@ class StoredValues:
         return writers == (self.history.numbers.get(fingerprint),)
 
     def rewritten(self, stored: Any, token: bytes, written: Any) -> Any:
-        """Return what `rewrite` stores. Its caller has read the value with this token,
-        and converted it to `written`.
+        """Return what `rewrite` stores.
+
+        Its caller has read the value with this token, and converted it to `written`.
         """
         if token == token_of(stored):
             return written

@@ -66,9 +66,9 @@ class Mode(enum.Flag):
     CANONICAL = enum.auto()
     """Equal values give equal results, whoever has encoded them."""
     LENIENT = enum.auto()
-    """A part that does not fit stays as it is, and nothing raises."""
+    """A part that does not fit stays as it is, instead of raising `Misfit`."""
     ALL_FIELDS = enum.auto()
-    """For a reader of unknown shape: all stored fields stay, and a renamed one also has its first name."""
+    """For a reader of unknown shape: unknown fields stay unless removed, and a renamed one also has its first name."""
     LOSSLESS = enum.auto()
     """A field that the other shape lacks is refused, unless it has its default."""
 
@@ -261,7 +261,8 @@ class Translation:
         # All other stored keys are "the rest": the fields that `new` does not know, and whose removal is not declared.
         accounted_for = {*keys, *new.parts, TAG, UNSET_KEY, *old.detail.get("tag", ())[:1]}
         for key in old.parts:
-            if is_removed(old, key, new) or (keeps_rest and key.endswith(KEPT_SUFFIX)):
+            is_internal = keeps_rest and key.endswith(KEPT_SUFFIX)  # no reader may see such a key
+            if is_removed(old, key, new) or is_internal:
                 accounted_for.add(key)
         first_keys = list[tuple[str, str]]()
         if shows_all_fields:
@@ -314,10 +315,11 @@ class Translation:
         is_optional = key in new.traits.get("defaults", ())
         is_declared_added = key in new.field_history.added
         if stored_key is not None and stored_key in old.detail.get("defaults", ()):
-            # A Struct with `omit_defaults` has left the field out, because it had the writer's default.
+            # Only a Struct with `omit_defaults` has that detail. It has left out a field that had its writer's default.
             default, default_shape = old.traits.get("defaults", {}).get(stored_key), old.parts[stored_key]
         elif old is new and is_declared_added:
-            # A caller without types has left it out of a new value. `added` is for older values only.
+            # A value in this very shape lacks the field. A class would have written it, so a caller without types has
+            # left it out of a new value, and `added` is for older values only.
             default, default_shape = new.traits.get("defaults", {}).get(key), new.parts[key]
         elif is_optional and new.traits.get("derives") and not is_declared_added:
             return None  # the class's `__post_init__` may compute it
@@ -333,7 +335,8 @@ class Translation:
         if stored_key is None:  # every stored value lacks the field
             self.refusals.append(message)
             self.may_fail = True
-        elif stored_key in old.traits.get("defaults", ()) or "is_partial" in old.traits:  # some may lack it
+        elif stored_key in old.traits.get("defaults", ()) or "is_partial" in old.traits:
+            # Some values may lack it: it was optional, or `old` describes merged values, which may lack any field.
             self.may_fail = True
         return _raising(message, Place.of_field(new, key), lambda _: True)
 

@@ -123,6 +123,6 @@ def unmigrated_fields(history: ShapeHistory, writer: int, member_revisions: tupl
 def remedy_for_unmigrated(field: str) -> str:
     record, _, name = field.partition(".")
     return (
-        f'if the field is gone for good, declare aioraft.removed({record}, "{name}") on every member, or call '
-        "rewrite(). To keep it, call rewrite() in a build that has it"
+        f'if the field is gone for good, declare aioraft.removed({record}, "{name}"), which counts once every member '
+        "runs with it, or call rewrite(). To keep it, call rewrite() in a build that has it"
     )

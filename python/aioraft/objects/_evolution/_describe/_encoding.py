@@ -96,7 +96,7 @@ def _set_first_origins(record: Shape, *, is_gate_open: bool) -> None:
     defaults = record.traits.get("defaults", {})
     renames = record.traits.get("renames", {})
     # Format 6 ignores `aioraft.added` and `aioraft.removed`. Its entries must keep their effect, so these two count
-    # only behind the gate.
+    # only behind the gate. Before it, a declared value serves only as the default of a field that has none.
     if is_gate_open:
         added = record.traits.get("added", {})
         record.field_history = FieldHistory(
@@ -158,11 +158,12 @@ def shape_digest(root: Shape) -> bytes:
 
 @functools.cache
 def encoding_digest(hint: Any) -> int:
-    """Return a digest of one of this build's types.
+    """Return a digest of one of this build's types, which differs if two builds encode its values differently.
 
-    It differs between two builds that encode its values differently.
+    Nodes compare the bytes of an own class only while these digests are equal.
     """
     shape = shape_of(hint)
     has_models = any(part.style == "model" for part in shape.walk())  # they also store which fields are unset
+    # A field with the name of a removed one is encoded alike, but does not get that one's values.
     reused_keys = [field.key for part in shape.walk() for field in part.fields if field.name in removals_of(part.cls)]
     return zlib.crc32(json.dumps([dump(shape, {}), has_models, *reused_keys]).encode())

@@ -29,6 +29,7 @@ def _inherit_fields(old: Shape, new: Shape, *, is_gate_open: bool) -> None:
     """Let each field of the record `new` that continues one of its parent `old` have that one's origin."""
     parent_keys = _keys_in_parent(old, new)
     inherited = {old.origins[key].first_key for key in parent_keys.values()}
+    # `Migrating` keeps these fields out of a migration's argument, although an older value may still have them.
     new.lost_first_keys = old.lost_first_keys | ({origin.first_key for origin in old.origins.values()} - inherited)
     declared_as_added = new.field_history.added
     new.field_history = _continued_history(old, new, parent_keys, is_gate_open=is_gate_open)
@@ -60,8 +61,10 @@ def _continued_history(old: Shape, new: Shape, parent_keys: dict[str, str], *, i
     # the line is about the former field, and must not remove the present one.
     removed_keys = {key for key in declared.removed if key not in new.parts or key not in before.removed}
     removed_first_keys = {first_key for key, first_key in lost if key in removed_keys}
+    # Both keys are kept: a declaration names the field by its last key, and other shapes know it by its first.
     removed = before.removed | removed_keys | removed_first_keys
-    if not is_gate_open:  # format 6 gives a field that returns its former values
+    if not is_gate_open:
+        # Format 6 gives a field that returns its former values, whatever an ancestor has declared.
         removed = removed.difference(new.parts)
 
     still_added = {key for key, parent_key in parent_keys.items() if parent_key in before.added}
@@ -125,15 +128,18 @@ def _is_given_up(old: Shape, key: str, new: Shape) -> bool:
         older_keys = chain[chain.index(key) + 1 :]
         former_keys_in_parent = {old.origins[key].first_key, *old.traits.get("renames", {}).get(key, ())}
         if not older_keys or not former_keys_in_parent.isdisjoint(older_keys):
-            return False  # the parent's field is the renamed one itself: before its first rename, or after one
-        # The parent has the renamed field under an older key, so its `key` is another field, which loses its name.
+            # The parent's field is the renamed one itself. With "a" renamed to "b", `key` is "a", or it is a "b" that
+            # the parent already knows as the former "a".
+            return False
+        # The parent has both "a" and "b", so its "b" is another field, which loses its name.
         # `rename_targets` is empty behind a closed type gate, where that field lives on as in format 6.
         if chain[0] in new.field_history.rename_targets and not old.parts.keys().isdisjoint(older_keys):
             return True
 
     # The trait says that this very build declares the removal, and the history that its type gate is open.
     is_declared_removed = key in new.traits.get("removed", ()) and key in new.field_history.removed
-    # If the parent has declared it too, the parent's field is already the successor that reuses the name.
+    # If the parent has declared it too, the parent's field is already the successor that reuses the name. It goes on if
+    # `new` has it, under that name or renamed.
     is_successor = key in old.field_history.removed and (key in new.parts or chain is not None)
     return is_declared_removed and not is_successor
 
@@ -169,9 +175,9 @@ def matching_records(old: Shape, new: Shape) -> Iterator[tuple[Shape, Shape]]:
 
 @functools.lru_cache(4096)
 def matching_keys(old: Shape, new: Shape) -> dict[str, str]:
-    """Return for each field of the record `old` its key in the record `new`.
+    """Return for each field of the record `old` its key in the record `new`, unless that lacks it.
 
-    The fields that `new` lacks are missing.
+    For two containers, such as lists, it pairs the parts in the same positions.
     """
     new_keys = {origin.first_key: key for key, origin in new.origins.items()}
     found = {key: new_keys[origin.first_key] for key, origin in old.origins.items() if origin.first_key in new_keys}

@@ -86,6 +86,7 @@ def key_form(keys: bytes) -> Hashable:
         return frozenset((member.kind, *map(form_of, member.parts.values())) for member in _alternatives(shape))
 
     root = load(builtin(keys), [])
+    # Keys with records or other classes must be equal as a whole: a replica could not convert them.
     has_other_classes = any((part.name or part.detail) and not _builtin_kinds(part) for part in root.walk())
     return keys if has_other_classes else form_of(root)
 

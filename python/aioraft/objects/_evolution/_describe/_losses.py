@@ -66,7 +66,7 @@ def losses(value: Any, sent: Shape, receiver: Shape, place: str) -> Iterator[Los
         by_member = [list(losses(value, sent, member, place)) for member in _candidates(value, receiver)]
         yield from min(by_member, key=len, default=[_unreadable(sent, receiver, place)])
     elif receiver.version != sent.version and sent.kind != "Any":
-        return  # a migration converts it
+        return  # a migration converts it. If the receiver lacks that, the command's version makes it wait.
     elif receiver.kind not in _CONTAINERS:
         if not _fits_scalar(value, receiver):
             yield _unreadable(sent, receiver, place, value)
@@ -118,7 +118,7 @@ def _may_take(value: Any, member: Shape) -> bool:
     if member.kind not in _CONTAINERS:
         return member.kind in ("Any", "other") or not isinstance(value, dict | list | tuple)
     if member.kind == "record" and isinstance(value, dict) and TAG in value:  # the value names its class
-        return bool(member.name == value[TAG])
+        return member.name == cast("object", value[TAG])
     return isinstance(value, _CONTAINERS[member.kind])
 
 
@@ -177,7 +177,7 @@ def _losses_of_record(value: Any, sent: Shape, receiver: Shape) -> Iterator[Loss
             continue  # these three keys are no fields
         elif unknown_fields == "refused":
             yield Loss(f"has no field {receiver}.{key}")
-        elif not _is_default(item, sent, key):  # without a default field, the sender still reads the same value
+        elif not _is_default(item, sent, key):  # dropping a default loses nothing: the sender reads it again
             yield Loss(f"has no field {receiver}.{key}", "dropped" if key in sent.parts else "undeclared")
 
     defaults = receiver.traits.get("defaults")  # None if the receiver's release has not stored them
@@ -185,6 +185,7 @@ def _losses_of_record(value: Any, sent: Shape, receiver: Shape) -> Iterator[Loss
         if defaults is not None and key not in defaults:
             yield Loss(f"needs the field {receiver}.{key}")
         elif defaults is None and sent.is_record and key not in sent.parts:
+            # If the sender has the field too and has left it out, it is optional. An untyped sender proves nothing.
             yield Loss(f"may need the field {receiver}.{key}", "doubtful")
 
 

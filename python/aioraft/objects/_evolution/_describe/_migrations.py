@@ -211,7 +211,8 @@ def migrations_of(kind: Any) -> Migrations:
         except TypeError:  # `Annotated` with metadata that cannot be hashed, which can have no migrations
             break
         further = _declared.get(candidate, {})
-        # The result is the declaring class's own dict, and no copy: a type is counted by the identity of that dict.
+        # The result is the declaring class's own dict, and no copy. A build's number of migrations counts each dict
+        # once, so classes that merely inherit one add nothing to it.
         if found:
             found |= {
                 version: function
@@ -234,11 +235,6 @@ class SkippedMigration(NamedTuple):
     next_version: int
     """The version under which the subclass would have to declare the function."""
 
-    @property
-    def label(self) -> str:
-        """Identifies the migration in announcements."""
-        return f"{self.base}/{self.version}"
-
     def __str__(self) -> str:
         return (
             f"the migration of {self.base} to version {self.version} does not run for its subclass {self.subclass}, "
@@ -249,6 +245,11 @@ class SkippedMigration(NamedTuple):
 
 def skipped_migrations(kind: Any) -> list[SkippedMigration]:
     return _skipped_among(kind, migrations_of(kind))
+
+
+def versions_of_bases(cls: type) -> list[int]:
+    """Return the version of each migration of each base of a class, whether or not it runs for that class."""
+    return sorted(version for base in cls.__mro__[1:] for version in _declared.get(base, {}))
 
 
 def _skipped_among(kind: Any, migrations: Migrations) -> list[SkippedMigration]:
@@ -271,7 +272,11 @@ def _warn_of_skipped(skipped: SkippedMigration) -> None:
 
 
 def base_with_migration(kind: Any, version: int) -> type | None:
-    """Return the base class for which the function of this version of a record was written, if there is one."""
+    """Return the base class for which the function of this version of a record was written, if there is one.
+
+    Such a function may return only the base's fields, so its caller has to add the others. The search begins at the
+    root, since `migrations_of` copies a function into the dicts of subclasses.
+    """
     function = migrations_of(kind).get(version) if isinstance(kind, type) else None
     if function is None:
         return None

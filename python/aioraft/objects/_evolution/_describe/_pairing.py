@@ -35,6 +35,7 @@ def counterpart(old_union: Shape, old: Shape, new_union: Shape) -> Shape | None:
     A type that is no union counts as one with a single member.
     """
     members = new_union.members
+    # Members that would be encoded alike are written with a label, which is the surest sign.
     same_label = [member for member, label in new_union.labels.items() if label == old_union.labels.get(old)]
     same_name = [member for member in members if member.name == old.name and (old.name or member.kind == old.kind)]
 

@@ -65,7 +65,9 @@ def _traits_of_fields(record: Shape) -> Traits:
             defaults.setdefault(key, value)
     if removed:
         traits["removed"] = removed
-    if record.style != "model" and hook_of(record.cls):  # a `__post_init__`, which may compute a missing field
+    # A `__post_init__` may compute a missing field, so replicas do not fill in its default. Models have never had this
+    # mark, and would get other fingerprints by it.
+    if record.style != "model" and hook_of(record.cls):
         traits["derives"] = True
     return traits
 

@@ -46,15 +46,17 @@ class OperatorChanges:
         return names
 
     async def plan(self, kind: str, name: str) -> Plan:
-        """Check a "drop" or a "switch", and change nothing. A client proposes the entries,
-        so a read-only one cannot.
+        """Check a "drop" or a "switch", and return its entries without proposing them.
+
+        `run` does that for this node's own calls. A client proposes them itself, so that a read-only one cannot.
         """
         await self._site.core.read_barrier(self._site.config.read_timeout)
         return self._plan_drop(name) if kind == "drop" else await self._plan_switch()
 
     def _plan_drop(self, name: str) -> Plan:
-        """Return the entry that deletes an object, if it is registered. Raises `ConfigError` while a member declares
-        it.
+        """Return the entry that deletes an object, if it is registered.
+
+        Raises `ConfigError` while a member declares it.
         """
         declaring = {node for node in self._site.members() if self._announcements.declares(node, name)}
         if name in self._registry.declared:  # this node's own announcement may not be applied yet
@@ -122,8 +124,9 @@ class OperatorChanges:
         return self._automatic_switch
 
     async def _switch_lossless(self, candidates: Callable[[], list[str]]) -> None:
-        """Switch those candidates whose copies are equal and have no `Originals`, which a switch erases. Warn of
-        others.
+        """Switch those candidates whose copies are equal and have no originals. Warn of the others.
+
+        An original has the fields of a row that this build lacks, and a switch would erase those.
         """
         try:
             answers = (await self._collect_answers()).values()

@@ -87,7 +87,7 @@ def _hand_over(name: str, registered: RegisteredObject, successor: Replicated | 
         table: getattr(successor, table)._stage() for table in registered.schema.tables
     }
     _decode_rows(name, registered, successor, staged)
-    for table in registered.tables:
+    for table in registered.value_tables:
         _keep_unknown_fields(registered, successor, table, staged[table])
 
     for _ in successor._prepare_load(tables_of(successor) | staged, has_new_types=True):
@@ -102,21 +102,19 @@ def _hand_over(name: str, registered: RegisteredObject, successor: Replicated | 
 def _decode_rows(
     name: str, registered: RegisteredObject, successor: Replicated, staged: dict[str, Table[Any, Any]]
 ) -> None:
-    """Fill the `staged` tables with an object's rows, in the successor's types of keys and values. Raises
-    `TypeChanged`.
-    """
+    """Fill the `staged` tables with an object's rows, in the successor's types. Raises `TypeChanged`."""
     read_value = value_reader(registered, successor)
     convert_key, read_key = _key_conversion(name, registered, successor).convert, decoder(key_hint(successor._schema()))
     for table, rows in staged.items():
-        for key, row in getattr(registered.target, table)._under(""):
+        for key, row in getattr(registered.target, table)._under(""):  # all rows
             try:
                 if registered.kind == "Set":  # its elements are the keys of its table
                     rows[builtin(convert_key(encoder()(key)))] = row
-                elif (
-                    registered.kind == "Map"
-                ):  # a row is its key and its value. `_prepare_load` renews the table's keys.
+                elif registered.kind == "Map":
+                    # A `Map` has keys of any type, so a row is a key and its value. The table's own key is derived from
+                    # the former, and `_prepare_load` renews it.
                     rows[key] = read_key(convert_key(encoder()(row[0]))), read_value(row[1])
-                elif table in registered.tables:
+                elif table in registered.value_tables:  # as of a `Dict` or a queue, whose keys are texts or numbers
                     rows[key] = with_value(row, read_value(value_in(row)))
                 else:  # a table without the application's values, such as the leases of a queue
                     rows[key] = row
@@ -134,9 +132,10 @@ def _key_conversion(name: str, registered: RegisteredObject, successor: Replicat
 def _keep_unknown_fields(
     registered: RegisteredObject, successor: Replicated, table: str, staged: Table[Any, Any]
 ) -> None:
-    """Give the `staged` rows their `Originals`, if decoding has dropped fields that the successor's type lacks.
+    """Give the `staged` rows their originals, if decoding has dropped fields that the successor's type lacks.
 
-    So a build that has those fields again still finds them, as it would have in the registry (rule E9).
+    An original is the whole row, kept beside the decoded one. So a build that has those fields again still finds them,
+    as it would have in the registry (rule E9).
     """
     history, number = revision_for(registered, successor)
     row_shape = shape_of(successor._schema().tables[table])
@@ -150,7 +149,7 @@ def _keep_unknown_fields(
             shape = Shape("tuple", parts=row_shape.parts | {"1": shape})
         return prefix_of((staged._with_originals().revision_of(shape),))
 
-    for key, row in getattr(registered.target, table)._under(""):
+    for key, row in getattr(registered.target, table)._under(""):  # all rows
         stored = bytes(value_in(row))
         stored_writers, _ = split_prefix(stored)
         if not history.translation(stored_writers, number).drops_fields:

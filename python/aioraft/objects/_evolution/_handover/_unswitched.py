@@ -11,8 +11,9 @@ class UnswitchedLogs:
     """A node may have thousands of logs, so each reports only itself, and the total is kept up to date."""
 
     def __init__(self, shared_condition: Callable[[], object]) -> None:
-        """Whether a log needs the switch also depends on the node's other logs, through `shared_condition`. All logs
-        are asked again when its result changes.
+        """`shared_condition` says whether the node may use the registry by itself, which depends on all its logs.
+
+        Whether one log needs the switch depends on that, so all are asked again when it changes.
         """
         self._shared_condition = shared_condition
         self._last_condition: object = None

@@ -36,7 +36,10 @@ def losses_of_call(
 
 
 def has_unknown_fields(method: Method, arguments: bytes, decoded: Sequence[Any]) -> bool:
-    """Whether this build has dropped a part of a client's arguments when it has decoded them."""
+    """Whether this build has dropped a part of a client's arguments when it has decoded them.
+
+    Only a class can drop something. The client then has to compare its arguments with the members' types.
+    """
     local = local_types_of(method.target._schema()).encoded
     if method.is_registered or method.key not in parse_types(local).arguments_with_classes:
         return False
@@ -50,7 +53,8 @@ def why_call_must_wait(
 ) -> str | None:
     """Return why a client's call must wait for some of the members' `builds`, each of which comes with its nodes.
 
-    Raises TypeError if all of them would drop a field: no deployment is under way then that could end the wait.
+    If none of them can hold the arguments, no deployment is under way that could end the wait. It then raises TypeError
+    if one would silently drop a field.
     """
     comparable = [(types, nodes) for types, nodes in builds if parse_types(types).type_id == method.type_id]
     failures = list[tuple[list[int], Loss]]()

@@ -89,7 +89,10 @@ class BuildReader:
         return repr(dump(self._writer.state[table], {})) == repr(dump(self._local.state[table], {}))
 
     def has_new_deterministic_hooks(self, table: str) -> bool:
-        """Whether the writer may have stored rows without running a hook that is `deterministic` now."""
+        """Whether the writer may have stored rows without running a hook that is `deterministic` now.
+
+        A restore then runs it on each row, since replicas count on stored rows having passed it.
+        """
         return not {*self._local.vouched.get(table, ())} <= {*self._writer.vouched.get(table, ())}
 
     def richer_rows(self, table: str) -> Shape | None:
@@ -100,7 +103,10 @@ class BuildReader:
         return shape if drops_fields(shape, self._local.state[table]) else None
 
     def check_nothing_is_dropped(self, name: str, values: Iterable[bytes]) -> None:
-        """Raise `TypeChanged` if this build would drop a part of a field's value, or of values in a table."""
+        """Raise `TypeChanged` if this build would drop a part of a field's value, or of values in a table.
+
+        A restore asks this only about a snapshot from a later build, whose deployment this node has missed.
+        """
         sent, receiver = self._writer.state.get(name), self._local_parsed.state.get(name)
         if sent is None or receiver is None or self.is_same:
             return
@@ -122,7 +128,7 @@ class BuildReader:
         has_become_table = name in writer.state and name not in writer.keys and name in local.keys
         if has_become_table and not is_for_migration:
             old = writer.state[name].parts.get("0" if is_key else "1")
-        if old is None:  # the writer's release has stored no types
+        if old is None:  # the writer has stored no type for it, as releases before the types did
             old = first_version_of(new)
 
         subject = f"a key of {local.name}.{name}" if is_key else f"{local.name}.{name}"
@@ -156,8 +162,9 @@ class BuildReader:
     # The arguments of commands
 
     def arguments(self, command: str, version: int, *, is_writer_certain: bool) -> Conversion:
-        """Return the conversion of a command's arguments. Unless `is_writer_certain`,
-        another build may have sent them.
+        """Return the conversion of a command's arguments.
+
+        Unless `is_writer_certain`, another build may have sent them.
         """
         key = f"{command}/{version}"
         if (key, is_writer_certain) not in self._argument_conversions:

@@ -54,11 +54,15 @@ def _overridden(schema: Schema) -> list[str]:
 
 @functools.cache
 def overridden_helpers(schema: Schema) -> dict[str, Callable[..., Any]]:
-    """Return the base's own form of each overridden method, other than a command, by which entries change the state."""
+    """Return the base's own form of each overridden method, other than a command, by which entries change the state.
+
+    While the object is in the registry, these run instead of the overrides, as they do on members without this class.
+    """
     base = ready_made_base(schema.cls)
     if base is None:
         return {}
     helpers = {name: getattr(base, name) for name in _overridden(schema) if name.startswith("_") or name == "wake"}
+    # `made_by` marks the commands and queries.
     return {name: function for name, function in helpers.items() if not hasattr(function, "made_by")}
 
 
@@ -91,6 +95,6 @@ def decoded_for_other_objects(declared: Mapping[str, Replicated]) -> set[str]:
         name
         for name, target in declared.items()
         if id(target) in attributes
-        and hasattr(target, "_value_tables")
+        and hasattr(target, "_value_tables")  # it is a ready-made class that stores values
         and not _was_registrable_in_format_6(target._schema())
     }

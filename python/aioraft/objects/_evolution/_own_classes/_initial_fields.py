@@ -177,8 +177,9 @@ class InitialFields:
     # Snapshots
 
     def update_types(self) -> None:
-        """Replace the logged values that this build knows by their present form, for a snapshot. Otherwise compatible
-        changes of several releases would add up to one that is not.
+        """Replace the logged values that this build knows by their present form, for a snapshot.
+
+        Otherwise compatible changes of several releases would add up to one that is not.
         """
         for name, target in self._targets.items():
             groups, local = self.logged_types.get(name, []), local_types_of(target._schema()).encoded

@@ -99,7 +99,11 @@ class MemberTypes:
         return self.node is not None and self.node not in self._builds.get(name, {}).get(self.announced.get(name), ())
 
     def needs_announcement(self, members: Callable[[], Container[int]]) -> bool:
-        """Whether commands may wait for another announcement of this node. A snapshot without types loses the first."""
+        """Whether commands may wait for another announcement of this node.
+
+        A snapshot from a release without types erases what it has announced. And only an announcement removes the types
+        of former members.
+        """
         return any(map(self.is_unannounced, self.local)) or bool(self.former_members(members))
 
     def encoding_on(self, node: int, name: str) -> bytes:
@@ -116,6 +120,7 @@ class MemberTypes:
         if self.conflict(method) is None:
             return []
         eldest = self._possible_writers(method)[0]
+        # Even if no node is known to run that build, the list must not be empty, or the call would go ahead.
         return self._builds[method.target._name][eldest] or [self.node or 0]
 
     def conflict(self, method: Method) -> str | None:
@@ -145,9 +150,7 @@ class MemberTypes:
         return found
 
     def takes_other_values(self, method: Method, members: Container[int]) -> bool:
-        """Whether a member declares the arguments of `method` otherwise,
-        so that each call needs a look at its `loss`.
-        """
+        """Whether a member declares the arguments of `method` otherwise, so that each call needs `loss`."""
         schema = method.target._schema()
         return self._has_other_builds and any(
             reader_for(types, schema).takes_other_values(method.key)
@@ -166,7 +169,8 @@ class MemberTypes:
             # The arguments may be a client's, with a field of any of these builds.
             for sender in dict.fromkeys([local, *receivers]):
                 for loss in losses_of_call(method, arguments, receiver, sender=sender, is_elder=is_elder):
-                    # This build has decoded the arguments, so only its own shape says what is unreadable.
+                    # A call waits if a member would drop a field that some build declares, or could not decode it at
+                    # all. This build has decoded the arguments, so only its own shape says what is unreadable.
                     is_unreadable = not loss.is_silent and sender == local and receiver != local
                     if loss.kind == "dropped" or is_unreadable:
                         return nodes, describe_loss(nodes, loss)
@@ -179,9 +183,11 @@ class MemberTypes:
         name, schema, decode = method.target._name, method.target._schema(), method.signature.decode
         writers = self._possible_writers(method)
         if method.needs_migration:  # the migrations must run exactly once, and so by the shapes of one build
-            writers = writers[:1] or [None]
+            writers = writers[:1] or [None]  # None stands for a release that has announced no types
         readers = [reader_for(types, schema) for types in writers]
         refusal = readers[0].refusal if readers else None
+        # An entry does not name its sender's build. It is read as the eldest one's, and the conversions from the others
+        # add only what is right whoever has sent it.
         conversions = [
             reader.arguments(method.command, method.declared_version, is_writer_certain=reader is readers[0])
             for reader in readers

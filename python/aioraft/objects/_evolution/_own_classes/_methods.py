@@ -41,5 +41,6 @@ class Methods:
         """Return the commands of this node, as an announcement lists them."""
         found: Versions = {}
         for (name, command), methods in self._newest_first.items():
+            # `version` includes the number of migrations, and `count` is the number of arguments.
             found.setdefault(name, {})[command] = {method.version: method.signature.count for method in methods}
         return found

@@ -16,7 +16,7 @@ from ..._former.classes import todays_types
 from ..._wire._type_ids import ByMigrations
 from .._convert._conversion import Conversion
 from .._describe._encoding import dump, load
-from .._describe._migrations import SkippedMigration, migrations_of, skipped_migrations
+from .._describe._migrations import migrations_of
 from .._describe._traits import add_traits, reused_keys, traits_in
 
 EncodedTypes: TypeAlias = bytes | None
@@ -31,18 +31,19 @@ class LocalTypes:
         self.migrations = migrations_of(schema.cls)
         """The migrations of the class itself, which get all its fields and tables at once."""
         self.version = max(self.migrations, default=1)
-        registry_tables = schema.tables.keys() & schema.cls._unlisted  # former releases must not see them
+        # These tables are used only while the object is registered, and former releases must not see them.
+        registry_tables = schema.tables.keys() & schema.cls._unlisted
         self.state = {name: shape_of(hint) for name, hint in schema.hints.items() if name not in registry_tables}
         """The types of the fields, and of the values in the tables."""
         self.keys = {name: shape_of(hint) for name, hint in schema.keys.items() if name in self.state}
         """The types of the keys of the tables."""
         vouched = {table: vouched_in(self.state[table]) for table in self.keys if schema.is_own(table)}
         self.vouched = {table: records for table, records in vouched.items() if records}
-        """The records in each table whose hooks are declared `deterministic`."""
+        """For each table that the application has declared: the records in it whose hooks are `deterministic`."""
 
         commands = {
             f"{name}/{version}": signature
-            for name, versions in schema.listed.items()
+            for name, versions in schema.listed.items()  # the commands that an announcement lists
             for version, signature in versions.items()
         }
         self.arguments = {key: shape_of(signature.arguments) for key, signature in commands.items()}
@@ -64,10 +65,8 @@ class LocalTypes:
         classes = {part.cls for part in stored_parts if part.style is not None or part.kind == "enum"}
         if not schema.cls.__module__.startswith("aioraft."):
             classes.add(schema.cls)
-        self.skipped_migrations: dict[str, list[SkippedMigration]] = {}
-        """For each of the application's stored classes, by its name: the migrations of its bases that it lacks."""
-        for cls in classes:
-            self.skipped_migrations.setdefault(cls.__name__, []).extend(skipped_migrations(cls))
+        self.stored_classes: set[type] = classes
+        """The application's classes among the state and the arguments, and the object's own."""
 
     @functools.cached_property
     def encoded(self) -> bytes:
@@ -133,6 +132,7 @@ def can_follow(eldest: EncodedTypes, later: EncodedTypes) -> bool:
     old, new = parse_types(eldest), parse_types(later)
     if new.version > old.version:  # the migration of the class converts everything
         return True
+    # Only the arguments that had classes count: a build may change those with builtin types only, as it always could.
     sections = (old.state, new.state), (old.keys, new.keys), (old.arguments_with_classes, new.arguments)
     return not any(
         Conversion(old_shapes[name], new_shapes[name], name, {}).refusals

@@ -1,7 +1,7 @@
 """The *registry*: the ready-made objects of a log, which every replica holds, whether its build declares them or not.
 
-A replica stores their values as bytes, and never decodes them. So what an entry does to them depends on the log alone,
-and builds with different types can run side by side (rule E6).
+A replica stores their values as bytes, and never decodes them with the application's classes. So what an entry does to
+them depends on the log alone, and builds with different types can run side by side (rule E6).
 
 | module | what |
 |---|---|

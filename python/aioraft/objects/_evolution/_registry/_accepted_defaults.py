@@ -66,8 +66,10 @@ class AcceptedDefaults:
         return self._running.get(name, {}).get(node)
 
     def running_beside(self, name: str, node: int | None, members: Container[int]) -> list[int]:
-        """Return the fingerprints of the members other than `node`. If there are none,
-        the one that it has had itself.
+        """Return the fingerprints that the defaults of a build on `node` are compared with. `node` is None for a
+        client.
+
+        They are those of the other members. A lone node is compared with its own previous build.
         """
         running = self._running.get(name, {})
         others = [fingerprint for other, fingerprint in running.items() if other != node and other in members]

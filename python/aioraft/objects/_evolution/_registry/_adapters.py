@@ -111,9 +111,7 @@ class UntypedAdapter(ShapeAdapter):
         return None
 
     def _canonical(self, number: int, data: bytes) -> bytes:
-        """Return a value as a typed writer with the revision `number` would have encoded it: with defaults,
-        and so on.
-        """
+        """Return a value as a typed writer with the revision `number` would have encoded it, with its defaults."""
         try:
             return self.history.translation((number,), number, Mode.CANONICAL).of(data)
         except Misfit:  # this runs in `apply`, where it is too late to refuse the value. Its readers will.
@@ -135,9 +133,12 @@ class AdaptedSignature(Signature):
     """
 
     def __init__(self, adapter: ShapeAdapter, method: str, on_replica: Signature, local: Signature | None) -> None:
-        """`on_replica` is the method of the class that leaves values encoded. `local` is that of this build's class, if
-        that has the callers' shape.
+        """`on_replica` is the method of the class that leaves values encoded.
+
+        `local` is that of this build's class, if that has the callers' shape.
         """
+        # An override in a subclass may take and return other types, so only the ready-made method's own signature is
+        # used.
         is_overridden = local is not None and inspect.unwrap(local.function) is not inspect.unwrap(on_replica.function)
         self._local = None if is_overridden else local
         self._copy_attributes(self._local or on_replica)
@@ -155,8 +156,9 @@ class AdaptedSignature(Signature):
 
         if isinstance(on_replica, ValueSignature) and self._returns_values:
             self._on_replica, self._encode_result_as_is = on_replica, trusting_writer(on_replica.hint)
+            # The function itself encodes its result for the callers, so a reply needs no further step.
             self.function, self.write, self.reply = self._translating_result(on_replica), self._write, unchanged
-            self.plain = frozenset({type(None)})
+            self.plain = frozenset({type(None)})  # every other result must be decoded before a caller gets it
         elif isinstance(self._local, MembersSignature):  # only the caller's build may judge the elements of a `Set`
             self.reply = lambda result: Encoded(result, on_replica.write(result), self.read)
         elif adapter.replica_schema.cls is Set and method in ("add", "update") and self._local is not None:
@@ -172,8 +174,9 @@ class AdaptedSignature(Signature):
             self.function = functools.wraps(on_replica.function)(increment)
 
     def _copy_attributes(self, source: Signature) -> None:
-        """Take the attributes of another signature. `Signature.__init__` would build all codecs again instead, and
-        without what a subclass has made of them.
+        """Take the attributes of another signature.
+
+        `Signature.__init__` would build all codecs again instead, and without what a subclass has made of them.
         """
         self.what, self.function, self.raises, self.steps = source.what, source.function, source.raises, source.steps
         self.hints, self.arguments, self.has_migrations = source.hints, source.arguments, source.has_migrations
@@ -202,15 +205,13 @@ class AdaptedSignature(Signature):
     def _is_token_or_absence(self, position: int, argument: Any) -> bool:
         """Whether an argument is no value of the caller's type, although it stands in the place of one.
 
-        The value that `compare_and_set` expects may be the token of a stored one, or None for a missing key.
+        The value that `compare_and_set` expects may be None for a missing key, or a *token*: the digest of a stored
+        value, which stands for it in any shape.
         """
         return position == self.expected_at and bytes(argument).startswith((TOKEN, NIL))
 
     def _check_untyped(self, data: bytes) -> Sequence[Any]:
-        """Decode the arguments of a caller without types, before they enter the log.
-
-        Raises ValueError if one is unfit.
-        """
+        """Decode the arguments of a caller without types, before the log. Raises ValueError if one is unfit."""
         if self._local is not None and self.adapter.has_one_shape:
             self._local.check(data)  # this build's class knows more than its shape, such as what a URL is
             if not self.adapter.history.has_named_types:  # only records can have fields that it has silently dropped
@@ -222,9 +223,7 @@ class AdaptedSignature(Signature):
         return self.decode(data)
 
     def _check_elements(self, data: bytes) -> Sequence[Any]:
-        """Decode what a client adds to a `Set`. Such a client names no shape,
-        so this build's type judges the elements.
-        """
+        """Decode what a client adds to a `Set`. No shape describes the elements, so this build's type judges them."""
         cast("Signature", self._local).check(data)
         return self.decode(data)
 
@@ -252,9 +251,7 @@ class AdaptedSignature(Signature):
         return run
 
     def _check_readable(self, value: Any, key: object) -> None:
-        """Raise `UnreadableValueError` for a value that a command is about to remove,
-        if its caller could not read it.
-        """
+        """Raise `UnreadableValueError` if the caller of a command could not read the value that it removes."""
         try:
             self.adapter.to_caller(bytes(value))
         except NeedsReadersCode:
@@ -267,7 +264,7 @@ class AdaptedSignature(Signature):
         return result.data if type(result) is Encoded else self._encode_for_caller(result, None)
 
     def _encode_for_caller(self, result: Any, key: object) -> bytes:
-        """Encode a result with its values in the callers' shape. This raises nothing: its command has taken effect.
+        """Encode a result with its values in the callers' shape. No value makes it fail: its command has taken effect.
 
         If a value cannot be translated here, the result goes into an *envelope*: such values keep their prefixes, and
         the object's history comes along, so that the caller can run its migrations, or say what is wrong.
@@ -299,11 +296,13 @@ class AdaptedSignature(Signature):
         return data
 
     def copy(self, result: Any) -> Any:
+        """Return a result for a call of this node, decoded by its build's types as a client would get it."""
         if isinstance(self._local, MembersSignature):
             return self.read_answer(self.write(result))
         return self.read_answer(self._write(result)) if self._returns_values else super().copy(result)
 
     def is_true(self, result: Any) -> bool:
+        """Whether `wait_until` may end with this result. A stored value is not decoded here, so any one counts."""
         return result is not None if self._returns_values else super().is_true(result)
 
     # The results that idempotency keys remember. They keep their values as stored, since any build may repeat the call.
@@ -320,16 +319,14 @@ class AdaptedSignature(Signature):
             return None
 
     def _recall(self, target: object, command: str, kept: bytes) -> bytes | None:
-        """Take the place of the query `Collection._recall`:
-        return a command's remembered result in the callers' shape.
-        """
+        """Take the place of the query `Collection._recall`: return a remembered result in the callers' shape."""
         newest_version = max(self.adapter.replica_schema.commands[command])
         signature = self.adapter.signature(command, newest_version)
         return kept if signature is None else signature.from_receipt(kept)
 
 
 class _StoredNumbers(Numbers):
-    """Reads and writes the numbers of `Dict.increment`, the only command for which a replica decodes a value."""
+    """Reads and writes the numbers of `Dict.increment`, the only command that computes with a stored value."""
 
     def __init__(self, adapter: ShapeAdapter) -> None:
         self._adapter, self._shape = adapter, adapter.history.shapes[adapter.number]

@@ -34,7 +34,7 @@ def _skipped_releases(
 ) -> list[Declaration]:
     """Return the shapes between an object's current one and a new one, oldest first, as other groups have seen them.
 
-    A group that no process has opened during a release has missed that release's renames and defaults.
+    A group that no process has opened while some build ran has missed that build's renames and defaults.
     """
     start, longest = registered.current_revision.fingerprint, list[Declaration]()
     for history in other_histories:

@@ -28,7 +28,7 @@ class FormerClientAdapter(UntypedAdapter):
     def _candidates(self) -> list[int]:
         """The revisions that the client may have, newest first: all with its number of migrations.
 
-        Entries depend on these, so they must not depend on `number` otherwise, which is the shape of this host's build.
+        Entries depend on these, so they must not depend on `number` otherwise, which may be this host's own shape.
         """
         revisions = self.history.revisions
         count = revisions[self.number].migration_count
@@ -99,8 +99,9 @@ def _rename(value: Any, shape: Shape) -> Any:
 
 
 def _count_fields(value: Any) -> int:
-    """Return how many fields and items a decoded value has, at any depth. If adding defaults raises it, one was
-    missing.
+    """Return how many fields and items a decoded value has, at any depth.
+
+    If adding defaults raises it, one was missing.
     """
     if is_map(value):
         return sum(1 + _count_fields(item) for key, item in value.items() if key not in (TAG, UNSET_KEY))  # no fields

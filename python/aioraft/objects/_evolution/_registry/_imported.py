@@ -58,7 +58,8 @@ def convert_exported(lookup: Lookup, name: str, exported: Exported) -> Converted
         return Converted(exported.values)  # the object has another class, as the check of its command will say
     shape, advice = parse_description(destination.revision.description), ""
     if exported.shape is None:
-        if not shape.has_datetimes:  # `Any` would read a time with an offset as text
+        # A time with an offset is encoded as text, which only a field of type `datetime` reads back as a time.
+        if not shape.has_datetimes:
             in_utc = [encode_in_utc(builtin(data)) if ZONED.search(data) else data for data in exported.values]
             exported = exported._replace(values=in_utc)
         if not any(part.name for part in shape.walk()):
@@ -67,6 +68,8 @@ def convert_exported(lookup: Lookup, name: str, exported: Exported) -> Converted
         migrated = next((part for part in shape.walk() if part.version > 1), None)
         if migrated is not None and not exported.migrates:
             advice = "; or give --migrate if the file is older than the migrations"
+            # The user has given neither option. An unmigrated record does not fit, and gets the advice. A number or a
+            # text would fit silently, so the user has to decide.
             if exported.migrates is None and not any(part.is_record for part in shape.walk()):
                 return Converted(
                     [], f"the file does not say whether {migrated} is migrated: give --migrate or --no-migrate"
@@ -137,8 +140,10 @@ def _source_of(exported: Exported, destination: _Destination) -> _Source:
 
 
 def _revision_without_traits(fingerprint: int, dumped: Any) -> Revision:
-    """Return a revision for a bare structure. Nothing is known about its defaults, so its records may lack any field,
-    and have others: the destination's type judges each value.
+    """Return a revision for a bare structure.
+
+    Nothing is known about its defaults, so its records may lack any field, and have others: the destination's type
+    judges each value.
     """
     root = load(dumped, [])
     for record in root.walk():

@@ -49,7 +49,7 @@ def name_in(head: bytes) -> str:
 
 
 def unknown_method_error(target: Replicated, method: str) -> ConfigError:
-    if method in target._unlisted:
+    if method in target._unlisted:  # only a registered object has it, so announcements do not list it
         return ConfigError(f"{method} of {target._name!r} {NEEDS_REGISTRY}")
     return ConfigError(
         f"the nodes do not know {method} of {target._name!r}, which is a {type(target).__name__} there, in the form "
@@ -112,7 +112,10 @@ class Lookup:
         return ByFingerprint(registered.local_declaration.fingerprint)
 
     def has_local_types(self, name: str, type_id: TypeId) -> bool:
-        """Whether a client gets the same results as this node's own calls, now and later."""
+        """Whether a client gets the same results as this node's own calls, also once an object is registered.
+
+        Those of an own class always are the same, since `check_type_id` admits only clients with its migrations.
+        """
         if name in self._registry.registrable:
             return type_id == ByFingerprint(self._registry.registrable[name].fingerprint)
         return name not in self._registry.objects
@@ -136,9 +139,7 @@ class Lookup:
         return registered.history_with(self.path_to(registered, declaration))
 
     def check_type_id(self, name: str, type_id: TypeId) -> None:
-        """Raise `ConfigError` for a client that would misread this node's values,
-        or has to introduce its types first.
-        """
+        """Raise `ConfigError` for a client that would misread values, or has to introduce its types first."""
         registered = self._registry.objects.get(name)
         if registered is None:
             local_count = local_types_of(self.target(name)._schema()).migration_count
@@ -166,7 +167,10 @@ class Lookup:
             )
 
     def is_outdated(self, method: Method) -> bool:
-        """Whether a client without a shape of its own has not followed a migration of this node."""
+        """Whether a client without types calls in a shape that it has borrowed before this node had its last migration.
+
+        Such a call is not proposed: the client introduces itself again, and borrows the present shape.
+        """
         signature = method.signature
         if not isinstance(signature, AdaptedSignature) or signature.adapter.is_typed:
             return False
@@ -192,6 +196,7 @@ class Lookup:
         if is_untyped and declaration.kind == registered.kind:
             return ByFingerprint.of(registered.host_revision.fingerprint, is_untyped=True)
 
+        # A fingerprint leaves out the values of the defaults. So these are judged even if the history has the shape.
         if self._node is not None and registered.matches(declaration) and declaration != registered.local_declaration:
             self._node.check_client(name, declaration)
         if declaration.fingerprint in (*registered.history.numbers, registered.host_revision.fingerprint):
@@ -341,6 +346,7 @@ class Lookup:
         signature = target._schema().queries.get(query)
         # Whatever is about to enter the registry is not cached, so that no caller keeps a provisional answer.
         may_be_cached = isinstance(type_id, ByMigrations)
+        # A node does not stop for a further group that refuses its build. The calls to that group fail instead.
         refusal = None if self._node is None else self._node.refusal_in_group(name, type_id)
         if refusal is not None:
             raise ConfigError(refusal)
@@ -366,7 +372,9 @@ def _adapted_query(
     is_ready_made = getattr(registered.target.__class__, name) is getattr(registered.schema.cls, name, None)
     if is_ready_made:
         return None if adapter is None else adapter.signature(name)
-    # A subclass has added it. It takes and returns this node's types, whatever the caller's are.
+    # A subclass has added it, so nothing converts its arguments and its result: they have this node's types. A caller
+    # with other migrations or renames would misread them, and is refused. One without an adapter has named only its
+    # number of migrations, which `check_type_id` has compared.
     if adapter is not None:
         check_caller(registered, declared, adapter.history, adapter.number)
     return on_decoded_values(registered, declared)

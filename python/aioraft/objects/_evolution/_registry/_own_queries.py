@@ -60,7 +60,7 @@ def on_decoded_values(registered: RegisteredObject, query: Signature) -> Signatu
 
     def run(target: Replicated, *args: Any) -> Any:
         with contextlib.ExitStack() as undo:
-            for name, values in registered.tables.items():
+            for name, values in registered.value_tables.items():
                 table = getattr(target, name)
                 table._read = functools.partial(read_row, values.read)
                 undo.callback(table._set_encoded, values)
@@ -89,9 +89,7 @@ def check_caller(registered: RegisteredObject, query: Signature, history: ShapeH
 
 
 def _migrations_and_renames(history: ShapeHistory, number: int) -> tuple[int, set[tuple[str, str]]]:
-    """Return all that changes the meaning of a field's name in a revision: its migrations,
-    and each first and last key.
-    """
+    """Return all that changes the meaning of a field's name in a revision: migrations, and first and last keys."""
     renames = {
         (origin.first_key, key)
         for part in history.shapes[number].walk()

@@ -26,6 +26,7 @@ from ._former_clients import FormerClientAdapter
 
 
 def revision_of(declaration: Declaration, parent: int, *, is_gate_open: bool = True) -> Revision:
+    """Return a declaration as a revision. By default it means what its build does, as behind an open gate."""
     description = with_gate(declaration.values, is_open=is_gate_open)
     return Revision(declaration.fingerprint, description, declaration.migration_count, parent)
 
@@ -80,8 +81,8 @@ class RegisteredObject:
         "local_declaration",
         "member_revisions",
         "schema",
-        "tables",
         "target",
+        "value_tables",
     )
 
     def __init__(
@@ -105,7 +106,7 @@ class RegisteredObject:
         else:
             self.target = replica_class(kind, keys)()
         table_names: tuple[str, ...] = getattr(self.target, "_value_tables", ())
-        self.tables = {name: StoredValues(self.schema.tables[name], self.history) for name in table_names}
+        self.value_tables = {name: StoredValues(self.schema.tables[name], self.history) for name in table_names}
         """The tables of `target` that have values of the application's type."""
 
     def save(self) -> tuple[Any, ...]:
@@ -174,7 +175,7 @@ class RegisteredObject:
 
     def update(self, history: ShapeHistory, member_revisions: tuple[int, ...]) -> None:
         self.history, self.member_revisions = history, member_revisions
-        for values in self.tables.values():
+        for values in self.value_tables.values():
             values.history, values.member_revisions = history, member_revisions
 
     def adapter(self, history: ShapeHistory, type_id: TypeId, *, preferred: int | None = None) -> ShapeAdapter | None:
@@ -203,6 +204,8 @@ class RegisteredObject:
             return None
         writer, local = self.history.numbers[fingerprint], shape_of(value_hint(self.target._schema()))
         reading = history.migrating((writer,), len(history.revisions) - 1, local)
+        # A narrowing is a change that only some values survive. The stored values show whether it is safe, unless they
+        # only pass through the object, as the jobs of a queue do.
         problems = reading.refusals + reading.narrowings if self.has_passing_values else reading.refusals
         return next(iter(problems), None)
 
@@ -210,7 +213,10 @@ class RegisteredObject:
 
     @property
     def has_outdated_keys(self) -> bool:
-        """Whether `keys` is of a build that was rolled back. It must follow `current`, to judge the next build."""
+        """Whether `keys` is of a build that was rolled back.
+
+        The planner then registers this build's shape again, so that the next build is judged against the right keys.
+        """
         local = self.local_declaration
         return local is not None and local.keys != self.keys and local.fingerprint == self.current_revision.fingerprint
 
@@ -235,7 +241,7 @@ class RegisteredObject:
 
         Later changes do not affect them.
         """
-        tables: list[Table[Any, Any]] = [getattr(self.target, name) for name in self.tables]
+        tables: list[Table[Any, Any]] = [getattr(self.target, name) for name in self.value_tables]
         return itertools.chain.from_iterable([table._under("") for table in tables])
 
     def describe_row(self, key: Any, row: Any) -> str:

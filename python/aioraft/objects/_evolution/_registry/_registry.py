@@ -34,8 +34,10 @@ class Registry:
         adopt: Callable[[str, Replicated], None],
         on_change: Callable[[str, bool], None],
     ) -> None:
-        """`targets` begins as a copy of `declared`, and the registry changes it in place. `adopt` makes a new instance
-        a part of the replica. `on_change` gets the name of an object, and whether another instance has its state now.
+        """`targets` begins as a copy of `declared`, and the registry changes it in place.
+
+        `adopt` makes a new instance a part of the replica. `on_change` gets the name of an object, and whether another
+        instance has its state now.
         """
         self._initial_fields, self._adopt, self._on_change = initial_fields, adopt, on_change
 
@@ -72,7 +74,7 @@ class Registry:
         carries the one that its proposer has seen, so that replicas notice if a member has restarted in between."""
         self.accepted_defaults = AcceptedDefaults()
         self.used_features = UsedFeatures()
-        self.skipped_migrations = SkippedMigrations(declared.values())
+        self.skipped_migrations = SkippedMigrations(declared)
 
     @property
     def local_fingerprints(self) -> dict[str, tuple[int, int]]:
@@ -85,16 +87,15 @@ class Registry:
         return [name for name in self.registrable if name not in self.objects]
 
     def fingerprint_on(self, node: int, name: str) -> int | None:
-        """Return the fingerprint with which a member declares an object. None if it has an own class for it,
-        or none.
+        """Return the fingerprint with which a member declares an object.
+
+        None if it has an own class for it, or none.
         """
         announced = self.member_fingerprints.get(node, {}).get(name)
         return None if announced is None else announced[0]
 
     def is_state_elsewhere(self, target: Replicated) -> bool:
-        """Whether another instance has the state of this build's object, under any of its names,
-        until it is released.
-        """
+        """Whether the registry still has the state of this build's object in another instance, under any name."""
         return any(
             registered.local_declaration is None and self.declared.get(name) is target
             for name, registered in self.objects.items()
@@ -115,7 +116,7 @@ class Registry:
 
         for name, registered in self.objects.items():
             fingerprint = self.fingerprint_on(node, name)
-            if name in announcement.commands:
+            if name in announcement.commands:  # its build declares the object, with any class
                 # Both take effect at once, so that nothing is dropped which this member's build would keep.
                 registered.set_limits(registered.limits.widened(announcement.limits.get(name, NO_LIMITS)))
                 registered.on_member_started(fingerprint)
@@ -129,7 +130,7 @@ class Registry:
             name in self.objects and fingerprint not in self.objects[name].history.numbers
             for name, (fingerprint, _) in fingerprints.items()
         )
-        self.skipped_migrations.receive(announcement.skipped_migrations, has_new_shapes=has_new_shapes)
+        self.skipped_migrations.receive(announcement, has_new_shapes=has_new_shapes)
         return fingerprints != before
 
     def apply_registrations(self, registrations: list[Registration]) -> None:
@@ -166,6 +167,8 @@ class Registry:
 
         `takes_rows`: the members have compared their copies for this entry. Raises `TypeChanged`.
         """
+        # Only commands make rows, and those of an object outside of the registry wait until all members declare it. So
+        # the replicas agree here, although each looks at its own build.
         if name in self.declared and has_rows(self.declared[name]):
             if not takes_rows:  # a command has overtaken this entry, so the object needs a switch now
                 return
@@ -175,13 +178,14 @@ class Registry:
                     f"{name!r} was switched with another type than this build has: start this node once with the build "
                     "that ran at `aioraft switch`, or take a peer's state: `aioraft replay DATA_DIR --from NODE`"
                 )
+        # `fields` has the initial values of the attributes that are no tables, such as the total of a `Counter`.
         self._initial_fields.receive({name: fields}, {})
         first = revision_of(declaration, 0, is_gate_open=False)
         registered = self._make_object(name, declaration.kind, declaration.keys, [first], 0)
         self.states.register(name, registered)
         if registered.local_declaration is None:  # its instance is new, and has not got the initial values yet
             read_fields(registered.target, self._initial_fields.logged_values[name])
-        for table, values in registered.tables.items():
+        for table, values in registered.value_tables.items():
             getattr(registered.target, table)._set_encoded(values)
         # The changes that a `Dict` has recorded for its watchers have decoded values, which it cannot serve any more.
         changes = getattr(registered.target, "_changes", None)
@@ -238,7 +242,7 @@ class Registry:
         for table in registered.schema.tables:
             if getattr(target, table):  # `clear` leaves the shapes of a queue's results
                 getattr(target, table).clear()
-        for table in registered.tables:
+        for table in registered.value_tables:
             getattr(target, table)._set_encoded(None)
         if registered.local_declaration is not None:
             read_fields(target, self._initial_fields.fields[name])
@@ -264,9 +268,7 @@ class Registry:
         return dict(sorted(targets.items()))
 
     def _update_targets(self) -> None:
-        """Bring `targets` up to date after an object has entered or left the registry,
-        and this build's overrides too.
-        """
+        """Bring `targets` and this build's overrides up to date, after an object has entered or left the registry."""
         self.targets.clear()  # others refer to this dict
         self.targets.update(self.targets_with(self.objects))
         for name, target in self._with_one_name.items():
@@ -287,7 +289,7 @@ class Registry:
             saved |= {"limits": dict(sorted(self.member_limits.items())), "caches": object_limits}
         saved["accepted"] = self.accepted_defaults.save()
         if self.skipped_migrations.save():
-            saved["skipped_migrations"] = self.skipped_migrations.save()
+            saved["base_migrations"] = self.skipped_migrations.save()
         member_revisions = {name: registered.member_revisions for name, registered in objects.items()}
         if any(member_revisions.values()):
             saved["members"] = {name: revisions for name, revisions in member_revisions.items() if revisions}
@@ -298,11 +300,14 @@ class Registry:
         return saved
 
     def stage(self, saved: Mapping[str, Any]) -> dict[str, RegisteredObject]:
-        """Return the objects of a snapshot, and change nothing yet."""
+        """Return the objects of a snapshot. They take the place of the present ones only in `restore`."""
         return {name: self._make_object(name, *arguments) for name, arguments in saved.get("held", {}).items()}
 
     def restore(self, saved: Mapping[str, Any], staged: dict[str, RegisteredObject]) -> None:
-        """Replace the state by that of a snapshot. `staged` is from `stage`."""
+        """Replace the state by that of a snapshot. `staged` is from `stage`.
+
+        `Announcements.restore` does that for `used_features`, later.
+        """
         targets_before, dropped = dict(self.targets), saved.get("dropped", ())
         affected = {*self.objects, *staged, *self.states.dropped_names(), *dropped}
         self.has_legacy_entries, self.is_in_use = not saved["is_new"], "held" in saved
@@ -314,7 +319,7 @@ class Registry:
         for name, member_revisions in saved.get("members", {}).items():
             staged[name].update(staged[name].history, tuple(member_revisions))
         self.accepted_defaults.restore(saved["accepted"])
-        self.skipped_migrations.restore(saved.get("skipped_migrations", {}))
+        self.skipped_migrations.restore(saved.get("base_migrations", {}))
         self.states.restore(staged, dropped)
         self._update_targets()
         for name in sorted(affected):
@@ -325,6 +330,7 @@ def _registrable_among(
     candidates: Mapping[str, Replicated], declared: Mapping[str, Replicated]
 ) -> dict[str, Declaration]:
     """Return the declarations of those `candidates` that can enter the registry. `declared` has all of this build."""
+    # An object that another one has as an attribute stays decoded, since that one's commands may read its values.
     used_by_others = decoded_for_other_objects(declared)
     found = dict[str, Declaration]()
     for name, target in candidates.items():

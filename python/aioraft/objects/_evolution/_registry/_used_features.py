@@ -57,7 +57,7 @@ class UsedFeatures:
                 if identity in self._from_format_6 or not _features_of(objects.get(name)):
                     self._accepted.add(identity)
             elif registrable_before is not None and name not in registrable_before:
-                # The node's class has become registrable by an upgrade of aioraft. Its record would now admit a
+                # The node's class has become registrable, as by an upgrade of aioraft. Its record would now admit a
                 # subclass with a new field, which has the same commands.
                 self._from_format_6.discard(identity)
 

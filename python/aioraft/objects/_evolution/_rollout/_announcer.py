@@ -20,8 +20,9 @@ class Announcer:
     def __init__(
         self, site: ObjectSite, announcements: Announcements, chores: Chores, has_caught_up: Callable[[], bool]
     ) -> None:
-        """`chores` lets the logs of a node propose a few at a time. `has_caught_up` returns whether this node has
-        applied an announcement of this run.
+        """`chores` lets the logs of a node propose a few at a time.
+
+        `has_caught_up` returns whether this node has applied an announcement of this run.
         """
         self._site, self._announcements, self._chores, self._has_caught_up = site, announcements, chores, has_caught_up
         self.run = runtime.random.getrandbits(63)
@@ -68,7 +69,7 @@ class Announcer:
         except (NodeClosedError, FatalError):  # the node ends
             return
         except ProposalTooLargeError as error:
-            if types.shorten_announcement():
+            if types.shorten_announcement():  # it leaves out the types that have no migration
                 self.announce(asks_for_repeats=asks_for_repeats)
             else:
                 self.error = f"the initial values of this node's objects are too large together: {error}"
@@ -85,7 +86,8 @@ class Announcer:
         """A command waits for announcements. Propose whatever may bring the missing ones into this copy."""
         announced, site = self._announcements.commands, self._site
         # This node may have started from a snapshot that lacks a member's announcement. Asking once is enough, since a
-        # member that is down announces its build anyway when it starts.
+        # member that is down announces its build anyway when it starts. Or this node has to announce again: a snapshot
+        # has lost its types, or those of a removed member still hold up commands.
         lacks_other = site.id in announced and not announced.keys() >= set(serving)
         if lacks_other and not self._has_asked_for_repeats:
             self._has_asked_for_repeats = True

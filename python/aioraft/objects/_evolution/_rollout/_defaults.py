@@ -66,6 +66,7 @@ def lost_declarations(
     in_running = _same_fields_in(root, [history.shapes[other] for other in running])
     for record in root.walk():
         for key in _fields_to_check(record, may_be_restart=may_be_restart):
+            # This build has no such line. But its shape inherits the mark from an ancestor in the history that had one.
             others, was_declared = in_running[record, key], key in record.field_history.added
             if others and all(
                 (other.is_declared_added or was_declared) and _have_other_defaults(record.origins[key], other.origin)

@@ -1,7 +1,7 @@
 """`Judge`: accepts or refuses this node's build, and the types of its clients, for one log.
 
-A shape is judged only here, before it enters the log. From then on its build starts on any node (rule E8), so a
-rollback is never refused.
+A build is judged only here, and only on what the log has not accepted yet: a new shape, new defaults, a newly skipped
+migration. Once it has run, it starts on any node (rule E8), so a rollback is never refused.
 """
 
 from __future__ import annotations
@@ -65,7 +65,8 @@ class Judge:
         with_new_shapes = self.objects_with_new_shapes()
         if not self._site.is_group:
             return bool(with_new_shapes) or self._registry.skipped_migrations.is_any_skipped
-        # Thousands of groups take long to catch up, and one without a majority never does.
+        # Thousands of groups take long to catch up, and one without a majority never does. So a deployment waits only
+        # for the riskiest change, a migration that this build has and the group's current revision lacks.
         has_new_migration = any(
             registered.host_revision.migration_count > registered.current_revision.migration_count
             for registered in with_new_shapes
@@ -76,15 +77,26 @@ class Judge:
         return [registered for registered in self._registry.objects.values() if registered.has_new_local_shape]
 
     def refusal_of_skipped_migration(self, *, is_guess: bool = False) -> str | None:
-        """Return why this build is refused if a class of it newly lacks a migration of its base. That holds for all its
-        objects: once one of its new shapes is in the log, the build may no longer be recognised as new.
+        """Return why this build is refused if a class of it newly skips a migration of its base.
+
+        A subclass with migrations of its own does not inherit those that its base gets later. The refusal holds for all
+        objects of the build: once one of its new shapes is in the log, the build may no longer be recognised as new.
         """
-        # A copy that has not caught up may lack shapes that other nodes have registered long ago.
+        # If the builds before have not announced what they skip, only a new shape shows that this one is new. But a
+        # copy that has not caught up may lack shapes that other nodes have registered long ago.
         has_new_shapes = (is_guess or self.has_caught_up) and bool(self.objects_with_new_shapes())
         skipped = self._registry.skipped_migrations.first_new(has_new_shapes=has_new_shapes)
         if skipped is None:
             return None
-        return f"{skipped}. Otherwise declare it for the other subclasses, instead of {skipped.base}"
+        if self.has_caught_up:
+            # A group that is created now has no earlier build. But what this one wrote there would be converted twice
+            # once the program has followed the advice.
+            self._node_registries.refused_skips.add(skipped)
+        return (
+            f"{skipped}. If another migration of {skipped.subclass} does the same already, add none, and declare the "
+            f"base's function in its place. If the values do not need it, declare it for the other subclasses, instead "
+            f"of {skipped.base}"
+        )
 
     # The verdict on one object
 
@@ -101,10 +113,12 @@ class Judge:
         if registered is None or declared is None:  # an own class is judged when it reads a snapshot or an entry
             return None
         if name not in self._registry.registrable:
+            # This build has an own class for it, which lacks what only the registry offers, such as expiry. If it
+            # could not take the state at all, that is the more useful message.
             lost_features = self._registry.used_features.why_refused(name, registered, declared)
             if lost_features is not None:
                 return why_no_successor(name, registered, declared) or lost_features
-        if registered.local_declaration is None:
+        if registered.local_declaration is None:  # it is `LEAVING`
             return why_no_successor(name, registered, declared)
         if registered.has_new_local_shape:
             return self._refusal_of_new_shape(name, registered, registered.local_declaration, is_guess=is_guess)
@@ -227,6 +241,8 @@ class Judge:
         problem = self.unclear_defaults(name, declaration, None)
         if problem is None:
             return
+        # Refuse only what is certain: a default that cannot differ between processes, and that differs from one which
+        # nodes are known to have run.
         of_nodes = accepted.with_known_defaults(name)
         refusal = self.unclear_defaults(name, declaration, None, may_be_restart=True, only_against=of_nodes)
         if refusal is not None:
@@ -244,7 +260,9 @@ class Judge:
     ) -> str | None:
         """Return for which fields a build may read older values otherwise than its author expects.
 
-        `node` is None for a client. `only_against` has the fingerprints whose defaults count, unless all do.
+        It is compared with the builds that the other members run, or on a lone node with that node's previous one.
+        `node` is None for a client. `may_be_restart` leaves out the defaults that may differ between two processes.
+        `only_against` has the fingerprints whose defaults count, unless all do.
         """
         history = self._lookup.history_with(self._registry.objects[name], build)
         if len(history.revisions) == 1:  # no value lacks a field
@@ -254,7 +272,7 @@ class Judge:
         if node is None and not running:  # only clients have this object, so its first shape stands for the nodes
             running = [0]
         number = history.numbers.get(build.fingerprint)
-        if not running or number is None:
+        if not running or number is None:  # there is no build to compare with, or the history is full
             return None
 
         earlier = [

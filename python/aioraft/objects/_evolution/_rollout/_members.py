@@ -35,7 +35,8 @@ class Members:
         returns with an older build of the program that does not know a command, its replica of the group stops, until
         the node runs the newer build.
         """
-        members, unreachable = self._site.members(), self._site.unreachable_nodes()
+        members = self._site.members()
+        unreachable = self._site.unreachable_nodes()  # empty unless this log is a further group
         too_old = self._site.nodes_below(level) if level else []
         is_starting = self._time() < self._connected_by
         serving, absent = list[int](), list[int]()

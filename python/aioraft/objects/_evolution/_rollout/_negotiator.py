@@ -52,6 +52,9 @@ class Negotiator:
     ) -> tuple[Method, bytes]:
         """Wait until every serving member knows some version of a command, and can hold its arguments. Return the
         newest such version, and a call in it.
+
+        Earlier versions are for members that lack the newest. Once all know that, the call waits until they can hold
+        it.
         """
         newest, *earlier = self._lookup.newest_first(target, name)
         arguments = newest.signature.encode(args, kwargs)
@@ -106,8 +109,9 @@ class Negotiator:
         return lacking
 
     def _lacking_version(self, method: Method) -> list[int]:
-        """As `lacking`, without the gates. If no member lacks this node's newest version,
-        that is cached in `agreed`.
+        """As `lacking`, without the gates.
+
+        If no member lacks this node's newest version, that is cached in `agreed`.
         """
         key, announcements = (method.target._name, method.command), self._announcements
         waits_for = self._registrar.waits_for(method)
@@ -134,9 +138,7 @@ class Negotiator:
         return lacking
 
     def lacking_object(self, target: Replicated) -> list[int]:
-        """Return the serving members that do not have this object,
-        and so could not check a transaction's read of it.
-        """
+        """Return the serving members that lack this object, and so could not check a transaction's read of it."""
         name, announcements = target._name, self._announcements
         if (name, "") in self.agreed or name in announcements.registry.objects:
             return []
@@ -163,7 +165,10 @@ class Negotiator:
         return self._announcements.types.loss(method, data[len(method.head) :], self._serving(method))
 
     def receivers(self, method: Method) -> Builds:
-        """Return the builds that must be able to hold the arguments of a call, eldest first."""
+        """Return the builds that must be able to hold the arguments of a call, in the order of their deployment.
+
+        A client asks its host for these, and checks its arguments against each.
+        """
         if method.is_registered:  # replicas do not decode them
             return {}
         return self._announcements.types.receivers(method.target._name, self._serving(method))
@@ -177,9 +182,7 @@ class Negotiator:
         self._loop.call_soon(self._announcer.complete_log, self._serving(method))
 
     def _is_newest(self, method: Method) -> bool:
-        """Whether this node's own calls would choose this method: it is the newest version,
-        on this build's instance.
-        """
+        """Whether this node's own calls would choose this method: the newest version, on this build's instance."""
         is_local_instance = self._announcements.registry.declared.get(method.target._name) is method.target
         return is_local_instance and method is self._lookup.newest_first(method.target, method.command)[0]
 
@@ -208,7 +211,7 @@ class Negotiator:
             return f"there was no leader: {why_no_leader(status)}"
         # This node's id in `lacking` means that one of its own entries is not committed yet.
         entry_not_committed = self._announcer.error or "a majority did not answer in time"
-        if self._site.id in lacking and types.is_unannounced(name):
+        if self._site.id in lacking and types.is_unannounced(name):  # the log lacks this node's types for the object
             return entry_not_committed
         if self._judge.is_trying_object(name):
             return "this node is still trying its new type on the stored values: wait for ready()"
@@ -217,6 +220,7 @@ class Negotiator:
         )
         if lacking == [self._site.id] and needs_registry_entry:
             return entry_not_committed
+        # The members may know the command, but with types that this node could not read its own call from.
         conflict = None if method.is_registered else types.conflict(method)
         return conflict or self._describe_lacking(method, lacking, status)
 

@@ -9,6 +9,7 @@ from typing import Final
 
 from ..._site import ObjectSite
 from .._convert._history import ShapeHistory
+from .._describe._migrations import SkippedMigration
 from .._handover._unswitched import UnswitchedLogs
 from ._trials import Trials
 
@@ -33,6 +34,8 @@ class NodeRegistries:
         """What the first group's log says about the releases that have written it. That log's `Rollout` sets this."""
         self.group_histories: dict[ShapeHistory, None] = {}
         """The histories of the objects in all groups, as an ordered set."""
+        self.refused_skips: set[SkippedMigration] = set()
+        """The skipped migrations for which any log has refused this build."""
         self.trials = Trials()
         self.unswitched = UnswitchedLogs(self.permission)
         self._warnings: set[str] = set()
@@ -60,7 +63,10 @@ class NodeRegistries:
         return id(group) in self._refusing_groups
 
     def set_refused(self, group: ObjectSite, *, is_refused: bool) -> None:
-        """Record whether a group refuses the build. While any group does, no member counts this node (rule H3)."""
+        """Record whether a group refuses the build.
+
+        While any does, this node does not count towards the failures that the cluster tolerates (rule H3).
+        """
         if is_refused == self.is_refused_in(group):
             return
         if is_refused:

@@ -77,7 +77,8 @@ def next_proposals(situation: Situation) -> list[Proposal]:
     if state is ObjectState.AWAITED:
         return _first_registration(situation)
     if state is ObjectState.DROPPED:
-        # This build will not register the name again, and entries about it have no effect until it is released.
+        # Entries about it have no effect until it is released. An object of this build is in this state only if the
+        # build will not register the name again: it would be `AWAITED` otherwise.
         return [Release(name)]
     if registered is None:  # an own class needs no entry, and an unswitched object needs a comparison of the copies
         return []
@@ -97,19 +98,16 @@ def _first_registration(situation: Situation) -> list[Proposal]:
     """Return the entry that brings an empty object into the registry, unless that has to wait."""
     if not situation.may_use_registry:
         return []
-    # The first entry of a registry would stop a member that runs no objects at all. Once there is one, all have passed
-    # it.
+    # A registry's first entry would stop a member that runs no objects. Once there is one, all have passed it.
     if not situation.is_registry_in_use and unannounced(situation.members()):
         return []
     return [Registration(situation.name, [*situation.path], situation.initial_fields, limits=_widest_limits(situation))]
 
 
 def _record_build(situation: Situation, registered: RegisteredObject) -> list[Proposal]:
-    """Return the next entry by which the registry learns of this build: its shape, then its defaults,
-    then its limits.
-    """
+    """Return the next entry by which the registry learns of this build: its shape, its defaults, or its limits."""
     name, local = situation.name, registered.local_declaration
-    if local is None:  # this build has other keys or a second name, so it only waits for the object's release
+    if local is None:  # the object is `LEAVING`, so this build only waits for its release
         return []
     if registered.has_new_local_shape:
         if needs_type_gate_first(registered, situation.path):
@@ -143,7 +141,10 @@ def _widest_limits(situation: Situation) -> Limits | None:
 
 
 def needs_type_gate_first(registered: RegisteredObject, path: Sequence[Declaration]) -> bool:
-    """Whether these new shapes would be registered with another meaning than their build's while the gate is closed."""
+    """Whether these new shapes would be registered with another meaning than their build's while the gate is closed.
+
+    The provisional history with them has an open gate in just that case, as for a shape whose `removed` frees a name.
+    """
     return registered.history_with(path).is_gate_open and not registered.history.is_gate_open
 
 
@@ -159,7 +160,8 @@ def due_type_gate(
         return TypeGate(name, removing, last_announced_at)
     if history.is_gate_open:
         return None
-    # Behind a closed gate, an overwrite drops the unknown fields that have their defaults.
+    # Behind a closed gate, an overwrite drops the unknown fields that have their defaults. The gate is also due if the
+    # history already has an `added` or `removed` that it keeps from having an effect.
     would_drop_defaults = writer is not None and registered.overwrites_values and history.lacks_fields(writer)
     if would_drop_defaults or history.needs_open_gate:
         return TypeGate(name, (), last_announced_at)
@@ -196,7 +198,10 @@ def unannounced(members: Sequence[Member]) -> list[int]:
 
 
 def unable_to_take_over(registered: RegisteredObject, members: Sequence[Member]) -> list[int]:
-    """Return the serving members that have no other class for an object yet, and would stop at its release."""
+    """Return the serving members that have no other class for an object yet, and would stop at its release.
+
+    A member with an own class announces no fingerprint, and one with other keys a fingerprint that the history lacks.
+    """
     return [
         member.node
         for member in members

@@ -61,7 +61,8 @@ class Registrar:
         self._release_obstacles: dict[str, tuple[float, str]] = {}
         """For an object that is `LEAVING`: why a row cannot be read, and until when that finding counts."""
         self._too_large: ProposalTooLargeError | None = None
-        """Set if a shape does not fit into an entry. New objects then stay outside of the registry."""
+        """Set once any shape has not fitted into an entry. Until the node restarts, new objects then stay outside of
+        the registry, and the calls that need a new shape fail."""
 
     def may_register(self, name: str) -> bool:
         """Whether an empty ready-made object is to enter the registry before its first command, by itself."""
@@ -118,8 +119,9 @@ class Registrar:
         )
 
     def _members_of(self, name: str) -> GetMembers:
-        """Return the planner's source of the members for one object. It reads the core's status once, at its first
-        call.
+        """Return the planner's source of the members for one object.
+
+        It reads the core's status once, at its first call.
         """
         return functools.cache(functools.partial(self._members.about, name))
 
@@ -163,9 +165,7 @@ class Registrar:
         return runtime.random.randbytes(16)
 
     def _propose(self, entry: bytes) -> asyncio.Future[Any] | None:
-        """As `_propose_or_raise`, but remember an entry that is too long:
-        the commands that need it raise that error.
-        """
+        """As `_propose_or_raise`, but record in `_too_large` that an entry is too long, instead of raising."""
         try:
             return self._propose_or_raise(entry)
         except ProposalTooLargeError as error:
@@ -193,7 +193,7 @@ class Registrar:
         proposed.add_done_callback(end)
         return proposed
 
-    # What a command waits for. Each method also requests the entry that will end the wait.
+    # What a command waits for. `waits_for` and `object_waits_for` also request the entry that will end the wait.
 
     def waits_for(self, method: Method) -> list[int] | None:
         """Return the members for which a command must wait. This node's id stands for an entry that the log lacks.
@@ -208,7 +208,7 @@ class Registrar:
             if type_id.fingerprint not in registered.history.numbers:
                 self._request_shape(name, registered, type_id.fingerprint)
                 return [self._site.id]
-            if self._judge.has_caught_up:
+            if self._judge.has_caught_up:  # a node does not stop for a group that refuses its build, so the calls fail
                 _raise_if_refused(self._judge.refusal_in_group(name, ByFingerprint(type_id.fingerprint)))
         behind = self.members_behind(method)
         if not behind:  # the usual case, which saves finding the members
@@ -216,10 +216,11 @@ class Registrar:
         return [node for node in self._members.serving() if node in behind]
 
     def object_waits_for(self, target: Replicated) -> list[int] | None:
-        """As `waits_for`, for the commands of this build's own instance while that is not registered as it is."""
+        """As `waits_for`, for a command that no adapter runs: its object is outside of the registry, or `LEAVING`."""
         name, registry = target._name, self._registry
+        # One instance may be declared under two names. If the other one is `LEAVING`, the registry still has its rows.
         is_settled_outside = registry.states.of(name) in (ObjectState.OWN_CLASS, ObjectState.UNSWITCHED, None)
-        if is_settled_outside and not registry.is_state_elsewhere(target):  # its other name may be `LEAVING`
+        if is_settled_outside and not registry.is_state_elsewhere(target):
             _raise_if_refused(self._judge.refusal_of_skipped_migration())
             return None
         if self._judge.has_caught_up:
@@ -232,20 +233,21 @@ class Registrar:
         return blocking or [self._site.id]
 
     def blocking_first_entry(self) -> list[int]:
-        """Return the members that the registry's first entry waits for: they may run no objects,
-        and would stop at it.
-        """
+        """Return the members that the registry's first entry waits for: without objects, they would stop at it."""
         return [] if self._registry.is_in_use else unannounced(self._members.about(""))
 
     def members_behind(self, method: Method) -> list[int]:
-        """Return the nodes that could not read or overwrite what a command writes, because they lack a migration."""
+        """Return the nodes that could not read or overwrite what a command writes, because they lack a migration.
+
+        A rewrite of the stored values waits for more: for every node whose shape is not the writer's.
+        """
         name, signature = method.target._name, method.signature
         if not (isinstance(signature, AdaptedSignature) and signature.writes_values):
             return []
         history, writer = signature.adapter.history, signature.adapter.number
 
         def is_behind(fingerprint: int, migration_count: int) -> bool:
-            if method.command == "_rewrite":  # it erases the fields that only another shape has
+            if method.command == "_rewrite":  # `rewrite()` erases the fields that only another shape has
                 return method.type_id != ByFingerprint(fingerprint)
             if fingerprint not in history.numbers:  # that build is still being judged, so only its count is known
                 return migration_count < history.revisions[writer].migration_count
@@ -293,10 +295,7 @@ class Registrar:
         return False
 
     def _type_gate_for(self, method: Method) -> TypeGate | None:
-        """Return the entry `OPEN_TYPE_GATE` that must come before this command.
-
-        Only a command that writes needs one.
-        """
+        """Return the entry `OPEN_TYPE_GATE` that must come before this command. Only one that writes may need it."""
         name, writer = method.target._name, self._writer_revision(method)
         if writer is None:
             return None
@@ -313,9 +312,7 @@ class Registrar:
         return signature.adapter.number if is_in_log else None
 
     def is_clearance_lasting(self, method: Method) -> bool:
-        """Whether a command that may be proposed now stays so,
-        until the next announcement or change of the registry.
-        """
+        """Whether a command that may be proposed now stays so, until the registry or an announcement changes."""
         if self.members_behind(method):  # an absent learner may connect again at any time
             return False
         writer = self._writer_revision(method)

@@ -59,6 +59,7 @@ class Rollout:
 
         announcements.types.node = site.id
         registry.states.may_register = self.registrar.may_register
+        registry.skipped_migrations.refused_on_node = self._node_registries.refused_skips
         lookup.attach(judge, self._node_registries.group_histories if site.is_group else ())
         if not site.is_group:
             self._node_registries.permission_by_origin = self._permission_by_origin
@@ -66,8 +67,9 @@ class Rollout:
 
     @property
     def awaits_verdict(self) -> bool:
-        """Whether this build may still be refused. It is judged at its announcement, so never if that cannot be
-        written.
+        """Whether this build may still be refused, so that `Node.ready` and a deployment have to wait.
+
+        It is judged at its announcement, so never if that cannot be written.
         """
         if self.judge.has_caught_up:
             return self.judge.may_refuse
@@ -81,14 +83,12 @@ class Rollout:
         return may_get_leader and bool(self.judge.objects_with_new_shapes())
 
     def build_of(self, node: int) -> dict[str, str] | None:
-        """Return a digest for each object that a member has announced. None for a former member,
-        whose record may stay.
-        """
+        """Return a digest for each object that a member has announced. None for a node that is no member now."""
         if node in self._announcements.commands and node in self._site.members():
             return self._announcements.digests(node)
         return None
 
-    # Events. All but the last two are called inside `apply`, after the entry has changed the replicated state.
+    # Events. Those named after an entry are called inside `apply`, after that has changed the replicated state.
 
     def on_announcement(self, announcement: Announcement) -> None:
         """Raises `TypeChanged` if it is this node's own, and this build is refused."""
@@ -98,8 +98,9 @@ class Rollout:
         if announcement.run == self.announcer.run:
             self._on_local_announcement()
         self._update_status()
-        # In a new log, the leader alone registers the objects, to save entries. Beside a state machine even that waits
-        # for the first call: the build before may have had no objects, and a rollback would stop at the entry.
+        # In a new log, the leader alone registers the objects, to save entries. If the application also has a state
+        # machine on this log, even that waits for the first call: the build before may have had only that machine, and
+        # a rollback to it would stop at the entry.
         if self._registry.is_in_use or (self._site.core.leads and not self._has_state_machine):
             self._plan_soon()
 
@@ -221,9 +222,7 @@ class Rollout:
         return not is_founding
 
     def _update_status(self) -> None:
-        """Report to the node whether this log needs a switch,
-        and withdraw its refusal of the build if that has ended.
-        """
+        """Report to the node whether this log needs a switch, and withdraw a refusal of the build that has ended."""
         site, node_registries = self._site, self._node_registries
         if site.node_core.stopped is not None:  # the whole node has ended, and has no status any more
             return

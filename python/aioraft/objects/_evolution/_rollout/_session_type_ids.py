@@ -98,8 +98,10 @@ class SessionTypeIds:
     async def follow(self, target: Replicated, sent: TypeId, error: ConfigError, deadline: Deadline) -> None:
         """Handle the host's `error` for a call that has named `sent`. Raise it, unless the call is worth repeating."""
         key = target._name, target._schema()
-        is_about_types = error.args[1:2] == (OTHER_TYPES,)
+        is_about_types = error.args[1:2] == (OTHER_TYPES,)  # then the host's number of migrations follows in `args`
         introduction = _introduction(*key)
+        # Before its introduction a call only guesses its fingerprint, which a host of a former release rejects with any
+        # error.
         if introduction is not None and (is_about_types or key in self._not_introduced):
             await self._introduce(key, introduction, deadline.seconds())
             if is_about_types and isinstance(self._type_ids[key], ByFingerprint):

@@ -41,6 +41,8 @@ class StartupWarnings:
             if self._judge.refusal(name) is None and local is not None:
                 self._warn_of_other_shapes(name, registered, local)
         for name in registry.local_limits:
+            # Only the registry enforces limits. If a release without it has written to this log, an object does not
+            # enter it by itself, not even an empty one whose name was dropped.
             is_outside = registry.states.of(name) in (ObjectState.UNSWITCHED, ObjectState.DROPPED)
             if is_outside and registry.has_legacy_entries:
                 _log.warning("the size limit of %r takes effect only after `aioraft switch`", name)
@@ -56,7 +58,7 @@ class StartupWarnings:
         """
         for former_name, former in self._registry.objects.items():
             declared = self._registry.declared.get(former_name)
-            if declared is not None and not declared._is_left_over:
+            if declared is not None and not declared._is_left_over:  # that of a closed worker does not count
                 continue
             if declaration.fingerprint not in former.history.numbers:  # it covers the class, the keys and the values
                 continue
@@ -65,7 +67,7 @@ class StartupWarnings:
                 self._warn_once(
                     f"{name!r} is new and empty, and this build no longer has {former_name!r}, a {former.kind} of the "
                     f"same type with data. A new name in objects= moves no data: if this is a rename, keep the name "
-                    f"{former_name!r}, or copy its data. Nothing was deleted"
+                    f"{former_name!r}, or copy its data. Nothing was deleted; `aioraft drop` deletes the old one"
                 )
 
     def _warn_of_other_shapes(self, name: str, registered: RegisteredObject, local: Declaration) -> None:
@@ -115,7 +117,8 @@ class StartupWarnings:
         if cursor == 0 and not (history.may_block_edits(number) or unmigrated):  # the shapes alone rule it out
             return
 
-        table: Table[Any, Any] = getattr(registered.target, next(iter(registered.tables)))
+        # Each kind of object that overwrites values has them in a single table.
+        table: Table[Any, Any] = getattr(registered.target, next(iter(registered.value_tables)))
         keys, cursor = table._rows.page(cursor, _ROWS_PER_TURN)
         for key in keys:
             stored = bytes(value_in(table[key]))

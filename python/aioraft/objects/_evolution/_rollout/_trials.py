@@ -55,8 +55,9 @@ class Trial:
         return itertools.takewhile(lambda _: self.problem is None and not self.is_outdated, jobs)
 
     def _set_problem(self, problem: str | None) -> None:
-        """The job for one key. `key_problems` has done the work when it yielded `problem`, which is None for a good
-        key.
+        """The job for one key.
+
+        `key_problems` has done the work when it yielded `problem`, which is None for a good key.
         """
         self.problem = problem
 

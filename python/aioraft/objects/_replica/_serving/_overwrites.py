@@ -14,7 +14,7 @@ from typing import Any
 
 from ...._binding._errors import UnknownFieldError, safe_repr
 from ..._classes._methods import Method
-from ..._evolution._convert._prefix import split_prefix
+from ..._evolution._convert._prefix import NIL, split_prefix
 from ..._evolution._convert._stored_values import StoredValues, key_for_errors
 from ..._evolution._convert._unmigrated import remedy_for_unmigrated, unmigrated_fields
 from .._transactions._ledger import Ledger
@@ -35,7 +35,9 @@ class _CheckedValues(StoredValues):
 
     def merge(self, key: object, stored: Any, written: Any) -> Any:
         """Raise `_LosesField`, or return `written`. What a real merge would keep does not matter here."""
-        writers, _ = split_prefix(bytes(written))
+        writers, data = split_prefix(bytes(written))
+        if data == NIL:  # None has no place for a field, so it replaces any value whole
+            return written
         field = unmigrated_fields(self.history, writers[0], self.member_revisions).lost_by_overwriting(bytes(stored))
         if field is not None:
             raise _LosesField(key, field)
