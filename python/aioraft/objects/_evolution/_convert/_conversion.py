@@ -107,10 +107,12 @@ class Conversion:
 
     def _plan(self, old: Shape, new: Shape | None, place: Place, *, is_for_migration: bool) -> Converter:
         """Return the converter for a pair of parts, and plan each pair only once. `new` is None if `old` is gone."""
+        # A union has no present form of its own: `_plan_inner_classes` looks up each of its members.
         if is_for_migration and old.kind != "union":
-            # A class that this build still has gets its present form, even inside a migration's argument.
             new = present_form(old, new, self._named)
-            is_for_migration = new is None or not new.name
+            if new is not None and new.name:
+                # A class that this build still has must fit its present form, even inside a migration's argument.
+                is_for_migration = False
         key = old, new, is_for_migration
         if key not in self._converters:
             # A type may contain itself. Its inner use gets this stand-in, which finds the finished converter later.
@@ -159,7 +161,8 @@ class Conversion:
         """Plan for the fields of a record, or the items of a container. A part that is gone need not fit anything."""
         converters = dict[str, Converter]()
         for key, (part, new_part) in paired_parts(old, new).items():
-            # The item of a container has no name, so messages name the field that has the container.
+            # Messages name a field, and for the item of a container, the field that has the container. An `old` without
+            # a name is a container too, such as a dict that has become a record.
             is_field = new is not None and old.name and new.is_record
             part_place = Place.of_field(new, key) if new is not None and is_field else place
             converters[key] = self._plan(

@@ -223,8 +223,8 @@ class MigrationCall:
         """
         for key, value, copy in self._replaced:
             if self._is_changed(copy, value):
-                # An inner migration has replaced the field, so an edit has no place. Passing it on unchanged is none,
-                # and neither is the None that `.get()` gives on a copy.
+                # An inner migration has replaced the field, so an edit has no place. Passing it on unchanged is no
+                # edit, and neither is the None that `.get()` gives on a copy.
                 raise self._lost_edit_error(key)
         if is_last and not self._hidden_values:
             return result

@@ -217,5 +217,6 @@ def _converter_to(
     if hint is _UNDECLARED:  # this build has neither the migrations nor a class to check the result
         return history.translation(writers, number, mode).of
     translation = history.migrating(writers, number, shape_of(hint), mode)
+    # Decoding checks the value. A pydantic model keeps the record of its unset fields, as when a caller writes it.
     read, write = checked_decoder(hint), writer(hint, keeps_unset=True)
     return lambda data: write(read(translation.of(data)))

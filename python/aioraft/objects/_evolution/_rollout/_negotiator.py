@@ -215,12 +215,13 @@ class Negotiator:
             return entry_not_committed
         if self._judge.is_trying_object(name):
             return "this node is still trying its new type on the stored values: wait for ready()"
-        needs_registry_entry = (
+        needs_shape_or_gate = (
             method.is_registered or method.is_gated or self._lookup.state_of(name) is ObjectState.AWAITED
         )
-        if lacking == [self._site.id] and needs_registry_entry:
+        if lacking == [self._site.id] and needs_shape_or_gate:
             return entry_not_committed
-        # The members may know the command, but with types that this node could not read its own call from.
+        # An entry does not name its sender, so every node decodes it by the eldest build's types. A member that knows
+        # the command still holds it up if this build cannot read those.
         conflict = None if method.is_registered else types.conflict(method)
         return conflict or self._describe_lacking(method, lacking, status)
 
