@@ -193,6 +193,8 @@ class Replicated:
     if TYPE_CHECKING:  # hidden at run time, where these annotations would declare replicated state
         _alarm: float | None
         _registry_features: tuple[str, ...]
+        _has_replaced_table: bool
+        """Whether a command of a subclass has ever assigned to a table of its ready-made base class."""
         _home: Home
         _is_left_over: bool
         """Whether its node has it only because a worker of this process did, which is closed by now."""
@@ -207,6 +209,7 @@ class Replicated:
         __orig_class__: Any
     else:  # hidden from type checkers, which would allow any attribute otherwise
         _registry_features = ()
+        _has_replaced_table = False
         _is_left_over = False
 
         def __setattr__(self, name: str, value: object) -> None:
@@ -505,6 +508,7 @@ _INTERNAL: Final = frozenset(
         "__orig_class__",
         "_alarm",
         "_registry_features",
+        "_has_replaced_table",
         "_home",
         "_is_left_over",
         "_known_schema",
@@ -517,9 +521,12 @@ _INTERNAL: Final = frozenset(
 
 @functools.cache
 def _warn_of_replaced_table(table: str) -> None:
-    """The history stays with the former table. Moving it would change the verdicts of released logs (rule R2)."""
+    """The history of the keys stays with the former table. Moving it would change the verdicts of released logs (rule
+    R2). So transactions read the whole object from now on. Those that have read a key already miss the assignment.
+    """
     logging.getLogger("aioraft.objects").warning(
-        "a command has assigned to %s, so transactions may miss changes of its keys: call its clear() and update()",
+        "a command has assigned to %s, so transactions may miss that change, and later ones conflict with every write "
+        "to the object: call its clear() and update() instead",
         table,
     )
 
@@ -622,6 +629,7 @@ class Attributes:
         if rows is getattr(target, name, None):
             return cast("Table[Any, Any]", rows)
         if target._home is not UNATTACHED and not self.is_own(name):
+            target._has_replaced_table = True
             _warn_of_replaced_table(f"{self._kind}.{name}")
         # A new table is used as it is. The table of another field is copied. If two fields shared one, a node that has
         # restored a snapshot would behave differently, because there each field has its own.

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal, TypeAlias, Unpa
 from ..._binding._codec._validation import looks_up
 from ..._binding._config import Duration
 from ..._binding._errors import ConfigError, safe_repr
+from ..._binding._memory import ROW_BYTES
 from ..._binding._runtime import runtime
 from .._classes._growth import grows, is_no_longer
 from .._classes._options import Reads, Writes, command, query
@@ -52,12 +53,37 @@ def _adds_no_expiry(target: Dict[Any], key: str, ttl: float | None) -> bool:
     return ttl is None or ttl_from_wire(ttl) == "keep" or key in target._ends or key in target._end_dates
 
 
-def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
-    return is_no_longer(target._items, key, value) and _adds_no_expiry(target, key, ttl)
+def _needs_no_room(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
+    """Whether storing a value frees as much memory as it takes, so that a full node may admit it."""
+    adds_expiry = not _adds_no_expiry(target, key, ttl)
+    if is_no_longer(target._items, key, value) and not adds_expiry:
+        return True
+    return target._cache_limits is not NO_LIMITS and _evicts_as_much(target, key, value, adds_expiry=adds_expiry)
+
+
+def _evicts_as_much(cache: Dict[Any], key: str, value: object, *, adds_expiry: bool) -> bool:
+    """Whether the items that `Dict._remove_excess` will drop for this one take at least as much memory."""
+    rows, (maxsize, max_bytes, _) = cache._items._rows, cache._cache_limits
+    count, size_bytes = len(rows), rows.size()[1] + len(cache._items._write(value))
+    replaced = rows.get(key)
+    if replaced is None:
+        count, size_bytes = count + 1, size_bytes + len(key.encode())
+    else:
+        size_bytes -= len(replaced)
+
+    expiry_rows, cursor = int(adds_expiry), 0  # those that it adds, less those that go with the evicted items
+    for _ in range(min(len(rows), PAGE_ROWS)):  # the limit keeps a refusal quick
+        if not (0 < maxsize < count or 0 < max_bytes < size_bytes):
+            break
+        [oldest], cursor = rows.page(cursor, 1)
+        if oldest != key:
+            count, size_bytes = count - 1, size_bytes - len(oldest.encode()) - len(rows.get(oldest) or b"")
+            expiry_rows -= oldest in cache._ends or oldest in cache._end_dates
+    return size_bytes - rows.size()[1] + (count - len(rows) + expiry_rows) * ROW_BYTES <= 0
 
 
 def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:
-    return _replaces(target, key, value, ttl)
+    return _needs_no_room(target, key, value, ttl)
 
 
 def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
@@ -105,7 +131,7 @@ class Dict(Collection[V]):
         self._changes = Changes(self, self._items)
 
     @command
-    @grows(3, unless=_replaces)
+    @grows(3, unless=_needs_no_room)
     def put(self, key: str, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> None:
         """Store a value, for `ttl` seconds if given."""
         self._put(key, self._items._over(key, value), ttl)
@@ -149,7 +175,7 @@ class Dict(Collection[V]):
         return value
 
     @command
-    @grows(3, unless=_replaces)
+    @grows(3, unless=_needs_no_room)
     def setdefault(self, key: str, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> V:
         """Store a value if the key has none; return the value that it has now."""
         if key not in self._items:

@@ -210,7 +210,7 @@ class Objects(StateMachine[Any]):
         rollout.announcer.announce_when_led()
         self.is_frozen = True
         self.upkeep.attach(site)
-        self.answers.attach(self._running, Past(self._journal, site.budget), self.upkeep.hides_keys)
+        self.answers.attach(self._running, Past(self._journal, site.budget), self.upkeep)
         self.client_waits.attach(site.core, rollout.operator_changes)
         self.move_alarm()
 
@@ -383,6 +383,8 @@ class Objects(StateMachine[Any]):
             self.copies.migrated = self._snapshot_codec.migrated
             self.copies.has_just_migrated = self._snapshot_codec.has_migrated
             self._load(saved)
+            for name in self.targets.keys() & staged.head.get("replaced_tables", ()):
+                self.targets[name]._has_replaced_table = True
             restore_watches(self.targets, staged.head, continues=is_new and not self.copies.has_just_migrated)
             if self._running is not None:
                 self._running.memory_gate.applied(())

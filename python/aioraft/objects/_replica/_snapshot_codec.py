@@ -64,6 +64,9 @@ class SnapshotCodec:
         position |= {} if migrated is None else {"migrated": migrated}
         position["catalog"] = self._registry.save()
         position |= save_watches(self._targets)
+        with_replaced_tables = [name for name, target in self._targets.items() if target._has_replaced_table]
+        if with_replaced_tables:  # the history of a restored copy is whole again, but those of its peers are not
+            position["replaced_tables"] = with_replaced_tables
         originals = {name: found for name, it in self._targets.items() if (found := originals_of(it))}
         position["originals"] = {
             name: {at: it.history.revisions for at, it in of.items()} for name, of in originals.items()

@@ -110,6 +110,8 @@ def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier
     """Return on what the result of a call depends, after the `earlier` commands of its transaction."""
     base, name = ready_made_base(target.__class__), target._name
     scopes = _SCOPES.get(base)
+    if target._has_replaced_table:  # the history of its keys has stayed with the former table, and misses all changes
+        return name, WHOLE, None
     if base is Queue and method in _BY_JOB_ID & ready_made_methods(target.__class__) and target._home._is_gate_open:
         is_alone = earlier is None or earlier.commands <= {*_BY_JOB_ID, "put", "submit"}
         return (name, KEY, shortened(key_of_job(arguments[0]))) if is_alone else (name, WHOLE, None)

@@ -1,9 +1,11 @@
 """Keys of a `Dict` that go by themselves: `ttl` and `expire`, dates, and caches."""
 
 import asyncio
+import contextlib
 import dataclasses
 import datetime
 import functools
+import itertools
 import math
 
 import pytest
@@ -188,6 +190,46 @@ async def test_a_cache_leaves_room_for_other_objects():
         await pages.put("too large", bytes(60_000))
         await jobs.put("fits")
         assert await pages.keys() == ["36", "37", "38", "39"]
+
+
+@pytest.mark.parametrize("limits", [{"maxsize": 4}, {"max_bytes": 45_000}])
+@pytest.mark.parametrize("ttl", [None, 600])
+async def test_a_full_store_lets_a_cache_add_as_much_as_it_evicts(limits, ttl):
+    def make():
+        return Objects({"pages": Dict[bytes](**limits), "orders": Dict[bytes]()})
+
+    async with Cluster(1, make, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=200_000)) as cluster:
+        pages, orders = map(cluster.nodes[0].objects.get, ("pages", "orders"))
+        for key in "abcd":
+            await pages.put(key, bytes(10_000), ttl)
+        with contextlib.suppress(aioraft.MemoryLimitError):
+            for number in itertools.count():
+                await orders.put(str(number), bytes(1000))
+        for key in "efg":
+            await pages.put(key, bytes(10_000), ttl)
+        assert await pages.keys() == [*"defg"]
+        with pytest.raises(aioraft.MemoryLimitError):
+            await pages.put("h", bytes(14_000), ttl)
+        await pages.delete("d")
+        with contextlib.suppress(aioraft.MemoryLimitError):
+            for number in itertools.count(1000):
+                await orders.put(str(number), bytes(1000))
+        with pytest.raises(aioraft.MemoryLimitError):  # below its own limit, it evicts nothing
+            await pages.put("h", bytes(10_000), ttl)
+
+
+async def test_in_a_quiet_log_a_transaction_sees_the_same_ttl_before_and_after_its_own_writes():
+    async def hit(t):
+        before = await t.on(hits).ttl("ann")
+        await t.on(hits).increment("ann", ttl=60)
+        await t.on(hits).put("bob", 1, ttl=60)
+        return before, await t.on(hits).ttl("ann"), await t.on(hits).ttl("bob")
+
+    async with Cluster(1, objects={"hits": Dict[int]()}) as cluster:
+        hits = cluster.nodes[0].objects["hits"]
+        await hits.increment("ann", ttl=60)
+        await asyncio.sleep(8)
+        assert await cluster.nodes[0].transact(hit) == pytest.approx((52, 52, 60), abs=0.5)
 
 
 async def test_e11_a_cache_that_a_rewrite_has_overfilled_is_the_same_after_a_restore(tmp_path):

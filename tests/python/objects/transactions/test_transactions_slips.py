@@ -6,6 +6,7 @@ Rule X7: such a read loses no update. Both draw a warning.
 import asyncio
 import functools
 import inspect
+import itertools
 import linecache
 from unittest import mock
 
@@ -420,3 +421,41 @@ async def test_a_command_that_replaces_the_table_of_its_base_class_draws_a_warni
         assert "has assigned" not in caplog.text
         await cluster.nodes[0].objects["it"].reset()
     assert "Resetting._items, so transactions may miss" in caplog.text
+
+
+class Restocking(Dict[int]):
+    @aioraft.command
+    def restock(self) -> None:
+        self._items = {"bolt": 1}
+
+
+async def test_after_such_a_command_transactions_still_conflict_also_from_a_restored_node(tmp_path):
+    async def bolts_sold(node):
+        stock, all_have_read = node.objects["it"], asyncio.Barrier(5)
+        attempts = itertools.count()
+
+        async def buy(t):
+            left = await t.on(stock).get("bolt")
+            if next(attempts) < 5:
+                await all_have_read.wait()
+            if left:
+                await t.on(stock).put("bolt", left - 1)
+            return left
+
+        return sum(await asyncio.gather(*(node.transact(buy) for _ in range(5))))
+
+    async with Cluster(3, lambda: aioraft.objects.Objects({"it": Restocking()}), data_dir=tmp_path) as cluster:
+        node = cluster.nodes[0]
+        await node.objects["it"].put("bolt", 1)
+        assert await bolts_sold(node) == 1
+        await node.objects["it"].restock()
+        assert await bolts_sold(node) == 1
+
+        await cluster.nodes[2].objects["it"].size()
+        await cluster.nodes[2].snapshot()
+        await cluster.crash(3)
+        restored = await cluster.restart(3)
+        await node.objects["it"].put("bolt", 1)
+        assert await bolts_sold(restored) == 1
+        assert [await it.objects["it"].get("bolt") for it in cluster.nodes] == [0, 0, 0]
+        assert restored.objects["it"]._has_replaced_table

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any, Final
 
 from ...._binding._errors import MemoryLimitError, NodeClosedError
@@ -38,6 +37,7 @@ from .._drafts._past import Past
 from .._running_copy import RunningCopy
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
+from .._upkeep import Upkeep
 from ._admission import Admission, known_versions
 from ._browsing import browse
 
@@ -53,10 +53,10 @@ class Answers:
         self._negotiator: Negotiator | None = None
         """None before the node has started."""
 
-    def attach(self, running: RunningCopy, past: Past, hides_keys: Callable[[], bool]) -> None:
+    def attach(self, running: RunningCopy, past: Past, upkeep: Upkeep) -> None:
         self._negotiator = running.rollout.negotiator
         self.admission = Admission(self._ledger, self.lookup, running)
-        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, hides_keys)
+        self.reader = Reader(self._ledger, self.lookup, past, self.admission.check_trial, upkeep)
 
     def answer(self, question: bytes) -> Any:
         """Return the answer. Exceptions are sent to the client."""

@@ -14,8 +14,9 @@ from ...._core import Entry
 from ..._classes._growth import check_decodable
 from ..._classes._replicated import Replicated
 from ..._classes._signature import Signature
+from ..._collections._dict import Dict
 from ..._evolution._registry._lookup import Lookup
-from ..._ready_made_bases import ready_made_methods
+from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._listing import Listing
 from ..._transactions._scopes import Earlier, narrowed, read_of
 from ..._wire._transactions import (
@@ -37,6 +38,7 @@ from ..._wire._type_ids import ByFingerprint, TypeId, parse_type_number
 from .._dispatcher import Step
 from .._drafts._draft import Draft, NoSuchStateError
 from .._drafts._past import Moment, Past
+from .._upkeep import Upkeep
 from ._ledger import Ledger
 
 _COPIES: Final = 4
@@ -53,12 +55,11 @@ class Reader:
         lookup: Lookup,
         past: Past,
         check_step: Callable[[bytes], Step],
-        hides_keys: Callable[[], bool],
+        upkeep: Upkeep,
     ) -> None:
-        """`hides_keys` is that of the `Upkeep`."""
         self._ledger, self._lookup, self._past = ledger, lookup, past
         self._progress, self._registry = ledger.progress, ledger.registry
-        self._check_step, self._hides_keys = check_step, hides_keys
+        self._check_step, self._upkeep = check_step, upkeep
 
     def read(self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask]) -> Reading:
         """Answer `asks` from the same state that the earlier `reads` have shown, which is that after the entry `index`.
@@ -67,7 +68,7 @@ class Reader:
         because only then can a writer commit. The caller may leave out `reads` at first, if they are many.
         """
         now, is_unchanged = self._progress.entry.index, self._ledger.is_unchanged
-        if self._hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
+        if self._upkeep.hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
             return None  # the caller asks again, until an entry has removed them (rule E10)
         index = now if index is None else index
         self._ledger.journal.on_read(index)
@@ -127,7 +128,7 @@ class Reader:
         if moment is None and query is not None and not steps:
             return self._run(call, target, None, ())
         if moment is None or not has_draft(ask):
-            with self._ledger.draft(target).at(self._following(), moment) as state:
+            with self._ledger.draft(target).at(self._following(target), moment) as state:
                 return self._run(call, state, Earlier(), steps)
         state, earlier = self._take_draft(moment, steps[0])
         if (answer := self._run(call, state, earlier, steps[1:]))[2] is None:
@@ -163,15 +164,18 @@ class Reader:
     def _take_draft(self, moment: Moment, name: bytes) -> tuple[Any, Earlier]:
         if len(name) == NEW_DRAFT_BYTES:
             self._past.make_room_for_draft()
-            return Draft(moment.target).at(self._following(), moment).begin(), Earlier()
+            return Draft(moment.target).at(self._following(moment.target), moment).begin(), Earlier()
         if name not in moment.drafts:
             raise _no_draft_error()
         found: tuple[Any, Earlier] = moment.drafts.pop(name)
         return found
 
-    def _following(self) -> Entry:
+    def _following(self, target: Replicated) -> Entry:
+        """Return a stand-in for the entry in which a transaction's steps will run on this object."""
         entry = self._progress.entry
-        return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns)
+        # In a quiet log the last entry may be old. `Dict.ttl` counts the time since, so a draft has to as well.
+        idle_ns = round(self._upkeep.idle_s() * 1e9) if ready_made_base(target.__class__) is Dict else 0
+        return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns + idle_ns)
 
 
 def _while_they_fit(answers: Iterable[Answer]) -> list[Answer]:
