@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import functools
 import gc
+import itertools
 import multiprocessing
 import pathlib
 import random
@@ -147,6 +148,22 @@ async def of_watchers(cluster: Cluster[Any], count: int) -> Figures:
         return {"`put` of another key, us": await cpu_us(lambda: keys.put(key(0), VALUE)), "KiB each": kib}
 
 
+async def of_watchers_of_one_prefix(cluster: Cluster[Any], count: int) -> Figures:
+    async def put_and_see_everywhere() -> None:
+        all_have_seen.clear()
+        await keys.put(key(0), VALUE)
+        await all_have_seen.wait()
+
+    async def watch() -> None:
+        async for update in Dict[str].on(client, "keys").watch():
+            if not update.is_whole and next(seen) % count == 0:
+                all_have_seen.set()
+
+    keys, seen, all_have_seen = Dict[str].on(cluster.nodes[0], "keys"), itertools.count(1), asyncio.Event()
+    async with cluster.connect() as client, waiting(watch() for _ in range(count)):
+        return {"`put`, us for each": await cpu_us(put_and_see_everywhere) / count}
+
+
 async def of_clients(cluster: Cluster[Any], count: int) -> Figures:
     async with contextlib.AsyncExitStack() as stack:
         before = resident_kib()
@@ -162,6 +179,7 @@ SUBJECTS: list[tuple[int, str, Subject]] = [
     (30_000, "items of a `List`", of_items),
     (100, "consumers that wait", of_waiters),
     (100, "watchers", of_watchers),
+    (100, "watchers of one prefix", of_watchers_of_one_prefix),
     (10, "clients", of_clients),
 ]
 

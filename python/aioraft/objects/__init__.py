@@ -49,7 +49,8 @@ from ._topics._messages import Message
 from ._topics._subscription import Subscription
 from ._topics._topic import Topic
 from ._watching._query_watch import wait_until, watch_query
-from ._watching._waiting import Update, Waiters, Watch
+from ._watching._waiting import Update, Waiters
+from ._watching._watch import Watch
 
 __all__ = [
     "Command",

@@ -19,7 +19,8 @@ from .._former.classes import first_had
 from .._tables._listing import Selection
 from .._tables._scan import PAGE_ROWS, Scan, page_of
 from .._tables._table import Table
-from .._watching._waiting import DELETED, Changes, Cursor, Update, Watch
+from .._watching._waiting import DELETED, Changes, Cursor, Update
+from .._watching._watch import Watch
 from .._wire._expiry import Date, ttl_from_wire
 from .._wire._levels import since_level
 from .._wire._registry import NEEDS_REGISTRY, NO_LIMITS, Limits

@@ -1,7 +1,6 @@
 """Classes with which an object waits for changes.
 
-`Waiters`: tasks that wait until a command wakes them. `Watch`: iterates over the content of a `Dict`, then over each
-change.
+`Waiters`: tasks that wait until a command wakes them. `Changes`: the latest changes of a `Dict`, which `Watch` reads.
 """
 
 from __future__ import annotations
@@ -11,18 +10,16 @@ import bisect
 import dataclasses
 import enum
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, MutableMapping
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, MutableMapping
 from itertools import groupby, islice
 from operator import itemgetter
 from types import TracebackType
 from typing import Any, Final, Generic, TypeAlias, TypeVar, cast
 
-from ..._binding._errors import NodeClosedError, UnreadableValueError
 from ..._binding._runtime._pacing import paced_call
 from ..._binding._wire._entries import epoch_of
 from ..._core import Core
 from .._classes._replicated import Replicated
-from .._log._remote_wait import RemoteWait
 from .._tables._scan import first_page, page_of
 from .._tables._table import Table
 from ._prefixes import Prefixes
@@ -128,8 +125,6 @@ _SAVED_CHARS: Final = 32 * 1024
 _WHOLE_PAGES: Final = 4
 """How many pages of the whole content one step has at first."""
 
-_SCALE_MAX: Final = 1 << 20
-
 _index_of: Final = itemgetter(0)
 
 
@@ -211,6 +206,8 @@ class Changes(Generic[V]):
         self.is_shared = False
         """Whether the other replicas record them too."""
         self._readers = Prefixes[_Readers]()
+        self.shared_reads: MutableMapping[Hashable, Any] | None = None
+        """For `Watch`, also on a client: the reads that some watcher has yet to take, by their places."""
         self._recent: deque[_Change[V]] = deque()
         self._bytes = 0
         self._complete_after = 0  # `_recent` has every change after the entry with this index
@@ -388,78 +385,3 @@ def _updates(changes: list[_Change[V]], prefix: str) -> Iterator[tuple[Update[V]
             items = {key: value for key, value in last.items() if value is not DELETED}
             gone = frozenset(last.keys() - items.keys())
             yield Update(index, items, gone, is_whole=False), size_bytes + sum(map(len, gone))
-
-
-class Watch(AsyncIterator[Update[V]]):
-    """The iterator that `Dict.watch` returns. If a wait is cancelled, no update is lost."""
-
-    def __init__(self, owner: Replicated, prefix: str, after: int | None) -> None:
-        """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
-        self._follow(current(owner))
-        self._cursor = Cursor(prefix, after)
-        self._pages: dict[str, V] = {}
-        """The whole content, as far as it has arrived."""
-        self._buffer: deque[Update[V]] = deque()
-
-    def _follow(self, owner: Any) -> None:
-        self._owner: Replicated = owner
-        self._home: object = owner._home
-        self._source: Changes[V] | RemoteWait = owner._home.remote_wait(owner) or owner._changes
-        if isinstance(self._source, Changes):  # a client's node begins to record at the first read
-            self._source.watch()
-
-    def __aiter__(self) -> Watch[V]:
-        return self
-
-    async def __anext__(self) -> Update[V]:
-        """Return the next update, waiting for it; the iteration ends when the node is closed.
-
-        After an `UnreadableValueError` it can go on, and the updates lack those keys.
-        """
-        try:
-            while not self._buffer:
-                if self._cursor.last_key is not None or self._cursor.is_behind:
-                    self._cursor.is_behind = False
-                    await asyncio.sleep(0)  # other tasks run between two pages
-                found = await wait_at(self._owner, self._read)
-                if found[0]:
-                    self._take(*found)
-        except UnreadableValueError as error:
-            self._take(*error.rest)
-            raise
-        except NodeClosedError:
-            if isinstance(self._source, Changes) and self._owner._home.open_log is None:
-                raise
-            raise StopAsyncIteration from None
-        return self._buffer.popleft()
-
-    async def _read(self, owner: Replicated) -> tuple[list[Update[V]], str | None]:
-        if owner is not self._owner or owner._home is not self._home:
-            self._follow(owner)
-        if isinstance(self._source, RemoteWait):
-            return await self._ask(self._source)
-        found = await self._source.read(self._cursor)
-        return found if (backend := owner._home._backend) is None else backend.as_read(owner, "_watch_step", found)
-
-    async def _ask(self, wait: RemoteWait) -> tuple[list[Update[V]], str | None]:
-        """As `Changes.read`, at the host."""
-        cursor, query = self._cursor, self._owner._schema().queries["_watch_step"]
-        arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
-        # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
-        updates, last_key = await wait.ask("changes", None, "_watch_step", arguments, resumes=True)
-        return updates, last_key
-
-    def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
-        """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""
-        cursor = self._cursor
-        key_before, cursor.position, cursor.last_key = cursor.last_key, updates[-1].index, last_key
-        if key_before is None and last_key is None:
-            self._buffer.extend(updates)
-            return
-        if key_before is not None and (updates[0].is_whole or last_key == key_before):
-            cursor.page_scale = min(2 * cursor.page_scale, _SCALE_MAX)
-        for update in updates:
-            update.into(self._pages)
-        if last_key is None:
-            self._buffer.append(Update(cursor.position, self._pages, frozenset(), is_whole=True))
-            self._pages, cursor.page_scale = {}, 1

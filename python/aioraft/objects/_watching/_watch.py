@@ -1,0 +1,155 @@
+"""`Watch`: iterates over the content of a `Dict`, and then over each change.
+
+Watchers of one prefix that have had the same update want the same next one. So they share its read: one wait at the
+node, and one decoding, however many they are. A watcher that falls behind reads by itself until it has caught up.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections import deque
+from collections.abc import AsyncIterator, Hashable
+from typing import Any, Final, Generic, NamedTuple
+
+from ..._binding._errors import NodeClosedError, UnreadableValueError
+from .._classes._replicated import Replicated
+from .._log._remote_wait import RemoteWait
+from ._shared_read import SharedRead
+from ._waiting import Changes, Cursor, Update, V, current, wait_at
+
+_SCALE_MAX: Final = 1 << 20
+
+
+class _Step(NamedTuple, Generic[V]):
+    """What one read has brought."""
+
+    updates: list[Update[V]]
+    last_key: str | None
+    """The next `Cursor.last_key`."""
+    is_behind: bool = False
+
+
+class _Source(Generic[V]):
+    """Reads the updates after a cursor: from this node's copy, or at a host. It follows a copy that moves."""
+
+    def __init__(self, owner: Replicated, cursor: Cursor) -> None:
+        self._cursor = cursor
+        self._follow(current(owner))
+
+    def _follow(self, owner: Any) -> None:
+        self.owner = owner
+        self._home: object = owner._home
+        self._changes: Changes[V] | RemoteWait = owner._home.remote_wait(owner) or owner._changes
+        if isinstance(self._changes, Changes):  # a client's node begins to record at the first read
+            self._changes.watch()
+
+    @property
+    def is_node_unstarted(self) -> bool:
+        return isinstance(self._changes, Changes) and self.owner._home.open_log is None
+
+    async def read(self) -> _Step[V]:
+        """Wait for the next updates. If that is cancelled, the next call goes on where it has stood."""
+        updates, last_key = await wait_at(self.owner, self._read_at)
+        return _Step(updates, last_key, self._cursor.is_behind)
+
+    async def _read_at(self, owner: Replicated) -> tuple[list[Update[V]], str | None]:
+        if owner is not self.owner or owner._home is not self._home:
+            self._follow(owner)
+        if isinstance(self._changes, RemoteWait):
+            return await self._ask(self._changes)
+        found = await self._changes.read(self._cursor)
+        return found if (backend := owner._home._backend) is None else backend.as_read(owner, "_watch_step", found)
+
+    async def _ask(self, wait: RemoteWait) -> tuple[list[Update[V]], str | None]:
+        """As `Changes.read`, at the host."""
+        cursor, query = self._cursor, self.owner._schema().queries["_watch_step"]
+        arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
+        # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
+        updates, last_key = await wait.ask("changes", None, "_watch_step", arguments, resumes=True)
+        return updates, last_key
+
+
+class Watch(AsyncIterator[Update[V]]):
+    """The iterator that `Dict.watch` returns. If a wait is cancelled, no update is lost."""
+
+    def __init__(self, owner: Replicated, prefix: str, after: int | None) -> None:
+        """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
+        self._cursor = Cursor(prefix, after)
+        self._source = _Source[V](owner, self._cursor)
+        self._shared_read: SharedRead[_Step[V]] | None = None
+        """The one that it has joined. It stays through a cancellation, and so does its wait at the node."""
+        self._pages: dict[str, V] = {}
+        """The whole content, as far as it has arrived."""
+        self._buffer: deque[Update[V]] = deque()
+
+    def __aiter__(self) -> Watch[V]:
+        return self
+
+    async def __anext__(self) -> Update[V]:
+        """Return the next update, waiting for it; the iteration ends when the node is closed.
+
+        After an `UnreadableValueError` it can go on, and the updates lack those keys.
+        """
+        try:
+            while not self._buffer:
+                if self._cursor.last_key is not None or self._cursor.is_behind:
+                    self._cursor.is_behind = False
+                    await asyncio.sleep(0)  # other tasks run between two pages
+                step = await self._next_step()
+                if step is not None and step.updates:
+                    self._cursor.is_behind = step.is_behind
+                    self._take(step.updates, step.last_key)
+        except UnreadableValueError as error:
+            self._take(*error.rest)
+            raise
+        except NodeClosedError:
+            if self._source.is_node_unstarted:
+                raise
+            raise StopAsyncIteration from None
+        return self._buffer.popleft()
+
+    async def _next_step(self) -> _Step[V] | None:
+        """Wait for the next updates. None if another task that iterates this very watch has taken them."""
+        shared = self._shared_read = self._shared_read or self._join()
+        if shared is None:
+            return await self._source.read()
+        try:
+            step = await shared.result()
+        except Exception:
+            self._shared_read = None
+            raise
+        if self._shared_read is not shared:
+            return None
+        self._shared_read = None
+        # If the read has failed in another watcher, this one finds out for itself, and so gets an error of its own.
+        return step or await self._source.read()
+
+    def _join(self) -> SharedRead[_Step[V]] | None:
+        """Return the read of the watchers at this one's place, which it begins if it is the first."""
+        cursor = self._cursor
+        changes: Changes[V] = self._source.owner._changes
+        if cursor.position is None or cursor.last_key is not None:
+            return None  # the whole content must not be older than this watcher, as that of an earlier read would be
+        if changes.shared_reads is None:
+            changes.shared_reads = weakref.WeakValueDictionary[Hashable, Any]()
+        place = asyncio.get_running_loop(), cursor.prefix, cursor.position
+        shared: SharedRead[_Step[V]] | None = changes.shared_reads.get(place)
+        if shared is None or shared.has_failed:
+            shared = changes.shared_reads[place] = SharedRead(self._source.read)
+        return shared
+
+    def _take(self, updates: list[Update[V]], last_key: str | None) -> None:
+        """Buffer updates. Pages are put together first: the reader gets the whole content as one update."""
+        cursor = self._cursor
+        key_before, cursor.position, cursor.last_key = cursor.last_key, updates[-1].index, last_key
+        if key_before is None and last_key is None:
+            self._buffer.extend(updates)
+            return
+        if key_before is not None and (updates[0].is_whole or last_key == key_before):
+            cursor.page_scale = min(2 * cursor.page_scale, _SCALE_MAX)
+        for update in updates:
+            update.into(self._pages)
+        if last_key is None:
+            self._buffer.append(Update(cursor.position, self._pages, frozenset(), is_whole=True))
+            self._pages, cursor.page_scale = {}, 1
