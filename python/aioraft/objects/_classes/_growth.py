@@ -37,6 +37,7 @@ class Growth:
     has_ttl: bool = False
     unless: Callable[..., bool] | None = None
     ends: Callable[[Any, int], int] | None = None
+    evicts: Callable[..., bool] | None = None
     handled_bytes: Callable[[Any], int] | None = None
     surplus: Surplus = no_surplus
 
@@ -89,14 +90,16 @@ def grows(
     has_ttl: bool = False,
     unless: Callable[..., bool] | None = None,
     ends: Callable[[Any, int], int] | None = None,
+    evicts: Callable[..., bool] | None = None,
 ) -> Callable[[F], F]:
     """Mark a command, below its `@command`, that adds up to `rows` rows and stores its arguments `copies` times.
 
     With `is_bulk` it adds them for each item of its first argument, or of the second one after a string. With `has_ttl`
     it adds twice as many unless its last argument is None. If there is no room, `unless(object, *arguments)` says
     whether this call may go on anyway; and `ends(object, first argument)` returns the bytes of the job that it ends.
+    `evicts(object, *arguments)` says whether a cache drops as much for this call as that adds.
     """
-    return _mark(Growth(rows, copies, is_bulk, has_ttl, unless, ends))
+    return _mark(Growth(rows, copies, is_bulk, has_ttl, unless, ends, evicts))
 
 
 def handles(handled_bytes: Callable[[Any], int]) -> Callable[[F], F]:

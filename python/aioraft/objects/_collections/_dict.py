@@ -54,16 +54,14 @@ def _adds_no_expiry(target: Dict[Any], key: str, ttl: float | None) -> bool:
     return ttl is None or ttl_from_wire(ttl) == "keep" or key in target._ends or key in target._end_dates
 
 
-def _needs_no_room(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
-    """Whether storing a value frees as much memory as it takes, so that a full node may admit it."""
-    adds_expiry = not _adds_no_expiry(target, key, ttl)
-    if is_no_longer(target._items, key, value) and not adds_expiry:
-        return True
-    return target._cache_limits is not NO_LIMITS and _evicts_as_much(target, key, value, adds_expiry=adds_expiry)
+def _replaces(target: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
+    return is_no_longer(target._items, key, value) and _adds_no_expiry(target, key, ttl)
 
 
-def _evicts_as_much(cache: Dict[Any], key: str, value: object, *, adds_expiry: bool) -> bool:
+def _evicts_as_much(cache: Dict[Any], key: str, value: object, ttl: float | None) -> bool:
     """Whether the items that `Dict._remove_excess` will drop for this one take at least as much memory."""
+    if cache._cache_limits is NO_LIMITS:
+        return False
     rows, (maxsize, max_bytes, _) = cache._items._rows, cache._cache_limits
     count, size_bytes = len(rows), rows.size()[1] + len(cache._items._write(value))
     replaced = rows.get(key)
@@ -72,7 +70,8 @@ def _evicts_as_much(cache: Dict[Any], key: str, value: object, *, adds_expiry: b
     else:
         size_bytes -= len(replaced)
 
-    expiry_rows, cursor = int(adds_expiry), 0  # those that it adds, less those that go with the evicted items
+    # The rows of expiry times count too: the one that it adds, less those that go with the evicted items.
+    expiry_rows, cursor = int(not _adds_no_expiry(cache, key, ttl)), 0
     for _ in range(min(len(rows), PAGE_ROWS)):  # the limit keeps a refusal quick
         if not (0 < maxsize < count or 0 < max_bytes < size_bytes):
             break
@@ -84,7 +83,7 @@ def _evicts_as_much(cache: Dict[Any], key: str, value: object, *, adds_expiry: b
 
 
 def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:
-    return _needs_no_room(target, key, value, ttl)
+    return _replaces(target, key, value, ttl)
 
 
 def _has_key(target: Dict[Any], key: str, *_: object) -> bool:
@@ -132,7 +131,7 @@ class Dict(Collection[V]):
         self._changes = Changes(self, self._items)
 
     @command
-    @grows(3, unless=_needs_no_room)
+    @grows(3, unless=_replaces, evicts=_evicts_as_much)
     def put(self, key: str, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> None:
         """Store a value, for `ttl` seconds if given."""
         self._put(key, self._items._over(key, value), ttl)
@@ -176,7 +175,7 @@ class Dict(Collection[V]):
         return value
 
     @command
-    @grows(3, unless=_needs_no_room)
+    @grows(3, unless=_replaces, evicts=_evicts_as_much)
     def setdefault(self, key: str, value: V, ttl: Ttl = None, **_: Unpack[Writes]) -> V:
         """Store a value if the key has none; return the value that it has now."""
         if key not in self._items:

@@ -165,6 +165,11 @@ class MemoryGate:
             need = need._replace(growth_bytes=0, can_wait=entry_bytes > SMALL_BYTES)
             may_go = self.budget.judge(what, need, self._voters)  # this also shows that they can be decoded
             added_bytes = extra_bytes + sum(it for it, call in zip(growth, calls, strict=True) if _adds(*call))
+            if added_bytes > extra_bytes and len(calls) == 1 and _evicts_as_much(*calls[0]):
+                # Such calls go one at a time, and count while in flight. Otherwise all would count on the same item.
+                if self.budget.taken_bytes > self.budget.ended_bytes:
+                    return None
+                added_bytes, need = extra_bytes, need._replace(can_wait=True)
             if added_bytes > (freed_bytes := _bytes_of_ended_jobs(calls)):
                 need = need._replace(growth_bytes=added_bytes - freed_bytes, can_wait=True, ends_job=freed_bytes > 0)
                 may_go = self.budget.judge(what, need, self._voters)
@@ -179,6 +184,11 @@ class MemoryGate:
 def _adds(method: Method, arguments: bytes) -> bool:
     unless = method.growth.unless
     return unless is None or not unless(method.target, *method.signature.read_arguments(arguments))
+
+
+def _evicts_as_much(method: Method, arguments: bytes) -> bool:
+    evicts = method.growth.evicts
+    return evicts is not None and evicts(method.target, *method.signature.read_arguments(arguments))
 
 
 def _bytes_of_ended_jobs(calls: list[tuple[Method, bytes]]) -> int:

@@ -218,6 +218,32 @@ async def test_a_full_store_lets_a_cache_add_as_much_as_it_evicts(limits, ttl):
             await pages.put("h", bytes(10_000), ttl)
 
 
+@pytest.mark.parametrize("caller", ["node", "client"])
+@pytest.mark.parametrize("page_bytes", [3000, 40_000])
+async def test_puts_into_a_full_store_do_not_all_count_on_the_same_eviction(caller, page_bytes):
+    def make():
+        return Objects({"pages": Dict[bytes](maxsize=20), "orders": Dict[bytes]()})
+
+    async def put_two(t):
+        for key in "xy":
+            await t.on(pages).put(key, bytes(page_bytes))
+
+    config = dataclasses.replace(TEST_CONFIG, max_state_bytes=200_000)
+    async with Cluster(1, make, config=config) as cluster, cluster.connect() as client:
+        node = client if caller == "client" else cluster.nodes[0]
+        pages, orders = Dict[bytes].on(node, "pages"), Dict[bytes].on(node, "orders")
+        await pages.update({f"large {number}": bytes(page_bytes + 100) for number in range(3)})
+        await pages.update({f"small {number}": b"" for number in range(17)})
+        with contextlib.suppress(aioraft.MemoryLimitError):
+            for number in itertools.count():
+                await orders.put(str(number), bytes(1000))
+        with pytest.raises(aioraft.MemoryLimitError):
+            await node.transact(put_two)
+        puts = (pages.put(f"new {number}", bytes(page_bytes)) for number in range(10))
+        outcomes = [type(it) for it in await asyncio.gather(*puts, return_exceptions=True)]
+        assert (outcomes.count(type(None)), outcomes.count(aioraft.MemoryLimitError)) == (3, 7)
+
+
 async def test_in_a_quiet_log_a_transaction_sees_the_same_ttl_before_and_after_its_own_writes():
     async def hit(t):
         before = await t.on(hits).ttl("ann")
