@@ -27,10 +27,6 @@ class SharedRead(Generic[T]):
         self._waiting = OrderedDict[asyncio.Future[None], None]()
         """The futures of the other tasks, in the order in which they came."""
 
-    @property
-    def has_failed(self) -> bool:
-        return self._read is None and self._result is None
-
     async def result(self) -> T | None:
         """Return what `read` has returned. Its error goes to the one task that has run it: the others get None."""
         while self._is_reading:

@@ -135,7 +135,7 @@ class Watch(AsyncIterator[Update[V]]):
             changes.shared_reads = weakref.WeakValueDictionary[Hashable, Any]()
         place = asyncio.get_running_loop(), cursor.prefix, cursor.position
         shared: SharedRead[_Step[V]] | None = changes.shared_reads.get(place)
-        if shared is None or shared.has_failed:
+        if shared is None:
             shared = changes.shared_reads[place] = SharedRead(self._source.read)
         return shared
 

@@ -89,6 +89,14 @@ async def test_the_others_go_on_if_the_reading_watcher_is_cancelled(place, cance
         assert [update.items for update in updates] == [{"p/a": 1}] * 4
 
 
+async def test_two_tasks_at_one_watch_do_not_both_get_an_update(place):
+    async with keys_on(place) as keys:
+        tasks = await waiting(await watches_in_step(keys, 1) * 2)
+        for value in 1, 2:
+            await keys.put("p/a", value)
+        assert sorted(update.items["p/a"] for update in await asyncio.gather(*tasks)) == [1, 2]
+
+
 async def test_a_task_that_is_cancelled_as_it_is_to_take_over_passes_that_on():
     news = asyncio.Event()
     shared = SharedRead(news.wait)
