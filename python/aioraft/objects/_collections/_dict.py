@@ -63,23 +63,31 @@ def _evicts_as_much(cache: Dict[Any], key: str, value: object, ttl: float | None
     if cache._cache_limits is NO_LIMITS:
         return False
     rows, (maxsize, max_bytes, _) = cache._items._rows, cache._cache_limits
-    count, size_bytes = len(rows), rows.size()[1] + len(cache._items._write(value))
+    count_before, bytes_before = len(rows), rows.size()[1]
+
+    # The cache with the new item. A key's expiry time is a row too, in another table.
+    count, size_bytes = count_before, bytes_before + len(cache._items._write(value))
+    added_expiry_rows = 0 if _adds_no_expiry(cache, key, ttl) else 1
     replaced = rows.get(key)
     if replaced is None:
         count, size_bytes = count + 1, size_bytes + len(key.encode())
     else:
         size_bytes -= len(replaced)
 
-    # The rows of expiry times count too: the one that it adds, less those that go with the evicted items.
-    expiry_rows, cursor = int(not _adds_no_expiry(cache, key, ttl)), 0
-    for _ in range(min(len(rows), PAGE_ROWS)):  # the limit keeps a refusal quick
+    # Then it drops its oldest items, until it is within its limits. Looking at one page at most keeps a refusal quick.
+    cursor = 0
+    for _ in range(min(count_before, PAGE_ROWS)):
         if not (0 < maxsize < count or 0 < max_bytes < size_bytes):
             break
         [oldest], cursor = rows.page(cursor, 1)
-        if oldest != key:
-            count, size_bytes = count - 1, size_bytes - len(oldest.encode()) - len(rows.get(oldest) or b"")
-            expiry_rows -= oldest in cache._ends or oldest in cache._end_dates
-    return size_bytes - rows.size()[1] + (count - len(rows) + expiry_rows) * ROW_BYTES <= 0
+        if oldest == key:  # the put makes it the newest
+            continue
+        count, size_bytes = count - 1, size_bytes - len(oldest.encode()) - len(rows.get(oldest) or b"")
+        if oldest in cache._ends or oldest in cache._end_dates:
+            added_expiry_rows -= 1
+
+    added_rows = count - count_before + added_expiry_rows
+    return size_bytes - bytes_before + added_rows * ROW_BYTES <= 0
 
 
 def _swaps(target: Dict[Any], key: str, _: object, value: object, ttl: float | None) -> bool:

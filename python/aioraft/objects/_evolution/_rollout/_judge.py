@@ -82,16 +82,19 @@ class Judge:
         A subclass with migrations of its own does not inherit those that its base gets later. The refusal holds for all
         objects of the build: once one of its new shapes is in the log, the build may no longer be recognised as new.
         """
-        # If the builds before have not announced what they skip, only a new shape shows that this one is new. But a
+        migrations = self._registry.skipped_migrations
+        if not migrations.is_any_skipped:  # the usual case, which saves a look at all objects for each one's verdict
+            return None
+        # If the builds before have not announced their migrations, only a new shape shows that this one is new. But a
         # copy that has not caught up may lack shapes that other nodes have registered long ago.
         has_new_shapes = (is_guess or self.has_caught_up) and bool(self.objects_with_new_shapes())
-        skipped = self._registry.skipped_migrations.first_new(has_new_shapes=has_new_shapes)
+        skipped = migrations.first_new(has_new_shapes=has_new_shapes)
         if skipped is None:
             return None
         if self.has_caught_up:
             # A group that is created now has no earlier build. But what this one wrote there would be converted twice
             # once the program has followed the advice.
-            self._node_registries.refused_skips.add(skipped)
+            migrations.refused_on_node.add(skipped)
         return (
             f"{skipped}. If another migration of {skipped.subclass} does the same already, add none, and declare the "
             f"base's function in its place. If the values do not need it, declare it for the other subclasses, instead "
