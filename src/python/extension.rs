@@ -20,6 +20,7 @@ pub mod _core {
             claims::Claims,
             core::Core,
             entry::Entry,
+            errors::import_errors,
             faults::Faults,
             groups::Groups,
             inspect::{inspect, recorded},

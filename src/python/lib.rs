@@ -8,6 +8,7 @@
 //! | [`exit`] | keeps the interpreter's exit from aborting a thread in which Rust calls Python |
 //! | [`hints`] | arguments and results whose exact Python types appear in the stubs |
 //! | [`logging`] | records for Python's `logging` |
+//! | [`once`] | values that are computed at their first use, in a way that a forked child survives |
 
 #[cfg(feature = "python")]
 use aioraft_core::{caller, ids, messages, node};
@@ -35,5 +36,7 @@ pub mod extension;
 pub mod hints;
 #[cfg(feature = "python")]
 pub mod logging;
+#[cfg(feature = "python")]
+pub mod once;
 #[cfg(feature = "python")]
 pub mod raw;

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pyo3::exceptions::{PyOSError, PyValueError};
-use pyo3::import_exception;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use super::changes::{self, ChangeRow};
 use super::dicts::AsDict;
-use super::errors::RaftError;
+use super::errors::{AdminError, RaftError};
 use super::group_rows::{self, GroupRow};
 use super::locks::{self, GroupLockRow, LockRow};
 use super::machines;
@@ -34,8 +33,6 @@ use crate::storage::snapshot::backup::BackupSummary;
 use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
 use crate::transport::tls::TlsFiles;
-
-import_exception!(aioraft._binding._wire._admin, AdminError);
 
 /// A client, as `AdminClient.clients` returns it.
 type ClientRow = (NodeId, u64, Option<(String, u64, u64)>);

@@ -10,32 +10,50 @@ use super::state::PendingOutcome;
 use crate::engine::LOCK_LOST_REASON;
 use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
-import_exception!(aioraft._binding._wire._moved, CopyMovedError);
-import_exception!(aioraft._binding._wire._outcomes, DeclinedError);
-import_exception!(aioraft._binding._errors, RaftError);
-import_exception!(aioraft._binding._errors, BuildRefusal);
-import_exception!(aioraft._binding._errors, ConfigError);
-import_exception!(aioraft._binding._errors, FatalError);
-import_exception!(aioraft._binding._errors, NodeClosedError);
-import_exception!(aioraft._binding._errors, NotCommittedError);
-import_exception!(aioraft._binding._errors, ProposalTimeoutError);
-import_exception!(aioraft._binding._errors, ProposalTooLargeError);
-import_exception!(aioraft._binding._errors, OutcomeUnknownError);
-import_exception!(aioraft._binding._errors, AppliedWithoutResultError);
-import_exception!(aioraft._binding._errors, ApplyError);
-import_exception!(aioraft._binding._errors, ReadTimeoutError);
-import_exception!(aioraft._binding._errors, SnapshotError);
-import_exception!(aioraft._binding._errors, SnapshotTimeoutError);
-import_exception!(aioraft._binding._errors, TransferError);
-import_exception!(aioraft._binding._errors, TransferTimeoutError);
-import_exception!(aioraft._binding._errors, MembershipError);
-import_exception!(aioraft._binding._errors, MembershipTimeoutError);
-import_exception!(aioraft._binding._errors, RemovedError);
-import_exception!(aioraft._binding._errors, SupersededError);
-import_exception!(aioraft._binding._errors, LockLostError);
-import_exception!(aioraft._binding._errors, Compacted);
-import_exception!(aioraft._binding._errors, ReentrantCallError);
-import_exception!(aioraft._binding._errors, WrongLoopError);
+macro_rules! import_exceptions {
+    ($($module:expr => $name:ident,)*) => {
+        $(import_exception!($module, $name);)*
+
+        /// Look up all exceptions that the core raises. Private.
+        ///
+        /// PyO3 would look each one up when it is first raised, and a fork by another thread at that moment would
+        /// leave the child unable to raise it.
+        #[pyfunction]
+        pub fn import_errors(py: Python<'_>) {
+            $(py.get_type::<$name>();)*
+        }
+    };
+}
+
+import_exceptions! {
+    aioraft._binding._wire._moved => CopyMovedError,
+    aioraft._binding._wire._outcomes => DeclinedError,
+    aioraft._binding._errors => RaftError,
+    aioraft._binding._errors => BuildRefusal,
+    aioraft._binding._errors => ConfigError,
+    aioraft._binding._errors => FatalError,
+    aioraft._binding._errors => NodeClosedError,
+    aioraft._binding._errors => NotCommittedError,
+    aioraft._binding._errors => ProposalTimeoutError,
+    aioraft._binding._errors => ProposalTooLargeError,
+    aioraft._binding._errors => OutcomeUnknownError,
+    aioraft._binding._errors => AppliedWithoutResultError,
+    aioraft._binding._errors => ApplyError,
+    aioraft._binding._errors => ReadTimeoutError,
+    aioraft._binding._errors => SnapshotError,
+    aioraft._binding._errors => SnapshotTimeoutError,
+    aioraft._binding._errors => TransferError,
+    aioraft._binding._errors => TransferTimeoutError,
+    aioraft._binding._errors => MembershipError,
+    aioraft._binding._errors => MembershipTimeoutError,
+    aioraft._binding._errors => RemovedError,
+    aioraft._binding._errors => SupersededError,
+    aioraft._binding._errors => LockLostError,
+    aioraft._binding._errors => Compacted,
+    aioraft._binding._errors => ReentrantCallError,
+    aioraft._binding._errors => WrongLoopError,
+    aioraft._binding._wire._admin => AdminError,
+}
 
 /// The exception of a proposal that ended with `failure`.
 pub fn of_proposal(failure: Failure) -> PyErr {

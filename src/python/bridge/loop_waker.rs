@@ -11,6 +11,7 @@ use super::descriptor::Descriptor;
 use super::groups::WokenGroups;
 use super::machines::{self, Readable};
 use crate::exit::attach;
+use crate::once::intern;
 use crate::port::Wake;
 
 /// Makes the event loop call `Core._drain`, which handles the node's completions: committed entries and call results.
@@ -165,7 +166,7 @@ fn run_thread(thread: &WakerThread, event_loop: Py<PyAny>, target: Py<PyAny>) {
             let target = target.bind(py).call0()?.cast_into::<Core>()?;
             target.get().call_drain(&target, event_loop.bind(py), "call_soon_threadsafe")?;
             // A loop that closes during that call may keep the callback, and so this thread would keep the `Core`.
-            event_loop.bind(py).call_method0(pyo3::intern!(py, "is_closed"))?.is_truthy()
+            event_loop.bind(py).call_method0(intern!(py, "is_closed"))?.is_truthy()
         });
         if !matches!(is_closed, Some(Ok(false))) {
             break;

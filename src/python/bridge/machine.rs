@@ -9,9 +9,8 @@ use pyo3::exceptions::{
     PyBaseException, PyBaseExceptionGroup, PyException, PyMemoryError, PyOSError, PyRecursionError, PyTypeError,
 };
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyList};
-use pyo3::{ffi, intern, PyTraverseError};
+use pyo3::{ffi, PyTraverseError};
 
 use super::capture::Capture;
 use super::chunks::Restoring;
@@ -24,6 +23,7 @@ use super::replay::Replay;
 use crate::engine::command::CommandKind;
 use crate::engine::replay::Stop;
 use crate::messages::client::ANSWER_BYTES_MAX;
+use crate::once::{intern, FirstValue};
 use crate::port::capture;
 use crate::port::{AppliedCommand, Token};
 
@@ -138,7 +138,7 @@ impl Machine {
     /// Does what `_outcomes.of_result` does if the value can be encoded, without running Python code. Speed matters
     /// here, because every node encodes the result of each command of a client.
     fn encode_directly(&self, value: &Bound<'_, PyAny>) -> PyResult<Vec<u8>> {
-        static ENCODER: PyOnceLock<(Vec<u8>, Py<PyAny>)> = PyOnceLock::new();
+        static ENCODER: FirstValue<(Vec<u8>, Py<PyAny>)> = FirstValue::new();
         let py = value.py();
         let (prefix, encode) = ENCODER.get_or_try_init(py, || {
             let outcomes = self.outcomes.bind(py);

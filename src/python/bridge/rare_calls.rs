@@ -13,12 +13,13 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
+use pyo3::types::{IntoPyDict, PyCFunction, PyTuple};
 use pyo3_async_runtimes::{generic, TaskLocals};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle};
 
-use crate::exit;
+use crate::exit::{self, PythonCall};
 
 const THREAD_NAME: &str = "aioraft-admin";
 
@@ -88,9 +89,39 @@ impl RareCalls {
     where
         T: for<'a> IntoPyObject<'a> + Send + 'static,
     {
+        let _call = PythonCall::begin();
         exit::resume(py)?;
         CURRENT.set(Arc::downgrade(self));
-        generic::future_into_py::<Self, _, _>(py, call)
+        let event_loop = py.import("asyncio")?.call_method0("get_running_loop")?;
+        let guarded = Bound::new(py, GuardedLoop(event_loop.unbind()))?;
+        generic::future_into_py_with_locals::<Self, _, _>(py, TaskLocals::new(guarded.into_any()), call)
+    }
+}
+
+/// The event loop, as pyo3-async-runtimes sees it. The callback with which that library resolves a future is Rust code
+/// that calls Python code, so it must run as a [`PythonCall`].
+#[pyclass(frozen)]
+struct GuardedLoop(Py<PyAny>);
+
+#[pymethods]
+impl GuardedLoop {
+    fn create_future(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        self.0.call_method0(py, "create_future")
+    }
+
+    #[pyo3(signature = (callback, *arguments, context))]
+    fn call_soon_threadsafe(
+        &self,
+        py: Python<'_>,
+        callback: Py<PyAny>,
+        arguments: Py<PyTuple>,
+        context: Py<PyAny>,
+    ) -> PyResult<Py<PyAny>> {
+        let guarded = PyCFunction::new_closure(py, None, None, move |no_arguments, _| {
+            let _call = PythonCall::begin();
+            callback.call1(no_arguments.py(), &arguments)
+        })?;
+        self.0.call_method(py, "call_soon_threadsafe", (guarded,), Some(&[("context", context)].into_py_dict(py)?))
     }
 }
 

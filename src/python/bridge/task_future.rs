@@ -11,9 +11,10 @@ use pyo3::exceptions::asyncio::{CancelledError, InvalidStateError};
 use pyo3::exceptions::{PyBaseException, PyRuntimeError, PyStopIteration};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
-use pyo3::{intern, PyTraverseError, PyVisit};
+use pyo3::{PyTraverseError, PyVisit};
 
 use crate::exit::PythonCall;
+use crate::once::intern;
 
 /// The future of a call. Only the task that made the call awaits it, and does so at once.
 #[pyclass(frozen, module = "aioraft._core")]

@@ -6,13 +6,13 @@ use std::rc::Rc;
 
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyException, PyValueError};
-use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
 use super::errors::RaftError;
 use super::machine::{ApplyFailed, Machine, BATCH};
 use crate::hints::AnyDict;
+use crate::once::intern;
 use crate::port::AppliedCommand;
 use aioraft_sim::guest::{run_with_guest, Guest, GUEST_BYTES_MAX};
 

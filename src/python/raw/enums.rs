@@ -6,10 +6,11 @@ use pyo3::exceptions::PyValueError;
 #[cfg(feature = "stubs")]
 use pyo3::inspect::PyStaticExpr;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 #[cfg(feature = "stubs")]
 use pyo3::type_hint_identifier;
 use pyo3::types::PyTuple;
+
+use crate::once::FirstValue;
 
 /// An `IntEnum` class of `aioraft.raw._classes` whose values are 0, 1, 2, ...
 pub trait Enumerated {
@@ -22,7 +23,7 @@ pub trait Enumerated {
     const HINT: PyStaticExpr;
 
     /// The members, in order.
-    fn members() -> &'static PyOnceLock<Py<PyTuple>>;
+    fn members() -> &'static FirstValue<Py<PyTuple>>;
 }
 
 /// A member of the class `E`.
@@ -88,8 +89,8 @@ macro_rules! int_enums {
             #[cfg(feature = "stubs")]
             const HINT: PyStaticExpr = type_hint_identifier!("aioraft.raw._classes", stringify!($name));
 
-            fn members() -> &'static PyOnceLock<Py<PyTuple>> {
-                static MEMBERS: PyOnceLock<Py<PyTuple>> = PyOnceLock::new();
+            fn members() -> &'static FirstValue<Py<PyTuple>> {
+                static MEMBERS: FirstValue<Py<PyTuple>> = FirstValue::new();
                 &MEMBERS
             }
         }

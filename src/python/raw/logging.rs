@@ -3,9 +3,9 @@
 
 use pyo3::exceptions::PyKeyboardInterrupt;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 
 use crate::logging::{record_from_slog, Loggers};
+use crate::once::FirstValue;
 
 struct PythonDrain;
 
@@ -14,7 +14,7 @@ impl slog::Drain for PythonDrain {
     type Err = slog::Never;
 
     fn log(&self, record: &slog::Record<'_>, values: &slog::OwnedKVList) -> Result<(), slog::Never> {
-        static LOGGERS: PyOnceLock<Loggers> = PyOnceLock::new();
+        static LOGGERS: FirstValue<Loggers> = FirstValue::new();
         let level = match record.level() {
             slog::Level::Critical => 50,
             slog::Level::Error => 40,

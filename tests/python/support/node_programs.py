@@ -417,6 +417,7 @@ def a_request_to_join_after_the_exit_handlers(kind: str) -> None:
 def requests_to_join_during_a_fork_and_the_exit(kind: str) -> None:
     """Their results come from threads that take the GIL."""
     ask, has_asked = refused_join(), threading.Event()
+    sys.setswitchinterval(1e-6)  # so that the exit often finds the thread in Python code that Rust has called
 
     async def keep_asking() -> None:
         while True:

@@ -14,7 +14,7 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from ..._core import LongAnswer
+from ..._core import LongAnswer, import_errors
 from .. import _errors
 from .._codec._hints import msgspec
 from .._codec._lowering import lower_untyped
@@ -232,3 +232,6 @@ def _lower(value: object) -> object:
 def _decoder() -> Callable[[bytes], Any]:
     decode: Callable[[bytes], Any] = msgspec().msgpack.Decoder().decode
     return decode
+
+
+import_errors()  # here, because `DeclinedError` is the last of the core's exceptions to be defined
