@@ -11,8 +11,19 @@ import sys
 from typing import Any
 
 import aioraft
-from aioraft.objects import Counter, Dict, Queue, Topic
+from aioraft.objects import Counter, Dict, Queue, Table, Topic
 from load import MANY, Call, Jobs, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
+
+
+class Bank(aioraft.Replicated):
+    """Transfers by a command of its own, as a script does on Redis."""
+
+    accounts: Table[str, int]
+
+    @aioraft.command
+    def add(self, amounts: dict[str, int]) -> None:
+        for key, amount in amounts.items():
+            self.accounts[key] = self.accounts.get(key, 0) + amount
 
 
 def new_objects() -> dict[str, aioraft.Replicated]:
@@ -54,6 +65,8 @@ async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[C
             await t.on(accounts).put(key, (await t.on(accounts).get(key) or 0) + amount)
 
     calls |= transaction_calls(lambda amounts: cluster.transact(add, amounts), keys)
+    if "bank" in cluster.objects:
+        calls["transfer_by_command"] = transaction_calls(Bank.on(cluster, "bank").add, keys)["transfer"]
     events, history = Topic[bytes].on(cluster, "events"), Topic[bytes].on(cluster, "history")
     jobs, unused = Jobs(lambda handler, at_once: queue.consume(handler, concurrency=at_once)), new_keys()
     return calls | {

@@ -24,7 +24,7 @@ from collections.abc import Callable
 from typing import Any
 
 import aioraft
-from bench_calls import make_calls, new_objects
+from bench_calls import Bank, make_calls, new_objects
 from load import commands, percentile_ms, repeat, run_load, send
 
 
@@ -96,7 +96,7 @@ def make_node(options: argparse.Namespace) -> aioraft.Node[int] | aioraft.Worker
         "client_socket": options.socket,
     }
     if options.from_env:
-        return aioraft.Node.from_env(objects=new_objects(), **place)
+        return aioraft.Node.from_env(objects=new_objects() | ({"bank": Bank()} if options.own_class else {}), **place)
     if options.keys:
         return aioraft.Node(objects=new_objects(), **place)
     return aioraft.Node(state_machine=SnapshottingTermMachine() if options.snapshots else TermMachine(), **place)
@@ -132,6 +132,7 @@ if __name__ == "__main__":
     parser.add_argument("--snapshots", action="store_true", help="so that the log is compacted")
     parser.add_argument("--keys", type=int, default=0, help="have objects, and so many keys in the Dict")
     parser.add_argument("--from-env", action="store_true", help="be a worker; the first one runs the node")
+    parser.add_argument("--own-class", action="store_true", help="also have a Bank, so the node shares its worker's loop")
     parser.add_argument("--socket", help="where clients on this machine connect")
     arguments = parser.parse_args()
     with asyncio.Runner(loop_factory=None if arguments.keys else TimedLoop) as runner:

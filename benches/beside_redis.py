@@ -1,6 +1,6 @@
 """Compares three durable nodes of `Node.from_env` with one durable Redis, in turns (`make bench-redis`).
 
-This is the first table of docs/performance.md, which describes the method. PYTHONPATH selects another build of aioraft.
+This is the first table of docs/performance.md, which describes the method. `--before` adds a column for another build.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import dataclasses
+import functools
 import itertools
 import os
 import pathlib
@@ -16,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import footprints
-from contenders import Cluster, Contender, aioraft_worker, glide, saq
+from contenders import Cluster, Contender, aioraft_worker, glide, of_build, saq
 from key_values import KEYS_IN_A_CALL
 from load import MANY, Load
 from report import PAGE, README, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
@@ -25,11 +26,13 @@ from rounds import Measure, measure, run_rounds
 NAME = "beside-redis"
 KEYS, STEADY_PER_S, ITEMS, RESTARTED_KEYS = 10_000, 500, 60_000, 1_000_000
 WORKER, HOST = aioraft_worker(KEYS, runs_node=False), aioraft_worker(KEYS, runs_node=True)
+OWN_CLASS = aioraft_worker(KEYS, runs_node=False, has_own_class=True)
 GLIDE, SAQ = glide(KEYS), saq()
 TITLES = {
     "put_model": "put a model",
     "get_model": "get a model",
     "transfer": "transfer, against Lua",
+    "transfer_by_command": "transfer as an own `@command`, against Lua",
     "queue": "job, against a bare list",
     "submit": "submitted job, against SAQ",
     "locks": "lock",
@@ -54,6 +57,9 @@ async def after_warm_up(cluster: Cluster, load: Load) -> dict[str, Any]:
     return found if "failed" in found else await measure(cluster, load)
 
 
+_of_build = functools.cache(of_build)
+
+
 @dataclasses.dataclass(frozen=True)
 class Row:
     heading: str
@@ -63,13 +69,16 @@ class Row:
     """Its key in `Cell.found`."""
     method: Measure = after_warm_up
     ours: Contender = WORKER
+    before: pathlib.Path | None = None
+    """The folder of another build of aioraft, which is measured too."""
 
     @property
-    def systems(self) -> tuple[Contender, Contender]:
-        return self.ours, SAQ if self.load.what in SAQ.kinds else GLIDE
+    def systems(self) -> tuple[Contender, ...]:
+        both = self.ours, SAQ if self.load.what in SAQ.kinds else GLIDE
+        return both if self.before is None else (*both, _of_build(self.ours, self.before))
 
     def figures(self, cells: Sequence[Cell]) -> list[float | None]:
-        """Return ours and theirs, with None for a failure."""
+        """Return that of each of `systems`, with None for a failure."""
         found = {cell.who: cell.found for cell in cells if cell.load == self.load}
         return [found[system.name].get(self.figure) for system in self.systems]
 
@@ -79,10 +88,11 @@ def all_rows(seconds: float, scale: float) -> Iterator[Row]:
         for what in calls:
             times = 2 if what == "submit" else 1  # at full load, a job of SAQ takes a good part of a second
             own = dataclasses.replace(load, what=what, seconds=times * load.seconds, warm_up_s=times * load.warm_up_s)
-            yield Row(heading, TITLES.get(what, what), own, figure, method)
+            ours = OWN_CLASS if what == "transfer_by_command" else WORKER
+            yield Row(heading, TITLES.get(what, what), own, figure, method, ours)
 
     full, alone = (Load.lasting(seconds, in_flight=it, what="put_model") for it in (MANY, 1))
-    models, others = ("put_model", "get_model"), ("transfer", "queue", "submit", "publish", "locks")
+    models, others = ("put_model", "get_model"), ("transfer", "transfer_by_command", "queue", "submit", "publish", "locks")
     for row in rows(f"Calls a second, {MANY} in flight", "rate", full, *models, "queue", "submit"):
         yield row
         if row.load.what in models:
@@ -119,14 +129,25 @@ async def measure_rows(rows: Sequence[Row], rounds: int, directory: str) -> list
 
 
 def comparison(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
+    titles = ["", "aioraft", "Redis", "ratio", *(["before", "its ratio"] if rows[0].before else [])]
     lines = list[Sequence[object]]()
     for heading, part in itertools.groupby(rows, lambda it: it.heading):
-        lines.append((f"**{heading}**", None, None, None))
+        lines.append((f"**{heading}**", *[None] * (len(titles) - 1)))
         for row in part:
-            ours, theirs = figures = row.figures(cells)
-            ratio = ours / theirs if ours and theirs else None
-            lines.append((row.title, *("failed" if it is None else it for it in figures), ratio))
-    return table(("", "aioraft", "Redis", "ratio"), lines) + remarks(cells)
+            ours, theirs, *before = row.figures(cells)
+            line = [row.title, _or_failed(ours), _or_failed(theirs), _ratio(ours, theirs)]
+            for figure in before:
+                line += _or_failed(figure), _ratio(figure, theirs)
+            lines.append(line)
+    return table(titles, lines) + remarks(cells)
+
+
+def _or_failed(figure: float | None) -> float | str:
+    return "failed" if figure is None else figure
+
+
+def _ratio(ours: float | None, theirs: float | None) -> float | None:
+    return ours / theirs if ours and theirs else None
 
 
 def headline(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
@@ -146,7 +167,7 @@ def headline(rows: Sequence[Row], cells: Sequence[Cell]) -> str:
 
 def main(options: argparse.Namespace) -> None:
     rows = [
-        row
+        dataclasses.replace(row, before=options.before)
         for row in all_rows(options.seconds, options.scale)
         if any(part.lower() in f"{row.heading}: {row.title}".lower() for part in options.only)
     ]
@@ -161,6 +182,8 @@ def main(options: argparse.Namespace) -> None:
     if any("failed" in cell.found for cell in cells):
         sys.exit("a measurement has failed: see below the table")
     if options.publish:
+        rows = [dataclasses.replace(row, before=None) for row in rows]  # the page has only today's figures
+        text = comparison(rows, cells)
         run = describe_run(machine, options.rounds, options.seconds, "redis-server", "valkey-glide", "saq", "pydantic")
         publish(NAME, f"{text}\n{run}\n", PAGE)
         publish("applications", headline(rows, cells), README)
@@ -173,6 +196,7 @@ if __name__ == "__main__":
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the items for memory and restart")
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
+    parser.add_argument("--before", type=pathlib.Path, help="a folder with another build, such as an unpacked wheel")
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--only", nargs="+", default=[""], metavar="PART", help='rows with this in "heading: title"')
     choice.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")

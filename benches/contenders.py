@@ -16,6 +16,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from unittest import mock
 
 from child import Child, agreed_leader
 
@@ -134,13 +135,14 @@ def aioraft_client(keys: int) -> Contender:
     return Contender("aioraft, a client through TCP", FSYNCED, start, kinds=_kinds(keys))
 
 
-def aioraft_worker(keys: int, *, runs_node: bool) -> Contender:
+def aioraft_worker(keys: int, *, runs_node: bool, has_own_class: bool = False) -> Contender:
     """Three nodes of `Node.from_env`. The calls come from the leader's process, or from another worker of that node."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
         async with AsyncExitStack() as stack:
-            nodes, leader = await _start_nodes(stack, folder, keys, "--from-env")
+            options = ["--from-env", "--own-class"] if has_own_class else ["--from-env"]
+            nodes, leader = await _start_nodes(stack, folder, keys, *options)
             caller = nodes.children[leader]
             if not runs_node:
                 caller = await stack.enter_async_context(Child(*caller.command, log=folder / "worker.log"))
@@ -150,7 +152,20 @@ def aioraft_worker(keys: int, *, runs_node: bool) -> Contender:
             yield Cluster([caller], [*{*nodes.children.values(), caller}], nodes.children[follower], restart)
 
     name = "`from_env`, the node's process" if runs_node else "`from_env`, another worker"
+    name += ", with an own class" if has_own_class else ""
     return Contender(f"aioraft, {name}", FSYNCED, start, kinds=(*PUTS_AND_GETS, "queue", "transfer"))
+
+
+def of_build(contender: Contender, package: pathlib.Path) -> Contender:
+    """Return a contender whose processes import aioraft from another folder, such as that of an unpacked wheel."""
+
+    @contextlib.asynccontextmanager
+    async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+        with mock.patch.dict(os.environ, PYTHONPATH=str(package.resolve())):
+            async with contender.start(folder) as cluster:
+                yield cluster
+
+    return dataclasses.replace(contender, name=f"{contender.name}, before", start=start)
 
 
 async def _restart_node(nodes: Nodes, number: int, folder: pathlib.Path, times: int) -> list[Start]:

@@ -53,6 +53,7 @@ async def main(address: str, keys: int) -> None:
         "add_job": [lambda value: client.lpush("queue", [value])],
         "add_message": [publish("history")],
     }
+    calls["transfer_by_command"] = calls["transfer"]
     send({"ready": True})
     await run_loads(calls)
 

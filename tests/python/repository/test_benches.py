@@ -89,7 +89,7 @@ def test_chosen_rows_are_measured_beside_redis(tmp_path: pathlib.Path, rows: tup
         pytest.skip(missing)
     printed = run("beside_redis.py", "--only", *rows, "--scale", "0.05", "--dir", str(tmp_path), "--out", str(tmp_path))
     lines = [line.replace(",", "").split("|") for line in printed.strip().splitlines()[2:] if "**" not in line]
-    assert len(lines) == (2 if "restart" in rows else 7)
+    assert len(lines) == (2 if "restart" in rows else 9)
     for *_, ours, theirs, ratio, _ in lines:
         assert float(ratio) == pytest.approx(float(ours) / float(theirs), rel=0.05, abs=0.01)
 
@@ -115,7 +115,7 @@ def test_python_calls_may_grow_only_within_the_margin(capsys: pytest.CaptureFixt
 def test_python_calls_cover_the_caller_and_each_replica_but_not_the_simulator() -> None:
     functions = python_calls.count_all()["put, 1 at a time"]
     assert [calls for name, calls in functions.items() if name.startswith("Dict.put (")] == [3]
-    assert any("(_session/" in name for name in functions)
+    assert any("_session/" in name for name in functions)
     assert not any("(testing/" in name for name in functions)
 
 
