@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 
 from ..._core import Core
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
@@ -17,13 +17,14 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._runtime._pacing import Deadline, pause_after_failures
-from .._wire._entries import APPLICATION, OBJECT, Data, check_key, encode_key
+from .._wire._entries import APPLICATION, OBJECT, Data
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
-from ._backend import Backend, Outgoing
+from ._backend import Backend
 from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
+from ._detour import Detour
 from ._fences import Holding, fence_of
-from ._room import propose_slices, wait_for_room
+from ._room import propose_slices
 from ._route import Plain, Route
 from ._starts import STARTING, HeldWrites, Start
 
@@ -106,69 +107,47 @@ class Log:
         return self.send(Plain(data, key), timeout, holding)
 
     async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:
-        """Propose a request once there is room, and return its result.
+        """Encode a request, propose it, and return its result. If it must wait for anything first, it takes a `Detour`.
 
-        A request that is not `Plain` is one of the route's back end, which encodes it, and has it wait for memory.
+        A request that is not `Plain` is one of the route's back end, which encodes it and decodes its result.
         """
-        seconds = began = deadline = None
+        seconds = began = detour = None
         try:
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
             route = self.current() if self.is_diverted else self.route
             core, budget = route.core or route.started_core(), route.budget
-            if route.clock is not None:
-                began = route.clock()
-            kind, key, fence, declined = OBJECT, None, None, None
-            backend: Backend | None = None
-            outgoing: Outgoing | None
-            if type(request) is not Plain:
-                if (backend := route.backend) is None:
-                    raise route.no_backend_error()
-                outgoing = backend.prepare(request)
+            began = None if route.clock is None else route.clock()
+            outgoing: Any  # an `Outgoing`, or None
+            if type(request) is Plain:
+                backend, kind, outgoing = None, APPLICATION, request.prepare()
             else:
-                outgoing, kind = (request.data, None, 0, False, False), APPLICATION
-                if request.key is not None:
-                    deadline = Deadline(seconds, began)
-                    key = encode_key(check_key(request.key), await route.key_lifetime(deadline))
-                    seconds = deadline.seconds()
-            while True:
-                if outgoing is None:
-                    deadline = deadline or Deadline(seconds, began)
-                    outgoing = await cast("Backend", backend).negotiate(request, declined, deadline)
-                    seconds = deadline.seconds()
+                backend, kind = route.backend or route.required_backend(), OBJECT
+                outgoing = backend.prepare(request)
+            left_s, key = seconds, None
+            while True:  # again only if the host declines the request
+                if (
+                    outgoing is None
+                    or outgoing[2] is None  # its memory is not reserved
+                    or core.full
+                    or (STARTING and self.held_writes.must_wait(self, request))
+                ):
+                    detour = detour or Detour(self, route, request, Deadline(seconds, began))
+                    outgoing, left_s, key = await detour.wait(outgoing), detour.deadline.seconds(), detour.key
                 data, version, size_bytes, is_unchecked, needs_fence = outgoing
-                if STARTING and self.held_writes.must_wait(self, request):
-                    data = bytes(data) if type(data) in (bytearray, memoryview) else data  # its owner may reuse it
-                    deadline = deadline or Deadline(seconds, began)
-                    seconds = await self.held_writes.wait(self, request, deadline)
-                    size_bytes = None  # the memory may be taken by now
-                if size_bytes is None or core.full:
-                    deadline = deadline or Deadline(seconds, began)
-                    if core.full:
-                        await wait_for_room(core, seconds)
-                    size_bytes = 0
-                    if backend is not None:
-                        size_bytes = await backend.reserve(request, bytes(data), version, deadline)
-                    seconds = deadline.seconds()
-                if holding is not None:
-                    fence = fence_of(holding, self.id, core)
-                elif needs_fence:
-                    fence = _NO_FENCE
+                fence = fence_of(holding, self.id, core) if holding is not None else _NO_FENCE if needs_fence else None
                 if budget is not None:
                     budget.taken_bytes += size_bytes
                 try:
-                    result = await core.propose_in_task(data, seconds, kind, key, is_unchecked, fence)
+                    result = await core.propose_in_task(data, left_s, kind, key, is_unchecked, fence)
                     break
                 except DeclinedError:
-                    outgoing, declined = None, bytes(data)
+                    detour = detour or Detour(self, route, request, Deadline(seconds, began))
+                    detour.declined, outgoing = bytes(data), None
                 except ApplyError as error:
-                    if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):  # nothing has changed
-                        raise error.__cause__ from None
-                    if backend is not None:
-                        error.__cause__ = backend.cause_of(error, version)
-                    error._group = self.id.group
+                    self._explain(error, backend, version)
                     raise
                 except (OutcomeUnknownError, asyncio.CancelledError):  # it may still be applied
-                    if budget is not None and kind == OBJECT:
+                    if budget is not None and backend is not None:
                         budget.promise([bytes(data)], [size_bytes])
                     raise
                 finally:
@@ -183,7 +162,15 @@ class Log:
                 raise
             error.raise_if_sent()
         self._follow_move()
-        return await self.send(request, (deadline or Deadline(seconds, began)).seconds(), holding)
+        return await self.send(request, Deadline(seconds, began).seconds(), holding)
+
+    def _explain(self, error: ApplyError, backend: Backend | None, version: Any) -> None:
+        """Give the error of a command its declared cause and its group. Raise a cause that has changed nothing."""
+        if isinstance(error.__cause__, UnknownFieldError | UnreadableValueError):
+            raise error.__cause__ from None
+        if backend is not None:
+            error.__cause__ = backend.cause_of(error, version)
+        error._group = self.id.group
 
     async def propose_many(self, items: list[Data], seconds: float | None) -> list[Any]:
         """Return a result or an exception for each item. If this raises, nothing was proposed."""

@@ -6,12 +6,12 @@ There is *room* for a proposal while the node is below `Config.max_pending_propo
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Iterable
 from typing import Any
 
 from ..._core import Core
 from .._errors import FatalError, NodeClosedError, ProposalTimeoutError, ProposalTooLargeError, RaftError, describe_type
+from .._runtime._pacing import Deadline
 from .._wire._entries import Data
 
 # A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
@@ -36,27 +36,23 @@ def as_items(items: Iterable[Data]) -> list[Data]:
     return listed
 
 
-async def wait_for_room(core: Core, timeout: float | None) -> float | None:
-    """Wait until there is room for a proposal; return what is left of `timeout`."""
-    loop = asyncio.get_running_loop()
-    start = loop.time()
+async def wait_for_room(core: Core, deadline: Deadline) -> None:
+    """Wait until there is room for a proposal. Raises `ProposalTimeoutError`."""
     try:
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(deadline.seconds()):
             while core.full:
                 await core.wait_room()
     except TimeoutError as error:
         raise ProposalTimeoutError(
-            f"the proposal waited {timeout} s for room and was not sent: more is proposed than the cluster commits; "
-            "propose less at once, or raise Config.max_pending_proposals or max_pending_bytes"
+            f"the proposal waited {deadline.timeout} s for room and was not sent: more is proposed than the cluster "
+            "commits; propose less at once, or raise Config.max_pending_proposals or max_pending_bytes"
         ) from error
-    return None if timeout is None else max(0.0, timeout - (loop.time() - start))
 
 
 async def propose_slices(core: Core, items: list[Data], timeout: float | None, max_entry_bytes: int) -> list[Any]:
     """Propose `items`, and wait for room where necessary; return a result or exception for each."""
     slices = _split_into_slices(items, max_entry_bytes)
-    loop = asyncio.get_running_loop()
-    deadline = math.inf if timeout is None else loop.time() + timeout
+    deadline = Deadline(timeout)
     sent: list[asyncio.Future[list[Any]]] = []
     unsent: list[RaftError] = []
     try:
@@ -64,11 +60,10 @@ async def propose_slices(core: Core, items: list[Data], timeout: float | None, m
             if unsent:
                 unsent += unsent[:1] * len(part)
                 continue
-            remaining_s = None if timeout is None else max(0.0, deadline - loop.time())
             try:
                 if core.full:
-                    remaining_s = await wait_for_room(core, remaining_s)
-                sent.append(core.propose_many(part, remaining_s))
+                    await wait_for_room(core, deadline)
+                sent.append(core.propose_many(part, deadline.seconds()))
             except (ProposalTimeoutError, NodeClosedError, FatalError) as error:
                 if not sent:
                     raise

@@ -23,7 +23,7 @@ from .._memory import Budget
 from .._runtime._pacing import Deadline
 from .._wire._entries import Data
 from .._wire._moved import CopyMovedError
-from ._backend import Backend
+from ._backend import Backend, Outgoing
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
 
@@ -34,6 +34,10 @@ class Plain:
 
     data: Data
     key: str | None
+
+    def prepare(self) -> Outgoing | None:
+        """As `Backend.prepare`. To encode a key takes its lifetime, for which a client must ask its host."""
+        return (self.data, None, 0, False, False) if self.key is None else None
 
 
 class Route(abc.ABC):
@@ -117,6 +121,11 @@ class Route(abc.ABC):
     @abc.abstractmethod
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         """Return the answer of the application's state machine."""
+
+    def required_backend(self) -> Backend:
+        if self.backend is None:
+            raise self.no_backend_error()
+        return self.backend
 
     def no_backend_error(self) -> ConfigError:
         return ConfigError(f"{self.name} has no replicated objects, which transactions need: see objects=")

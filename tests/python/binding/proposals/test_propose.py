@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -31,6 +32,15 @@ async def test_a_full_node_makes_propose_wait() -> None:
     core.make_room()
     await asyncio.gather(*waiting)
     assert sorted(core.proposed) == [b"1", b"2"]
+
+
+async def test_a_proposal_that_has_waited_for_room_reaches_the_core_as_it_was_given() -> None:
+    """The core says what is wrong with its type."""
+    core = StubCore()
+    core.full, core.propose_in_task = True, mock.AsyncMock()
+    asyncio.get_running_loop().call_soon(core.make_room)
+    await node_over(core).propose("text")
+    assert core.propose_in_task.call_args.args[0] == "text"
 
 
 async def test_a_timeout_while_the_node_is_full_means_not_committed() -> None:
