@@ -113,7 +113,9 @@ impl Claims {
     /// Renew all claims of this node. The future resolves before all others that are ready, and does not wait for the
     /// state machine. So locks are renewed even if many entries wait to be applied.
     fn renew<'py>(&self, py: Python<'py>) -> PyResult<FutureOf<'py, Nothing>> {
-        self.propose_with_urgency(py, &CoordinationAction::Renew, URGENT_TOKEN)
+        // Not in a batch, which would wait for all other tasks of this turn of the event loop.
+        let command = Command::of(CommandKind::Coordination, &CoordinationAction::Renew.encode());
+        self.core.get().propose_coordination(py, command, URGENT_TOKEN)
     }
 
     /// Keep a client's locks after it has closed, as if it were killed. Call this if work under the locks goes on.
@@ -199,17 +201,14 @@ impl Claims {
 }
 
 impl Claims {
+    /// Proposes `action` together with the proposals of other tasks.
     fn propose<'py, T>(&self, py: Python<'py>, action: &CoordinationAction) -> PyResult<FutureOf<'py, T>> {
-        self.propose_with_urgency(py, action, 0)
-    }
-
-    fn propose_with_urgency<'py, T>(
-        &self,
-        py: Python<'py>,
-        action: &CoordinationAction,
-        urgency: Token,
-    ) -> PyResult<FutureOf<'py, T>> {
-        self.core.get().propose_coordination(py, Command::of(CommandKind::Coordination, &action.encode()), urgency)
+        let core = self.core.bind(py);
+        let port = core.get().port_for_call(py)?;
+        let command = Command::of(CommandKind::Coordination, &action.encode());
+        core.get().call(py, Call::ClaimAnswer, |token| {
+            Core::send_in_batch(core, port, Proposal { token, command, deadline_ns: None });
+        })
     }
 
     fn watch<'py, T>(&self, py: Python<'py>, request: impl FnOnce(Token) -> Request) -> PyResult<FutureOf<'py, T>> {
@@ -220,7 +219,7 @@ impl Claims {
 }
 
 impl Core {
-    /// Proposes a command about locks, timers or groups. Its future resolves with the cluster's answer. `urgency` is 0
+    /// Proposes a command about locks, sessions or groups at once. Its future resolves with the cluster's answer. `urgency` is 0
     /// or [`URGENT_TOKEN`].
     pub(super) fn propose_coordination<'py, T>(
         &self,

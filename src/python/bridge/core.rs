@@ -95,7 +95,7 @@ pub(super) struct CoreIdentity {
     pub node_id: u64,
     takes_snapshots: bool,
     /// A client has no state machine of its own.
-    is_client: bool,
+    pub(super) is_client: bool,
     /// Set for a group besides the first one.
     pub group_name: Option<String>,
 }
@@ -1150,21 +1150,23 @@ impl Core {
         let port = this.running_port(py)?;
         this.check_timeout(timeout)?;
         let future = create(&this.futures, py)?;
-        let next = {
-            let mut state = this.state.lock();
-            let mut proposal = state.calls.propose(future.clone().unbind(), command, times);
-            if is_unchecked && this.identity.is_client {
-                proposal.token |= UNCHECKED_TOKEN;
-            }
-            state.outbox.put(proposal)
-        };
+        let mut proposal = this.state.lock().calls.propose(future.clone().unbind(), command, times);
+        if is_unchecked && this.identity.is_client {
+            proposal.token |= UNCHECKED_TOKEN;
+        }
+        Self::send_in_batch(slf, port, proposal);
+        Ok(future)
+    }
+
+    /// Sends a proposal together with those of other tasks.
+    pub(super) fn send_in_batch(slf: &Bound<'_, Self>, port: &Port, proposal: Proposal) {
+        let next = slf.get().state.lock().outbox.put(proposal);
         match next {
             OutboxAction::Wait => (),
-            OutboxAction::Schedule => this.schedule_flush(slf),
+            OutboxAction::Schedule => slf.get().schedule_flush(slf),
             OutboxAction::Send(proposal) => port.inbox.propose(proposal),
             OutboxAction::SendAll(proposals) => port.inbox.propose_many(proposals),
         }
-        Ok(future)
     }
 
     /// Sends a read together with those of other tasks, and returns its `TaskFuture`.
