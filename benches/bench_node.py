@@ -132,7 +132,7 @@ if __name__ == "__main__":
     parser.add_argument("--snapshots", action="store_true", help="so that the log is compacted")
     parser.add_argument("--keys", type=int, default=0, help="have objects, and so many keys in the Dict")
     parser.add_argument("--from-env", action="store_true", help="be a worker; the first one runs the node")
-    parser.add_argument("--own-class", action="store_true", help="also have a Bank, so the node shares its worker's loop")
+    parser.add_argument("--own-class", action="store_true", help="have a Bank too, so the node shares the loop")
     parser.add_argument("--socket", help="where clients on this machine connect")
     arguments = parser.parse_args()
     with asyncio.Runner(loop_factory=None if arguments.keys else TimedLoop) as runner:

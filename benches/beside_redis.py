@@ -92,7 +92,10 @@ def all_rows(seconds: float, scale: float) -> Iterator[Row]:
             yield Row(heading, TITLES.get(what, what), own, figure, method, ours)
 
     full, alone = (Load.lasting(seconds, in_flight=it, what="put_model") for it in (MANY, 1))
-    models, others = ("put_model", "get_model"), ("transfer", "transfer_by_command", "queue", "submit", "publish", "locks")
+    models, others = (
+        ("put_model", "get_model"),
+        ("transfer", "transfer_by_command", "queue", "submit", "publish", "locks"),
+    )
     for row in rows(f"Calls a second, {MANY} in flight", "rate", full, *models, "queue", "submit"):
         yield row
         if row.load.what in models:

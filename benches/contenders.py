@@ -158,10 +158,11 @@ def aioraft_worker(keys: int, *, runs_node: bool, has_own_class: bool = False) -
 
 def of_build(contender: Contender, package: pathlib.Path) -> Contender:
     """Return a contender whose processes import aioraft from another folder, such as that of an unpacked wheel."""
+    path = str(package.resolve())
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
-        with mock.patch.dict(os.environ, PYTHONPATH=str(package.resolve())):
+        with mock.patch.dict(os.environ, PYTHONPATH=path):
             async with contender.start(folder) as cluster:
                 yield cluster
 

@@ -22,6 +22,7 @@ pub mod bridge;
 /// The parts of `bridge` that do not use Python: their tests run without it.
 #[cfg(all(test, not(feature = "python")))]
 pub mod bridge {
+    pub mod arguments;
     pub mod cursor_waiters;
     pub mod descriptor;
     pub mod leadership;

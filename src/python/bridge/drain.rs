@@ -368,11 +368,20 @@ impl Drain<'_> {
     fn apply_one(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         // The entry stays in the batch until it is applied: one that fails must not count as applied.
         let Some(applied) = batch.entries.as_slice().first() else { return Ok(()) };
-        let apply_guard = self.core.enter_apply();
-        let outcome = self.core.machine.apply(py, applied)?;
-        drop(apply_guard);
-        // Each call of `apply` may take long, so read the clock after each.
-        self.slice.read_clock();
+        let outcome = match self.core.identity.is_client.then(|| machine::encoded_result(py, applied)).flatten() {
+            Some(result) => {
+                self.slice.step();
+                Ok(result)
+            }
+            None => {
+                let apply_guard = self.core.enter_apply();
+                let outcome = self.core.machine.apply(py, applied)?;
+                drop(apply_guard);
+                // Each call of `apply` may take long, so read the clock after each.
+                self.slice.read_clock();
+                outcome
+            }
+        };
         let Some(applied) = batch.entries.next() else { return Ok(()) };
         self.port.cursor.set_applied(applied.index);
         self.resolve_proposal(py, &applied, outcome);

@@ -10,7 +10,7 @@ use pyo3::exceptions::{
 };
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
-use pyo3::{ffi, PyTraverseError};
+use pyo3::{ffi, IntoPyObjectExt, PyTraverseError};
 
 use super::capture::Capture;
 use super::chunks::Restoring;
@@ -21,6 +21,7 @@ use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::replay::Replay;
 use crate::engine::command::CommandKind;
+use crate::engine::epoch;
 use crate::engine::replay::Stop;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::once::{intern, FirstValue};
@@ -70,6 +71,22 @@ pub struct Machine {
     pub replay: Replay,
     /// The name of the group whose state this is; `None` for the state of the node itself.
     pub group: Option<String>,
+}
+
+/// None in MessagePack. It is the result of most commands.
+const ENCODED_NONE: &[u8] = &[0xc0];
+
+/// Begins an answer to a client that is a result, and no error: `_RESULT` in `_wire/_outcomes.py`.
+const RESULT_MARK: u8 = 0;
+
+/// On a client: the index and the still encoded result of a call of an object. `None` for an error, and for the result of
+/// a state machine. The session's `ResultDecoder` decodes those.
+pub fn encoded_result<'py>(py: Python<'py>, answer: &AppliedCommand) -> Option<Bound<'py, PyAny>> {
+    let result = answer.command.payload().strip_prefix(&[RESULT_MARK])?;
+    if answer.command.header().kind.bare() == CommandKind::Application {
+        return None;
+    }
+    (epoch::qualify(answer.index, answer.term), to_bytes(py, result).ok()?).into_bound_py_any(py).ok()
 }
 
 /// Saves a Python call if `Machine::object` is a `ComparedMachine`, the wrapper with which nodes periodically compare
@@ -144,6 +161,9 @@ impl Machine {
             let outcomes = self.outcomes.bind(py);
             PyResult::Ok((outcomes.getattr("_RESULT")?.extract()?, outcomes.call_method0("_encoder")?.unbind()))
         })?;
+        if value.is_none() {
+            return Ok([prefix, ENCODED_NONE].concat());
+        }
         Ok([prefix, encode.bind(py).call1((value,))?.cast::<PyBytes>()?.as_bytes()].concat())
     }
 
