@@ -32,7 +32,7 @@ pub mod _core {
             recover::recover,
             replay::order_replay,
             restore::{check_backup, cluster_of_backup, read_backup, restore},
-            rows::{drop_from_subjects, read_get, PublishShortcut, PutShortcut, ReadyItems, RowParts, Rows},
+            rows::{drop_from_subjects, ReadyItems, RowParts, Rows},
             sigterm::{defer_sigterm, end_by_sigterm, is_sigterm_deferred},
             weight::{weigh_json, weigh_msgpack},
             world::World,

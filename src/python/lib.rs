@@ -22,7 +22,6 @@ pub mod bridge;
 /// The parts of `bridge` that do not use Python: their tests run without it.
 #[cfg(all(test, not(feature = "python")))]
 pub mod bridge {
-    pub mod arguments;
     pub mod cursor_waiters;
     pub mod descriptor;
     pub mod leadership;

@@ -64,16 +64,6 @@ impl Entry {
         self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
     }
 
-    /// The data, if this entry is for a replicated object, and its replicated time is before `timestamp`.
-    pub fn object_command_before<'a>(&'a self, py: Python<'a>, timestamp: f64) -> Option<&'a [u8]> {
-        (self.kind == CommandKind::Object as u8 && self.timestamp() < timestamp).then(|| self.data.as_bytes(py))
-    }
-
-    /// The index, with its epoch.
-    pub fn qualified_index(&self) -> u64 {
-        self.index
-    }
-
     fn key<'a>(&'a self, py: Python<'a>) -> (u64, u64, u64, Option<u64>, u8, &'a [u8]) {
         let wall_time = self.wall_time.map(f64::to_bits);
         (self.index, self.term, self.timestamp_ns, wall_time, self.kind, self.data.as_bytes(py))
@@ -120,7 +110,7 @@ impl Entry {
     /// Replicated time in seconds: the same on every node, and never less than that of an earlier entry. Only the
     /// difference between two timestamps has a meaning.
     #[getter]
-    pub fn timestamp(&self) -> f64 {
+    fn timestamp(&self) -> f64 {
         self.timestamp_ns as f64 / NANOS_PER_SECOND
     }
 

@@ -19,7 +19,6 @@
 //! | [`owner`] | checks that a call comes from the thread, process and interpreter that created the node |
 //! | [`entry`] | `Entry` |
 //! | [`rows`] | the rows of a `Table`, with their indexes and their digest |
-//! | [`arguments`] | reads the commands that are applied straight to such rows |
 //! | [`weight`] | how much memory encoded data takes once Python has decoded it |
 //! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
 //! | [`sigterm`] | defers the end by SIGTERM, so that blocking nodes can close |
@@ -50,7 +49,6 @@
 //! the GIL to make two steps one: a check and the change that it allows share one lock.
 
 pub mod admin;
-pub mod arguments;
 pub mod call_queue;
 pub mod call_stats;
 pub mod caller;

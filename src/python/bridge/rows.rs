@@ -14,7 +14,6 @@ mod page;
 mod pages;
 mod parts;
 mod ready_items;
-mod shortcuts;
 mod subjects;
 
 use parking_lot::Mutex;
@@ -29,7 +28,6 @@ use self::memory::{check_room, discard};
 use self::page::Row;
 pub use self::parts::RowParts;
 pub use self::ready_items::ReadyItems;
-pub use self::shortcuts::{read_get, PublishShortcut, PutShortcut};
 pub use self::subjects::drop_from_subjects;
 use super::payload::to_bytes;
 

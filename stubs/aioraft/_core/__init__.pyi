@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "PublishShortcut", "PutShortcut", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_get", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -935,36 +935,6 @@ class Machines:
         """
 
 @final
-class PublishShortcut:
-    """
-    Applies the publishes with the header `head` that add a message and drop at most one. Values are stored after
-    `prefix`. Private.
-    """
-    def __new__(cls, /, head: "bytes", prefix: "bytes") -> PublishShortcut: ...
-    def apply_entries(self, /, entries: "list[Entry]", start: SupportsIndex, due: SupportsFloat | SupportsIndex, tables: tuple[Rows, Rows, Rows], limits: tuple[SupportsIndex, SupportsIndex, SupportsIndex], newest: str) -> list[tuple[str, str]]:
-        """
-        Apply such entries from `start` on, up to the replicated time `due`. `newest` is the position of an earlier
-        message. Return the subject and the position of each new one.
-        """
-
-@final
-class PutShortcut:
-    """
-    Applies the puts with the header `head` that only store a row: they have no `ttl`, their key has no expiry, and their
-    value has the shape of the one that it replaces. Values are stored after `prefix`. Private.
-    """
-    def __new__(cls, /, head: "bytes", prefix: "bytes") -> PutShortcut: ...
-    def apply_entries(self, /, entries: "list[Entry]", start: SupportsIndex, due: SupportsFloat | SupportsIndex, tables: tuple[Rows, Rows, Rows], describes: bool) -> tuple[int, list[tuple[Any, bytes, bytes | None]]]:
-        """
-        Apply such entries from `start` on, up to the replicated time `due`. Return how many; and if `describes`, the key
-        of each with its value and the value before.
-        """
-    def row_of_step(self, /, step: "bytes", tables: tuple[Rows, Rows, Rows]) -> tuple[Any, bytes] | None:
-        """
-        Return the key and the value that a step of a transaction stores; None if it is not such a put.
-        """
-
-@final
 class ReadyItems:
     """
     The numbers of a queue's items, by descending priority and then ascending. Private.
@@ -1246,11 +1216,6 @@ def read_backup(file: "str", other: "bool" = False) -> tuple[Chunks, int]:
     file: for `--group`, `aioraft export` takes a backup of only these two groups.
 
     Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
-    """
-
-def read_get(question: "bytes") -> tuple[str, str, int] | None:
-    """
-    Return the object's name, the key and the type number, if a client's question is a `get` of a text. Private.
     """
 
 def read_kernel_file(path: "str") -> str | None:

@@ -114,7 +114,7 @@ def test_python_calls_may_grow_only_within_the_margin(capsys: pytest.CaptureFixt
 
 def test_python_calls_cover_the_caller_and_each_replica_but_not_the_simulator() -> None:
     functions = python_calls.count_all()["put, 1 at a time"]
-    assert [calls for name, calls in functions.items() if name.startswith("Puts.apply (")] == [3]
+    assert [calls for name, calls in functions.items() if name.startswith("Dict.put (")] == [3]
     assert any("_session/" in name for name in functions)
     assert not any("(testing/" in name for name in functions)
 

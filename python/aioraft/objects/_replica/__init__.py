@@ -4,7 +4,6 @@
 |---|---|
 | `_applier`, `_local_backend` | connect them to the binding's replica; how the node's own calls use them |
 | `_objects`, `_dispatcher` | `Objects` applies the entries; finds the method that an entry names |
-| `_shortcuts` | takes the commonest calls straight to the rows |
 | `_running_copy` | its parts that exist once the node has started |
 | `_transactions`, `_drafts` | apply transactions; show other states than the present one |
 | `_serving` | answers clients and operators |

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import types
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from ..._binding._codec._values import decoder_of
@@ -12,15 +12,13 @@ from ..._binding._replica._checks._comparison import StateComparison
 from ..._importing import publish_errors
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
-from .._collections._dict import Dict
 from .._evolution._announcements import Announcements
 from .._evolution._describe._migrations import TypeChanged
 from .._evolution._registry._lookup import Lookup, ObjectGoneError
 from .._ready_made_bases import ready_made_methods
 from .._wire._headers import split_header
 from .._wire._transactions import Receipt
-from ._journal import Journal, Trail
-from ._shortcuts import Puts, Shortcut, shortcut_for
+from ._journal import Trail
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
 """A command, and its decoded arguments."""
@@ -59,23 +57,22 @@ class Dispatcher:
         self,
         lookup: Lookup,
         announcements: Announcements,
-        journal: Journal,
+        trails: Mapping[str, Trail],
         copies: StateComparison,
         wrap: Wrap,
     ) -> None:
         """`copies` has the id of the node, once that is known."""
         self._lookup, self._registry, self._types = lookup, announcements.registry, announcements.types
-        self._journal, self._copies, self._wrap = journal, copies, wrap
+        self._trails, self._copies, self._wrap = trails, copies, wrap
         self.steps = _Steps(self._find_step)
         """For each header, looked up once instead of for each entry: the function to call, the decoder of its
-        arguments, the types of results that need no copy, the function that copies others, the object's `Trail`, and
-        the command's `Shortcut` or None."""
+        arguments, the types of results that need no copy, the function that copies others, and the object's `Trail`."""
         self.methods: dict[bytes, Method] = {}
         """The commands of objects among these."""
 
     def add(self, head: bytes, call: Callable[..., Any], hint: object) -> None:
         """Register a kind of entry that is no command of one object. `hint` is the type of its arguments."""
-        self.steps[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, Trail(), None
+        self.steps[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, Trail()
 
     def decode_step(self, data: bytes) -> Step:
         """Decode a command that is inside of the entry which is being applied."""
@@ -85,16 +82,6 @@ class Dispatcher:
         except (IndexError, KeyError, ValueError) as error:
             raise self.mismatch_error(data, error) from None
         return method, arguments
-
-    def rows_of_puts(self, steps: list[bytes]) -> list[tuple[Dict[Any], str, bytes]] | None:
-        """Return the object, key and value of each step, if all are puts that only store a row. These cannot fail."""
-        rows: list[tuple[Dict[Any], str, bytes]] = []
-        for step in steps:
-            known = self.steps.get(step and step[: step[0] + 1])
-            if known is None or type(puts := known[-1]) is not Puts or (row := puts.row_of_step(step)) is None:
-                return None
-            rows.append((puts.target, *row))
-        return rows
 
     def logged_target(self, name: str) -> Replicated:
         if self._registry.states.was_dropped(name):
@@ -114,13 +101,12 @@ class Dispatcher:
         reply: object = signature.reply
         if method.command in _STEPWISE and method.command in ready_made_methods(type(method.target)):
             call, reply = getattr(method.target, _STEPWISE[method.command]), IN_STEPS
-        wrapped = self._wrap(method, call)
-        shortcut: Shortcut | None = shortcut_for(method, self._journal.progress) if wrapped is call else None
+        call = self._wrap(method, call)
         decode = signature.decode
         if not method.is_registered:
             has_registry = self._registry.is_in_use or not self._registry.has_legacy_entries
             decode = self._types.decoder(method, self._copies.node, has_registry=has_registry)
-        return wrapped, decode, signature.plain, reply, self._journal.trails[method.target._name], shortcut
+        return call, decode, signature.plain, reply, self._trails[method.target._name]
 
     def forget(self) -> None:
         """The registry, the types in the log or the wrapper of commands has changed."""

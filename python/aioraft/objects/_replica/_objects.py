@@ -157,7 +157,7 @@ class Objects(StateMachine[Any]):
         # Applying entries, and checking the outcome
         self._digests = ObjectDigests(self.targets, self.own)
         self.copies = StateComparison(_describe(self.targets), announcements.encode_digest_report, self._find_key)
-        self._dispatcher = Dispatcher(lookup, announcements, journal, self.copies, self._wrap)
+        self._dispatcher = Dispatcher(lookup, announcements, journal.trails, self.copies, self._wrap)
         self._ledger = Ledger(progress, self._registry, journal, self._dispatcher, self.move_alarm)
         self._snapshot_codec = SnapshotCodec(announcements, self._command_gate, self._ledger, self.own)
         self.copies.migrated = self._snapshot_codec.migrated
@@ -276,7 +276,7 @@ class Objects(StateMachine[Any]):
     def _apply_step(self, entries: Sequence[Entry]) -> list[Any]:
         """Return the results of the first entries. With none, it has paused within one: pass the same ones again."""
         results: list[Any] = []
-        work, results = self._step or (self._work_through([*entries], results), results)
+        work, results = self._step or (self._work_through(entries, results), results)
         self.open_log, self._is_applying, self.is_frozen, self._step = None, True, False, None
         try:
             self._progress.is_midway = next(islice(work, _STEP_KEYS - 1, None), True) is None
@@ -293,14 +293,14 @@ class Objects(StateMachine[Any]):
                 self.results.read_journal()
         return results
 
-    def _work_through(self, entries: list[Entry], results: list[Any]) -> Iterator[None]:
+    def _work_through(self, entries: Sequence[Entry], results: list[Any]) -> Iterator[None]:
         """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
         steps, progress, upkeep, clock = self._dispatcher.steps, self._progress, self.upkeep, runtime.monotonic
         until = clock() + _STEP_S if len(entries) > 1 else math.inf
-        while (position := len(results)) < len(entries):
-            if position and clock() > until:
+        for entry in entries:
+            if results and clock() > until:
                 return
-            progress.entry = entry = entries[position]
+            progress.entry = entry
             try:
                 if self._due <= entry.timestamp:
                     yield from self._run_due(entry)
@@ -310,18 +310,12 @@ class Objects(StateMachine[Any]):
                 data = entry.data
                 try:
                     end = data[0] + 1
-                    call, decode, plain, copy, trail, shortcut = steps[data[:end]]
-                    count: int = 0 if shortcut is None else shortcut.apply(entries, position, self._due)
-                    arguments = () if count else decode(data[end:])
+                    call, decode, plain, copy, trail = steps[data[:end]]
+                    arguments = decode(data[end:])
                 except (IndexError, KeyError, ValueError) as error:
                     raise self._dispatcher.mismatch_error(data, error) from None
-                if count:
-                    progress.entry = entries[position + count - 1]
                 if trail.is_read:
-                    trail.changed_at = progress.entry.index
-                if count:
-                    results += [None] * count
-                    continue
+                    trail.changed_at = entry.index
                 try:
                     result = call(*arguments)
                 except Exception as error:

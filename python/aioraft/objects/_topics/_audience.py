@@ -65,12 +65,6 @@ class Audience:
         if self._count % _REPORTED_EVERY == 0:
             self.report()
 
-    def note_all(self, published: Iterable[tuple[str, str]]) -> None:
-        """As `note`, for several subjects with their positions."""
-        if self._listeners:
-            for subject, position in published:
-                self.note(subject, position)
-
     def report(self) -> None:
         """Answer all waiting listeners."""
         self._forget_idle()

@@ -223,10 +223,6 @@ class Topic(Collection[V]):
 
     # Limits
 
-    def _row_limits(self) -> tuple[int, int, int]:
-        """Return how many messages it keeps, their bytes, and for how many subjects it remembers a dropped one."""
-        return self._cache_limits.maxsize, self._cache_limits.max_bytes, _DROPPED_SUBJECTS_MAX
-
     def _trim(self) -> None:
         """The newest message goes only by its age: its subscribers get it, however large it is."""
         rows, (keep, max_bytes, max_age_ms) = self._items._rows, self._cache_limits

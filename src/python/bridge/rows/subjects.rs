@@ -21,11 +21,6 @@ pub fn drop_from_subjects<'py>(
     by_subject: &Rows,
     dropped: &Rows,
 ) -> PyResult<Bound<'py, PyAny>> {
-    drop_oldest_from_subjects(items, by_subject, dropped)?.to_python(py)
-}
-
-/// See [`drop_from_subjects`].
-pub(super) fn drop_oldest_from_subjects(items: &Rows, by_subject: &Rows, dropped: &Rows) -> PyResult<Key> {
     let oldest = items.0.lock().keyed()?.rows_from(0).next().map(|row| (row.to_key(), pattern_in(row.value())));
     let Some((position, Some(pattern))) = oldest else {
         return Err(PyValueError::new_err("the first row of a Topic is no message"));
@@ -37,7 +32,7 @@ pub(super) fn drop_oldest_from_subjects(items: &Rows, by_subject: &Rows, dropped
         dropped.remove(&pattern);
         dropped.set(&pattern, &value[..].into());
     })?;
-    Ok(position)
+    position.to_python(py)
 }
 
 /// The subject of an encoded message, followed by `END`.

@@ -35,7 +35,6 @@ from ..._wire._transactions import Reading
 from ..._wire._type_ids import parse_type_number
 from .._drafts._past import Past
 from .._running_copy import RunningCopy
-from .._shortcuts import answer_get
 from .._transactions._ledger import Ledger
 from .._transactions._reader import Reader
 from .._upkeep import Upkeep
@@ -62,7 +61,7 @@ class Answers:
     def answer(self, question: bytes) -> Any:
         """Return the answer. Exceptions are sent to the client."""
         try:
-            return answer_get(self.lookup, question) or self._answer(decode_object_question(question), self._negotiator)
+            return self._answer(decode_object_question(question), self._negotiator)
         except MemoryLimitError as error:
             raise to_client(error) from None
 

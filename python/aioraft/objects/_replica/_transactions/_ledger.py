@@ -151,11 +151,6 @@ class Ledger:
         return [read for read in commit.reads if read[0] not in untracked] if is_next else None
 
     def _apply_steps(self, commit: Commit, entry: Entry) -> Decision:
-        if commit.key is None and not self._favours.all and (rows := self._dispatcher.rows_of_puts(commit.steps)):
-            for target, key, value in rows:  # the commonest transaction, whose steps need no trial
-                self._trails[target._name].changed_at = entry.index
-                target._store(key, target._items._read(value))
-            return _APPLIED
         steps = [*map(self._dispatcher.decode_step, commit.steps)]
         try:
             if commit.key is not None:
