@@ -90,6 +90,7 @@ fn tuning() -> Tuning {
         snapshot_bytes: u64::MAX,
         snapshot_trail: 10_000,
         log_bytes: 256 << 20,
+        retention: None,
         snapshot_rate: 64 << 20,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,

@@ -302,12 +302,16 @@ pub enum Mutant {
     ImpatientElections,
     /// Every connected voter counts towards the failures that the cluster tolerates (rule H3).
     CountEveryConnection,
+    /// A node forgets which commands it has skipped once they are compacted, although its log retains them (rule A1).
+    RetainWithoutSkipped,
+    /// The tail of a backup also has the commands that replicas have skipped (rule A2).
+    TailWithSkipped,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 138] = [
+    pub const ALL: [Self; 140] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -446,6 +450,8 @@ impl Mutant {
         Self::HungLeaderStays,
         Self::ImpatientElections,
         Self::CountEveryConnection,
+        Self::RetainWithoutSkipped,
+        Self::TailWithSkipped,
     ];
 }
 

@@ -34,6 +34,7 @@ pub mod _core {
             restore::{check_backup, cluster_of_backup, read_backup, restore},
             rows::{drop_from_subjects, ReadyItems, RowParts, Rows},
             sigterm::{defer_sigterm, end_by_sigterm, is_sigterm_deferred},
+            tail::TailEntries,
             weight::{weigh_json, weigh_msgpack},
             world::World,
         },

@@ -192,13 +192,8 @@ impl World {
     fn apply(&mut self, machine: MachineId, process: &mut Process, applied: &AppliedCommand) {
         self.figures.applied += 1;
         let application = &mut process.application;
-        let payload = applied.command.payload();
-        let decoded = decode(payload);
-        let answer = decoded.and_then(|(_, operation)| application.act(operation));
-        let outcome = hash_pair(hash_of(payload), answer.map_or(0, |answer| answer + 1));
-        let state = &mut application.state;
-        state.digest = hash_pair(state.digest, hash_pair(outcome, applied.index));
-        state.digest = hash_pair(state.digest, applied.command.header().timestamp_ns);
+        let answer = decode(applied.command.payload()).and_then(|(_, operation)| application.act(operation));
+        application.state.add_to_digest(applied, answer);
         self.report(machine, &MachineEvent::Applied { applied });
         if applied.index % REMEMBERED_EVERY == 0 {
             self.applied.push_back((applied.command.header().origin, applied.index, applied.command.clone()));
@@ -340,6 +335,9 @@ impl World {
         if ran.is_some() {
             if self.plan.checks_replays {
                 self.prepare_replay(pid);
+            }
+            if self.plan.tuning.retention.is_some() {
+                self.back_up_moment(pid);
             }
             self.wake_soon(pid.machine);
             self.schedule(self.now + pause, ScheduledEvent::Read(pid));

@@ -257,6 +257,7 @@ impl RunFigures {
         self.joined_by_name += other.joined_by_name;
         self.released += other.released;
         self.backups += other.backups;
+        self.moments += other.moments;
         self.recovered += other.recovered;
         self.lost_in_recovery += other.lost_in_recovery;
         self.refused += other.refused;
@@ -297,7 +298,7 @@ impl std::fmt::Display for RunFigures {
         let Self { remote_calls, remote_calls_of_groups, resent_commands, expired, applied_in_groups, .. } = self;
         let Self { rests, attached, .. } = self;
         let Self { histories, undecided, changes, joined, joined_by_name, recovered, lost_in_recovery, .. } = self;
-        let Self { released, backups, .. } = self;
+        let Self { released, backups, moments, .. } = self;
         let hours = (runs * END) as f64 / SECOND as f64 / 3600.0;
         write!(
             f,
@@ -306,7 +307,7 @@ impl std::fmt::Display for RunFigures {
              ({transferred} handed over, {leader_ends_detected} times a follower detected its leader's exit), \
              {changes} changes of the members \
              ({joined} joined, {joined_by_name} by name), {recovered} recovered ({lost_in_recovery} entries lost), \
-             {released} locks released by force, {backups} backups, \
+             {released} locks released by force, {backups} backups, {moments} of earlier moments, \
              {refused} connections refused, {lost} packets lost, {late} late, {repeated} repeated, \
              {snapshots} snapshots ({installed} installed, {restored} restored, {compacted} reads of compacted \
              entries), {remote_calls} calls of clients beside the machines ({remote_calls_of_groups} answered by \

@@ -21,7 +21,7 @@ use crate::engine::GroupId;
 use crate::storage::disk::open_simulated;
 #[cfg(feature = "mutants")]
 use crate::storage::disk::power::Power;
-use crate::storage::{GroupState, LogStats, LogWriter, OpenLog, StorageError, WriteBatch};
+use crate::storage::{GroupState, LogStats, LogWriter, OpenLog, Retention, StorageError, WriteBatch};
 
 /// The contents of a disk that holds write batches.
 #[derive(Clone, Debug, Default)]
@@ -37,8 +37,8 @@ pub struct BatchDisk(Arc<Mutex<DiskContents>>);
 
 impl BatchDisk {
     /// Opens the log. What is recovered becomes durable with the first synced write.
-    pub fn open(&self) -> Result<OpenLog, StorageError> {
-        let OpenLog { mut writer, reader, snapshots, .. } = OpenLog::in_memory();
+    pub fn open(&self, retention: Option<Retention>) -> Result<OpenLog, StorageError> {
+        let OpenLog { mut writer, reader, snapshots, .. } = OpenLog::in_memory_retaining(retention);
         let mut groups = BTreeMap::<GroupId, GroupState>::new();
         let mut node_records = BTreeMap::new();
         for batch in &self.0.lock().batches {
@@ -152,11 +152,11 @@ impl Disk {
         }
     }
 
-    pub fn open(&mut self) -> Result<OpenLog, StorageError> {
+    pub fn open(&mut self, retention: Option<Retention>) -> Result<OpenLog, StorageError> {
         match self {
-            Self::Batches(disk) => disk.open(),
+            Self::Batches(disk) => disk.open(retention),
             #[cfg(feature = "mutants")]
-            Self::Files(disk) => disk.open(),
+            Self::Files(disk) => disk.open(retention),
         }
     }
 
@@ -216,8 +216,8 @@ const FILE_BYTES: u64 = 128 << 10;
 
 #[cfg(feature = "mutants")]
 impl FileDisk {
-    fn open(&mut self) -> Result<OpenLog, StorageError> {
-        let (opened, power) = open_simulated(&self.directory.0, FILE_BYTES)?;
+    fn open(&mut self, retention: Option<Retention>) -> Result<OpenLog, StorageError> {
+        let (opened, power) = open_simulated(&self.directory.0, FILE_BYTES, retention)?;
         self.power = power;
         Ok(opened)
     }
@@ -292,7 +292,7 @@ mod tests {
     }
 
     fn last_index(disk: &BatchDisk) -> u64 {
-        disk.open().unwrap().groups.get(&FIRST_GROUP).map_or(0, |state| state.last_index)
+        disk.open(None).unwrap().groups.get(&FIRST_GROUP).map_or(0, |state| state.last_index)
     }
 
     #[test]
@@ -300,7 +300,7 @@ mod tests {
         let mut left = std::collections::BTreeSet::new();
         for seed in 0..50 {
             let disk = BatchDisk::default();
-            let mut writer = disk.open().unwrap().writer;
+            let mut writer = disk.open(None).unwrap().writer;
             writer.write(batch(1, false)).unwrap();
             for (index, sync) in [(2, true), (3, false), (4, false)] {
                 disk.begin(&batch(index, sync));
@@ -315,7 +315,7 @@ mod tests {
     #[test]
     fn a_kill_takes_at_most_the_batch_that_was_being_written() {
         let disk = BatchDisk::default();
-        let mut writer = disk.open().unwrap().writer;
+        let mut writer = disk.open(None).unwrap().writer;
         writer.write(batch(1, true)).unwrap();
         disk.begin(&batch(2, true));
         disk.kill(false, &mut Rng::with_seed(1));
@@ -334,13 +334,13 @@ mod tests {
         let mut left = std::collections::BTreeSet::new();
         for seed in 0..40 {
             let mut disk = Disk::new(true);
-            let mut writer = disk.open().unwrap().writer;
+            let mut writer = disk.open(None).unwrap().writer;
             for index in 1..=5 {
                 writer.write(batch(index, index == 3)).unwrap();
             }
             disk.crash(writer.as_mut(), Some(batch(6, true)), true, &mut Rng::with_seed(seed));
             drop(writer);
-            let opened = disk.open().unwrap();
+            let opened = disk.open(None).unwrap();
             let last = opened.groups[&FIRST_GROUP].last_index;
             let read = opened.reader.entries(FIRST_GROUP, 1, last + 1, u64::MAX).unwrap();
             assert_eq!(read.len() as u64, last, "seed {seed}");
@@ -360,14 +360,14 @@ mod tests {
         let mut files = std::collections::BTreeSet::new();
         for seed in 0..60 {
             let mut disk = Disk::new(true);
-            let mut writer = disk.open().unwrap().writer;
+            let mut writer = disk.open(None).unwrap().writer;
             let synced = 4 + seed % 6;
             (1..=synced).for_each(|index| writer.write(large(index)).unwrap());
             disk.crash(writer.as_mut(), Some(large(synced + 1)), true, &mut Rng::with_seed(seed));
             drop(writer);
             // The first start repairs the log, and the second one finds it repaired.
             for _ in 0..2 {
-                let mut opened = disk.open().unwrap();
+                let mut opened = disk.open(None).unwrap();
                 let last = opened.groups[&FIRST_GROUP].last_index;
                 assert!((synced..=synced + 3).contains(&last), "seed {seed}: {last} after {synced}");
                 let read = opened.reader.entries(FIRST_GROUP, 1, last + 1, u64::MAX).unwrap();
@@ -391,7 +391,7 @@ mod tests {
         };
         for seed in 0..20 {
             let mut disk = Disk::new(true);
-            let mut writer = disk.open().unwrap().writer;
+            let mut writer = disk.open(None).unwrap().writer;
             writer.write(batch(1, true)).unwrap();
             let Disk::Files(on_files) = &disk else { unreachable!() };
             let directory = on_files.directory.0.clone();
@@ -406,15 +406,15 @@ mod tests {
     #[test]
     fn a_copy_of_a_real_log_holds_what_was_synced() {
         let mut disk = Disk::new(true);
-        let mut writer = disk.open().unwrap().writer;
+        let mut writer = disk.open(None).unwrap().writer;
         for index in 1..=4 {
             writer.write(batch(index, index == 2)).unwrap();
         }
         let copy = disk.copy();
         drop(writer);
         disk.replace(copy);
-        assert_eq!(disk.open().unwrap().groups[&FIRST_GROUP].last_index, 2);
+        assert_eq!(disk.open(None).unwrap().groups[&FIRST_GROUP].last_index, 2);
         disk.replace(DiskCopy::Empty);
-        assert!(disk.open().unwrap().groups.is_empty());
+        assert!(disk.open(None).unwrap().groups.is_empty());
     }
 }

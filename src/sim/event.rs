@@ -138,6 +138,8 @@ pub enum MachineEvent<'a> {
     Digest { applied: u64, digest: u64 },
     /// A hash of the application's state after all entries up to `applied`.
     ApplicationDigest { applied: u64, digest: u64 },
+    /// A backup of the moment after entry `index` has given these two hashes.
+    Moment { index: u64, engine: u64, application: u64 },
     /// `commits()` returned these entries: all after `after`, up to `through`.
     Commits { after: u64, through: u64, entries: &'a [AppliedCommand] },
     /// How much the engine keeps in memory, and how many calls are pending.

@@ -26,6 +26,7 @@
 //! | `autoscaler` | clusters that choose their voters, and machines that end for good |
 //! | `slow_moves` | groups that are slow to move while those machines end |
 //! | `tools` | requests of operators' tools, such as backups and releases of locks by force |
+//! | `moments` | logs that retain compacted entries, and backups of earlier moments |
 //! | `recover` | a quorum that is lost for good, and `aioraft recover` |
 //! | `guest` | a user's state machine in the simulator: `aioraft.testing.Simulation` |
 //! | `hosted` | real applications behind ports, in place of the simulated ones: `aioraft.testing.World` |
@@ -65,6 +66,7 @@ mod lifecycle;
 mod lockers;
 mod machine;
 mod members;
+mod moments;
 mod network;
 mod node_sessions;
 mod objects;
@@ -93,7 +95,7 @@ mod world;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 
 use aioraft_core::{caller, client, engine, ids, messages, mutants, node, port};
-use aioraft_io::{driver, storage};
+use aioraft_io::{driver, storage, transport};
 
 use self::checkers::Violation;
 use self::guest::Guest;

@@ -135,7 +135,8 @@ impl World {
     fn resume(&mut self, pid: ProcessId, wrong_list: Option<BTreeMap<u64, String>>) -> Result<Box<Process>, String> {
         let (machine, id) = (pid.machine, self.machines[pid.machine].node);
         let kept = self.machines[machine].storage.saved_state.clone();
-        let mut opened = self.machines[machine].storage.disk.open().map_err(|error| error.to_string())?;
+        let mut opened =
+            self.machines[machine].storage.disk.open(self.plan.tuning.retention).map_err(|error| error.to_string())?;
         let launch = &mut self.machines[machine].launch;
         let more_members = std::mem::take(&mut launch.listed_if_formed);
         let record = opened.node_records.get(identity::KEY).and_then(|record| NodeRecord::read(record).ok());

@@ -345,7 +345,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 39;
+pub const EDITION: u32 = 40;
 
 impl Plan {
     /// The plan of `seed`.
@@ -549,6 +549,9 @@ impl Plan {
         plan.has_spare_disks = rare(34, 0x70, 4).is_some() && !plan.has_install_faults;
         plan.takes_bookmarks = rare(34, 0x71, 5).is_some();
         plan.has_durable_state |= plan.takes_bookmarks;
+        if let Some(mut rng) = rare(40, 0xa1, 3).filter(|_| plan.takes_snapshots) {
+            plan.draw_retention(&mut rng);
+        }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
         if let Some(mut rng) = rare(31, 0x43, 20) {
@@ -1156,6 +1159,7 @@ fn draw_tuning(rng: &mut Rng) -> Tuning {
         snapshot_bytes: u64::MAX,
         snapshot_trail: 0,
         log_bytes: 256 << 20,
+        retention: None,
         snapshot_rate: 1 << 26,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,
@@ -1348,6 +1352,7 @@ mod tests {
         assert_eq!(drawn(37), 0x3aa32d9648851452);
         assert_eq!(drawn(38), 0x515f474cc4d89b08);
         assert_eq!(drawn(39), 0xa4509f14bd3690f3);
-        assert_eq!(EDITION, 39, "a new edition needs a line of its own here");
+        assert_eq!(drawn(40), drawn(39));
+        assert_eq!(EDITION, 40, "a new edition needs a line of its own here");
     }
 }

@@ -122,7 +122,7 @@ impl World {
 
     fn open_stopped(&mut self, machine: MachineId) -> OpenLog {
         let MachineStorage { disk, snapshots, .. } = &mut self.machines[machine].storage;
-        let mut opened = disk.open().expect("the directory is unused and undamaged");
+        let mut opened = disk.open(self.plan.tuning.retention).expect("the directory is unused and undamaged");
         opened.snapshots = snapshots.clone();
         opened
     }

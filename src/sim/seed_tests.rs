@@ -278,3 +278,23 @@ fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
         assert_eq!(found.map(|violation| violation.checker), Some("a working majority commits"), "{mutant:?}");
     }
 }
+
+#[test]
+fn a1_a2_a_backup_of_an_earlier_moment_has_the_state_that_replicas_had_then() {
+    let with_retention = || (1..).map(Plan::new).filter(|plan| plan.tuning.retention.is_some());
+    let total = parking_lot::Mutex::new(RunFigures::default());
+    on_all_processors(with_retention().take(rounds(4, 200)), |plan| {
+        let outcome = run(&plan, false);
+        assert!(outcome.violation.is_none(), "seed {}: {:?}", plan.seed, outcome.violation);
+        total.lock().add(&outcome.figures);
+    });
+    assert!(total.lock().moments > 50, "{}", total.lock());
+    for mutant in [Mutant::RetainWithoutSkipped, Mutant::TailWithSkipped] {
+        set_mutant(Some(mutant));
+        let repeats_commands = |plan: &Plan| plan.keyed_percent > 0;
+        let found = with_retention().filter(repeats_commands).take(10).find_map(|plan| run(&plan, false).violation);
+        set_mutant(None);
+        let checker = found.map(|violation| violation.checker);
+        assert!(matches!(checker, Some("replicas agree" | "commits() is what was applied")), "{mutant:?}: {checker:?}");
+    }
+}

@@ -1,6 +1,8 @@
 //! The state of the simulated application, and its form in a snapshot.
 
-use super::objects::{Key, Objects};
+use super::objects::{Answer, Key, Objects};
+use super::trace::{hash_of, hash_pair};
+use crate::engine::AppliedCommand;
 
 /// The state of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -12,6 +14,13 @@ pub struct ApplicationState {
 }
 
 impl ApplicationState {
+    /// Records that a command was applied, and has had this answer.
+    pub fn add_to_digest(&mut self, applied: &AppliedCommand, answer: Answer) {
+        let outcome = hash_pair(hash_of(applied.command.payload()), answer.map_or(0, |answer| answer + 1));
+        self.digest = hash_pair(self.digest, hash_pair(outcome, applied.index));
+        self.digest = hash_pair(self.digest, applied.command.header().timestamp_ns);
+    }
+
     /// Makes this state equal to `other`. Since the two were last equal, `other` has changed only the objects `used`.
     pub fn catch_up_with(&mut self, other: &Self, used: impl IntoIterator<Item = Key>) {
         self.objects.copy_from(&other.objects, used);

@@ -19,6 +19,7 @@ use super::hosted::{HostedEvent, Hosting};
 use super::lockers::LockCalls;
 use super::machine::{address, name, Launch, Machine, PORT};
 use super::members::{has_quorum, NewestMembers};
+use super::moments::Moments;
 use super::network::{ConnectionId, MachineId, ProcessId, SimulatedNetwork, ACCEPTOR, DIALLER};
 use super::operator::{ChangeRetry, Operator};
 use super::plan::{Fault, Plan, Since, Target, END, HEALED_AT};
@@ -132,6 +133,8 @@ pub struct RunFigures {
     pub released: u64,
     /// Backups that an operator has got.
     pub backups: u64,
+    /// Backups of an earlier moment that were written and checked.
+    pub moments: u64,
     /// Clusters that were recovered after they had lost their quorum.
     pub recovered: u64,
     /// Entries that had been applied on any node, and that a recovery lost.
@@ -206,6 +209,7 @@ pub(super) struct Callers {
     /// The operator, who changes the members.
     pub operator: Operator,
     pub tools: Tools,
+    pub moments: Moments,
 }
 
 /// How far the founders, the cluster's first members, have come in forming it.
@@ -242,6 +246,7 @@ impl World {
                 group_clients: GroupClients::new(plan),
                 operator: Operator::default(),
                 tools: Tools::new(plan),
+                moments: Moments::new(plan),
             },
             formation: FormationProgress::default(),
             rng,

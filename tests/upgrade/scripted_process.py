@@ -23,6 +23,7 @@ BUILD = sys.argv[1]
 FIELDS = {
     "first": {"count": (int, ...)},
     "list under from_env": {"count": (int, ...)},
+    "retaining": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
@@ -163,7 +164,8 @@ async def main(addresses, number=None, data_dir=None, address=None):
         calls = aioraft.connect(members.values(), objects=objects)
     elif int(number) in members:
         make = aioraft.Node.from_env if BUILD.endswith("from_env") else aioraft.Node
-        calls = make(id=int(number), members=members, data_dir=data_dir, objects=objects)
+        config = {"config": aioraft.Config(log_retention=3600, snapshot_trail=0)} if BUILD == "retaining" else {}
+        calls = make(id=int(number), members=members, data_dir=data_dir, objects=objects, **config)
     else:
         calls = aioraft.Node.join(
             name="later",

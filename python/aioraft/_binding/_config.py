@@ -21,6 +21,9 @@ T = TypeVar("T")
 _KIB = 1024
 _MIB = 1024 * _KIB
 
+_RETAINED_LOGS_MAX: Final = 32
+"""A file of the log has a quarter of `log_bytes`. So retained entries take 128 file descriptors, of a common 1,024."""
+
 Duration: TypeAlias = float | datetime.timedelta
 """A number of seconds, or a `timedelta`."""
 
@@ -114,6 +117,15 @@ class Config:
     snapshot. `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data
     directory's volume. If you use `Node.groups`, groups take snapshots so that all their entries together fit into half
     of `log_bytes`."""
+    log_retention: float | None = None
+    """For how long the log keeps entries that are already in a snapshot, such as `timedelta(days=2)`; None keeps none
+    beyond `snapshot_trail`. With an earlier backup, `aioraft backup --base` can then write the state of any moment in
+    that time, and `commits()` can begin there. The oldest entries go sooner if `log_retention_bytes` is reached, if the
+    disk fills, or if their index would take an eighth of the memory limit: `Status.retained_since_ns` says what is
+    left. A lagging member still gets a snapshot, as without this setting."""
+    log_retention_bytes: int = 1024 * _MIB
+    """How much disk space `log_retention` may take in addition to `log_bytes`, for all groups together. At most 32
+    times `log_bytes`, which decides the size of the log's files: each of them stays open."""
     snapshot_rate: int = 64 * _MIB
     """A node sends at most this many bytes of snapshots per second, to all followers together."""
     max_clients: int = 4096
@@ -162,6 +174,8 @@ class Config:
             snapshot_bytes: int | None = ...,
             snapshot_trail: int = ...,
             log_bytes: int = ...,
+            log_retention: Duration | None = ...,
+            log_retention_bytes: int = ...,
             snapshot_rate: int = ...,
             max_clients: int = ...,
             max_clients_per_address: int = ...,
@@ -193,6 +207,8 @@ class Config:
         _check_int_field(self, "snapshot_bytes", least=1 * _KIB, most=2**50, optional=True)
         _check_int_field(self, "snapshot_trail", least=0, most=2**40)
         _check_int_field(self, "log_bytes", least=4 * _MIB, most=2**50)
+        _check_seconds_field(self, "log_retention", least=1, most=1e9, optional=True, usual_max=31 * 86_400)
+        _check_int_field(self, "log_retention_bytes", least=1 * _MIB, most=2**50)
         _check_int_field(self, "snapshot_rate", least=1 * _KIB, most=2**40)
         _check_int_field(self, "max_clients", least=0, most=1_000_000)
         _check_int_field(self, "max_clients_per_address", least=0, most=1_000_000)
@@ -211,6 +227,12 @@ class Config:
                 f"Config.election_timeout = {self.election_timeout!r} is less than three times heartbeat_interval = "
                 f"{self.heartbeat_interval!r}, so one lost heartbeat could start an election: make it at least "
                 f"{3 * self.heartbeat_interval:g} seconds, or lower heartbeat_interval"
+            )
+        if self.log_retention is not None and self.log_retention_bytes > _RETAINED_LOGS_MAX * self.log_bytes:
+            raise ConfigError(
+                f"Config.log_retention_bytes = {self.log_retention_bytes} is more than {_RETAINED_LOGS_MAX} times "
+                f"log_bytes = {self.log_bytes}, so the log would keep too many files open: make log_bytes at least "
+                f"{-(-self.log_retention_bytes // _RETAINED_LOGS_MAX)}, or lower log_retention_bytes"
             )
         for limit in ("max_pending_bytes", "max_uncommitted_bytes"):
             if getattr(self, limit) < self.max_entry_bytes:

@@ -46,9 +46,10 @@ class _Extend(argparse.Action):
 
 def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, addresses: Callable[[str], list[str]]) -> None:
     """Add the options for the nodes, the cluster and TLS. `role` is the role that the TLS certificate must name."""
-    nodes = os.environ.get("AIORAFT_NODE") or None
+    needs_node = not (isinstance(parser, Parser) and parser.reads_file)
+    nodes = (os.environ.get("AIORAFT_NODE") or None) if needs_node else None
     cluster = "default"
-    if nodes is None and isinstance(parser, Parser) and not parser.is_given("--node"):
+    if needs_node and nodes is None and isinstance(parser, Parser) and not parser.is_given("--node"):
         from ._nearby import nearby_node  # most calls name their node
 
         if (nearby := nearby_node()) is not None:
@@ -59,7 +60,7 @@ def add_cluster_arguments(parser: argparse.ArgumentParser, *, role: str, address
         dest="nodes",
         type=addresses,
         action=_Extend,
-        required=nodes is None,
+        required=needs_node and nodes is None,
         default=nodes,
         help="where a node listens; separate several by commas or repeat --node: they are tried in turn (default: "
         "AIORAFT_NODE of the environment, or the node that Node.from_env runs for the application in this folder)",

@@ -7,13 +7,19 @@ import contextlib
 import json
 import os
 import signal
+import stat
 import sys
 import threading
 import time
 from collections.abc import Callable, Generator
 from typing import Final
 
+from aioraft._binding._errors import format_bytes
+
 from ._command import CommandError, ExitStatus
+
+PIPE: Final = "-"
+"""In the place of a file: standard input, or standard output."""
 
 _BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE, codecs.BOM_UTF32_BE)
 _PROGRESS_INTERVAL_S: Final = 1.0
@@ -70,6 +76,51 @@ def temporary_path(command: str) -> Generator[str, None, None]:
             raise CommandError(f"no temporary file can be made ({error}): set TMPDIR", ExitStatus.UNREADABLE) from error
         with folder:
             yield os.path.join(folder.name, "backup")
+
+
+@contextlib.contextmanager
+def as_regular_file(file: str) -> Generator[str, None, None]:
+    """Yield `file`, or a temporary copy if it is a pipe: a backup is read from its end first."""
+    if file != PIPE and not _is_pipe(file):
+        yield file
+        return
+    if file == PIPE and sys.stdin.isatty():
+        raise CommandError("a backup is not read from a terminal: add a pipe, or name a file", ExitStatus.USAGE)
+    with temporary_path("backup") as path:
+        import shutil  # most commands do not need it
+
+        try:
+            with (
+                contextlib.nullcontext(sys.stdin.buffer) if file == PIPE else open(file, "rb") as source,
+                open(path, "wb") as copy,
+                progress(lambda: f"{format_bytes(size_of(path))} read"),
+            ):
+                shutil.copyfileobj(source, copy)
+        except OSError as error:
+            raise CommandError(
+                f"{display_name(file)} cannot be copied to {path}: {error.strerror}; TMPDIR names another place",
+                ExitStatus.UNREADABLE,
+            ) from error
+        yield path
+
+
+def _is_pipe(path: str) -> bool:
+    try:
+        return stat.S_ISFIFO(os.stat(path).st_mode)
+    except OSError:  # reading the file reports it
+        return False
+
+
+def display_name(file: str) -> str:
+    return "standard input" if file == PIPE else file
+
+
+def size_of(path: str) -> int:
+    """Return the size of a file, or 0 if there is none yet."""
+    try:
+        return os.stat(path).st_size
+    except OSError:
+        return 0
 
 
 @contextlib.contextmanager

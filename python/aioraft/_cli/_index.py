@@ -16,6 +16,7 @@ MODULES: Final = {
     "_cluster._groups": ("groups",),
     "_cluster._revive": ("revive",),
     "_disk._repair": ("repair", "replay"),
+    "_data._log": ("log",),
     "_cluster._top": ("top",),
     "_holding._lock": ("lock", "elect"),
     "_cluster._locks": ("locks",),
@@ -36,7 +37,7 @@ MODULES: Final = {
 TASKS: Final = {
     "see what is going on": ("status", "top", "objects", "show", "failed", "locks", "clients", "groups"),
     "read and change data": ("get", "put", "delete", "watch", "clear", "drop"),
-    "back up and restore": ("backup", "restore", "export", "import"),
+    "back up and restore": ("backup", "restore", "log", "export", "import"),
     "run a node or a command": ("serve", "lock", "elect"),
     "change the machines": ("members", "drain", "add", "promote", "demote", "remove", "transfer"),
     "after a failure": ("inspect", "repair", "replay", "revive", "recover"),

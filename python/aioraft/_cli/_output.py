@@ -51,6 +51,17 @@ def local_time(unix_s: float | None) -> str:
     return "-" if unix_s is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s))
 
 
+def exact_time(unix_ns: int) -> str:
+    """Return a time in this machine's zone, as options such as `--at` take it. It is rounded up to a microsecond, so
+    that the moment of an entry's time includes that entry.
+    """
+    import datetime  # most commands do not need it
+
+    seconds, microseconds = divmod(-(-unix_ns // 1000), 1_000_000)
+    moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC).replace(microsecond=microseconds)
+    return moment.astimezone().isoformat(timespec="microseconds")
+
+
 def printable(text: str) -> str:
     """Escape control characters: text from outside could contain commands for the terminal."""
     return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)

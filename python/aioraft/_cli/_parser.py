@@ -35,6 +35,25 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
     return value
 
 
+def wall_time_ns(text: str) -> int:
+    """Parse a time with its zone, and return it in nanoseconds since 1970."""
+    import datetime  # most commands do not need it
+
+    try:
+        moment = datetime.datetime.fromisoformat(text.strip().upper())
+    except ValueError:
+        example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a date, a time and a zone, such as {example}") from None
+    if not 1971 <= moment.year < 2500:  # the core counts nanoseconds in 64 bits
+        raise argparse.ArgumentTypeError(f"{text!r} is not between the years 1971 and 2499")
+    if moment.utcoffset() is None:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} has no time zone: write {moment.astimezone().isoformat()} for that of this machine, or "
+            f"{moment.isoformat()}Z for UTC"
+        )
+    return (moment - datetime.datetime.fromtimestamp(0, datetime.UTC)) // datetime.timedelta(microseconds=1) * 1000
+
+
 _WIDTH_MAX: Final = 80
 
 
@@ -86,6 +105,8 @@ class Parser(argparse.ArgumentParser):
 
     typed: Sequence[str] = ()
     """The arguments that are being parsed."""
+    reads_file = False
+    """Whether these arguments name a file that the command reads instead of asking a node."""
 
     def __init__(self, **settings: Any) -> None:
         """Accept only the full names of options: in the next version an abbreviation may mean another option."""

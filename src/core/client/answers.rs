@@ -390,6 +390,7 @@ impl<C: Connection> Client<C> {
         status.commit = from.commit;
         status.applied = from.application_applied;
         status.first_index = from.first_index;
+        status.retained_since_ns = from.retained_since_ns;
         status.last_index = from.last_index;
         (status.snapshot_index, status.snapshot_bytes) = (from.snapshot_index, from.snapshot_bytes);
         status.log_counters = log_counters;

@@ -135,7 +135,7 @@ impl Applier {
         self.queue.marker = Some(SnapshotMarker { index: state.index, term, meta: Box::new(state) });
     }
 
-    /// Entries through `index` were removed from the log.
+    /// Entries through `index` can no longer be read from the log.
     pub fn handle_compacted(&mut self, index: u64) {
         let compacted_count = self.state.skipped.partition_point(|skipped| *skipped <= index);
         self.state.skipped.drain(..compacted_count);

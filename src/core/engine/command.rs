@@ -40,6 +40,8 @@
 //! | 8 | the claim |
 //! | 8 | its fencing token; 0 if the command needs no lock, only the level of its kind (a transaction) |
 
+use raft::eraftpb::{Entry, EntryType};
+
 use super::coordination::{CoordinationAction, Holder};
 use super::NodeId;
 
@@ -449,6 +451,12 @@ pub fn decode(bytes: &[u8]) -> Result<Header, CommandError> {
         nonce: get(56),
         client_header: client_header(bytes),
     })
+}
+
+/// The leader's wall clock when it appended an entry. `None` for the entries of raft-rs itself, which have no header.
+pub fn wall_ns_of(entry: &Entry) -> Option<u64> {
+    let header = decode(&entry.data).ok().filter(|_| entry.entry_type == EntryType::EntryNormal as i32)?;
+    Some(header.wall_ns).filter(|wall_ns| *wall_ns != 0)
 }
 
 /// Checks that `bytes` begin with a header of a known format, and returns its kind.

@@ -16,6 +16,7 @@ mod proposing;
 mod repairs;
 mod replays;
 mod rest;
+mod retained;
 mod revival;
 mod shortening;
 mod status;
@@ -36,6 +37,7 @@ use self::failures::Failures;
 use self::held::EarlierRuns;
 use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
+use self::retained::RetainedSince;
 use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
 use super::applier::{Applier, Origin};
@@ -147,6 +149,7 @@ pub struct Engine {
     /// Set until it is certain that no earlier run of this node holds a lock whose work may go on (rule L4).
     earlier_runs: Option<EarlierRuns>,
     carried_time: CarriedTime,
+    retained_since: RetainedSince,
     /// [`APPLIED_BYTES_PER_POLL`], or less in the simulator.
     applied_bytes_per_poll: u64,
     has_more: bool,
@@ -323,8 +326,17 @@ impl Engine {
             // Rule R3: the state counts too, because it may be that of a snapshot which this write installs.
             let levels = entries.iter().map(|entry| level::needed_for(&entry.data));
             let format = levels.fold(self.level_in_use(), u64::max);
-            let persist =
-                PersistRequest { number, entries, hard_state, truncated, snapshot, replay: None, sync: true, format };
+            let persist = PersistRequest {
+                number,
+                entries,
+                hard_state,
+                truncated,
+                drops_retained: installed.is_some(),
+                snapshot,
+                replay: None,
+                sync: true,
+                format,
+            };
             self.effects.push(Effect::Persist(persist));
         }
         // An installed snapshot may add or remove groups. Report them after the effect that writes the snapshot, so
@@ -526,18 +538,19 @@ impl Engine {
             return self.read_applied_plain(after, max_bytes);
         };
         let (index, log) = (epoch::plain(after), self.raw.store());
-        let qualify = |index| epoch::qualify(index, self.term_at(index));
+        let qualify = |index| epoch::qualify(index, self.readable_term_at(index));
         // The reader has seen an entry that a recovery has lost (rule N1).
-        let is_overwritten = epoch::of_term(self.term_at(index.min(log.end()))) > epoch::of_index(after);
+        let is_overwritten = epoch::of_term(self.readable_term_at(index.min(log.end()))) > epoch::of_index(after);
         if index > 0 && is_overwritten || self.is_of_another_cluster(after) {
-            return Ok(Err(qualify(log.truncated_index())));
+            return Ok(Err(qualify(log.readable_after().0)));
         }
         let read = self.read_applied_plain(index, max_bytes)?;
         Ok(read.map(|(commands, through)| (commands, qualify(through).max(after))).map_err(qualify))
     }
 
     fn read_applied_plain(&self, after: u64, max_bytes: u64) -> Result<Result<(Vec<AppliedCommand>, u64), u64>, Fault> {
-        let (origin, begin) = (self.raw.store().origin, self.raw.store().truncated_index());
+        let log = self.raw.store();
+        let (origin, (begin, _)) = (log.origin, log.readable_after());
         // 0 stands for the origin. Any other index before the origin is from a removed group (rule G7).
         if after < begin && (begin > origin || after > 0) {
             return Ok(Err(begin));
@@ -548,10 +561,16 @@ impl Engine {
         if after >= end {
             return Ok(Ok((Vec::new(), after)));
         }
-        self.applier
-            .state
-            .read_applied(self.raw.store(), after, end, max_bytes, CommandKind::is_for_application)
-            .map(Ok)
+        match self.applier.state.read_applied(log, after, end, max_bytes, CommandKind::is_for_application) {
+            Ok(read) => Ok(Ok(read)),
+            // These entries were only retained. They have just been deleted, or they are damaged, and the node can do
+            // without them.
+            Err(_) if after < log.truncated_index() => {
+                let (newer_begin, _) = log.readable_after();
+                Ok(Err(if newer_begin > after { newer_begin } else { log.truncated_index() }))
+            }
+            Err(fault) => Err(fault),
+        }
     }
 
     /// How many of the next ticks only advance counters, unless an event comes. The node may sleep through these ticks,

@@ -42,6 +42,8 @@ pub struct LogView {
     pub hard_state: HardState,
     conf_state: ConfState,
     terms: Terms,
+    /// No entry through this (index, term) counts as retained, even if the write that removes them is still under way.
+    dropped_through: (u64, u64),
     /// No entry after this index changes the members.
     last_change: u64,
     pub cache: EntryCache,
@@ -74,6 +76,7 @@ impl LogView {
             hard_state: state.hard_state,
             conf_state,
             terms: Terms { truncated: state.truncated, last_index: state.last_index, runs: state.terms.into() },
+            dropped_through: (0, 0),
             last_change: state.last_conf_change,
             cache: EntryCache::new(cache_bytes_max),
             snapshot: None,
@@ -105,6 +108,24 @@ impl LogView {
     pub fn install(&mut self, index: u64, term: u64) {
         self.cache.compact(u64::MAX);
         self.terms.install(index, term);
+        self.drop_retained(index, term);
+    }
+
+    /// No entry through `index` is retained once it is compacted. The log on disk must get the same order.
+    pub fn drop_retained(&mut self, index: u64, term: u64) {
+        self.dropped_through = (index, term);
+    }
+
+    /// The index and term of the entry before the first that [`Self::read`] returns. If the log retains compacted entries
+    /// (rule A1), that may be before [`Self::truncated_index`], where it begins for raft-rs.
+    pub fn readable_after(&self) -> (u64, u64) {
+        let truncated = self.terms.truncated;
+        self.reader.retained_after(self.group).map_or(truncated, |start| start.max(self.dropped_through).min(truncated))
+    }
+
+    /// Whether the log retains compacted entries.
+    pub fn has_retention(&self) -> bool {
+        self.reader.retained_after(self.group).is_some()
     }
 
     /// Index of the last compacted entry.

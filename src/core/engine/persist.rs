@@ -27,6 +27,8 @@ pub struct PersistRequest {
     pub hard_state: Option<HardState>,
     /// Makes the log begin after this (index, term), in the same batch.
     pub truncated: Option<(u64, u64)>,
+    /// See [`GroupWrite::drops_retained`].
+    pub drops_retained: bool,
     /// The name of a snapshot file, which this batch records in the log as the group's current snapshot (rule D1).
     pub snapshot: Option<SnapshotName>,
     /// Replaces what the node remembers for its next replay.
@@ -50,6 +52,7 @@ impl PersistRequest {
         GroupWrite {
             group,
             truncated: self.truncated,
+            drops_retained: self.drops_retained,
             entries: self.entries,
             hard_state: self.hard_state,
             records: name.into_iter().chain(self.replay.map(|replay| replay.as_stored())).collect(),

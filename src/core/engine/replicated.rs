@@ -231,9 +231,18 @@ impl ReplicatedState {
         Ok((applied.collect::<Result<_, Fault>>()?, through))
     }
 
-    /// A digest of all that replicas must agree on, without voters and learners.
+    /// A digest of all that replicas must agree on. `conf` has the voters and learners, sorted.
     #[cfg(feature = "sim")]
-    pub fn digest(&self) -> u64 {
+    pub fn digest_with(&self, conf: &ConfState) -> u64 {
+        use super::core::mix_digest;
+        let parts = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
+        parts.into_iter().fold(self.digest(), |digest, ids| {
+            ids.iter().fold(mix_digest(digest, ids.len() as u64), |digest, id| mix_digest(digest, *id))
+        })
+    }
+
+    #[cfg(feature = "sim")]
+    fn digest(&self) -> u64 {
         use super::core::mix_digest;
         let digest = mix_digest(mix_digest(self.sessions.digest(), self.timestamp_ns), self.membership.digest());
         let digest = mix_digest(

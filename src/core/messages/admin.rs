@@ -8,6 +8,7 @@
 
 pub mod clients;
 pub mod groups;
+pub mod log;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use crate::messages::admin::clients::ClientList;
 use crate::messages::admin::groups::{
     GroupCounts, GroupHealth, GroupList, GroupLockList, InGroup, ListGroups, RemoveGroup, Revival, ReviveGroup,
 };
+use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog};
 use crate::messages::wire::checked::{put_checksum, reserve_checksum, verify_checksum};
 use crate::messages::wire::{frame, FrameKind, WireError, PROTOCOL_VERSION};
 use crate::messages::MemoryReport;
@@ -49,7 +51,7 @@ pub struct AdminRequest {
     /// The content of the request; `None` if only newer builds know its kind.
     #[prost(
         oneof = "AdminOperation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24, 25"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 21, 22, 23, 24, 25, 26, 27"
     )]
     pub ask: Option<AdminOperation>,
 }
@@ -126,6 +128,12 @@ pub enum AdminOperation {
     /// End this node's drain. The answer is [`Answer::Drain`], and a tool repeats this too.
     #[prost(message, tag = "25")]
     CancelDrain(()),
+    /// Say which part of a group's log this node has. The answer is [`Answer::LogRange`] or [`Answer::GroupRemoved`].
+    #[prost(message, tag = "26")]
+    FindLog(FindLog),
+    /// Return committed entries of that log.
+    #[prost(message, tag = "27")]
+    ReadLog(ReadLog),
 }
 
 /// How far a node has handed its votes over.
@@ -236,7 +244,7 @@ pub struct Response {
     #[prost(uint64, tag = "1")]
     pub number: u64,
     /// The content of the answer; `None` if only newer builds know its kind.
-    #[prost(oneof = "Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 18, 19, 21, 22, 23, 24")]
+    #[prost(oneof = "Answer", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 18, 19, 21, 22, 23, 24, 26, 27")]
     pub answer: Option<Answer>,
 }
 
@@ -297,6 +305,12 @@ pub enum Answer {
     /// Answers [`AdminOperation::GroupBackup`] and [`AdminOperation::RemoveGroup`]: the group was removed.
     #[prost(message, tag = "24")]
     GroupRemoved(()),
+    /// Answers [`AdminOperation::FindLog`].
+    #[prost(message, tag = "26")]
+    LogRange(LogRange),
+    /// Answers [`AdminOperation::ReadLog`].
+    #[prost(message, tag = "27")]
+    LogPage(LogPage),
 }
 
 /// The name and the first piece of a group's snapshot file. Most of these files fit into one piece.
@@ -516,6 +530,9 @@ crate::counter_table!(message_with_counters {
         /// First index in the log.
         #[prost(uint64, tag = "12")]
         pub first_index: u64,
+        /// The wall time of the oldest entry, retained ones included; `None` without a retention, and from older builds.
+        #[prost(uint64, optional, tag = "47")]
+        pub retained_since_ns: Option<u64>,
         /// Last index in the log.
         #[prost(uint64, tag = "13")]
         pub last_index: u64,

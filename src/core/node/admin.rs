@@ -9,9 +9,11 @@
 //! | `revival` | continues a group that has lost its majority |
 //! | `members` | changes of the members, joins by name, and the lists of members and clients |
 //! | `backup` | which snapshot a backup gets |
+//! | `log` | the committed entries of a log, for listings and for backups of an earlier moment |
 
 mod backup;
 mod groups;
+mod log;
 mod members;
 mod release;
 mod revival;
@@ -74,6 +76,8 @@ enum Purpose {
     /// The call's only change is the removal of this node.
     SelfRemoval,
     Backup(BackupRequest),
+    /// A read of this group, whose index a tool gets with the range of the log.
+    FindLog(GroupId),
 }
 
 /// Calls of tools that the engines are working on.
@@ -170,6 +174,8 @@ impl Node {
             AdminOperation::GroupBackup(GroupBackup { group, is_stale }) => {
                 return self.back_up(request, group, is_stale)
             }
+            AdminOperation::FindLog(find) => return self.find_log(request, find),
+            AdminOperation::ReadLog(read) => answer(Answer::LogPage(self.log_page(read)?)),
             AdminOperation::Piece(offset) => ToTool::Piece { group: FIRST_GROUP, offset },
             AdminOperation::GroupPiece(GroupPiece { group, offset }) => ToTool::Piece { group, offset },
         };
@@ -200,6 +206,7 @@ impl Node {
                     Ok(()) => continue,
                     Err(problem) => Answer::Problem(problem),
                 },
+                (CallEnd::Barrier(index), Purpose::FindLog(group)) => self.log_range_answer(group, index),
                 (CallEnd::Snapshot(index), _) => Answer::Snapshot(index),
                 (CallEnd::Transferred(leader), _) => Answer::LeaderTransferred(leader),
                 (CallEnd::Changed { index, ids }, _) => match ids.first() {
@@ -211,7 +218,7 @@ impl Node {
                 }
                 (CallEnd::Answered { answer: ClaimAnswer::Group(_), .. }, _) => Answer::GroupRemoved(()),
                 (CallEnd::Answered { .. }, _) => Answer::Released(()),
-                // Only backups read.
+                // No other purpose has a read.
                 (CallEnd::Barrier(_), _) => continue,
             };
             self.answer(caller, answer);

@@ -219,6 +219,7 @@ impl Replica {
                 self.engine.handle_repair(Reader { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX) }, None, source);
             }
             Request::Replay(ReplayRequest::Checkpoint) => self.engine.handle_checkpoint(),
+            Request::Replay(ReplayRequest::TailApplied) => self.engine.handle_tail_applied(),
             Request::Replay(ReplayRequest::Check { index, digests, is_in_doubt }) => {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::storage::Retention;
+
 /// The bounds of [`Tuning::keepalive_interval`]. A connection is closed after a few intervals of silence. With a shorter
 /// interval, nodes under load would close working connections. With a longer one, a dead connection would be detected
 /// too late.
@@ -36,6 +38,8 @@ pub struct Tuning {
     pub snapshot_trail: u64,
     /// The size of the log's files at which they are purged, in bytes.
     pub log_bytes: u64,
+    /// How long the log retains compacted entries, if it does.
+    pub retention: Option<Retention>,
     /// The most bytes of snapshots that are sent in a second, to all peers together.
     pub snapshot_rate: u64,
     /// The time limit for a handshake.
@@ -125,6 +129,7 @@ pub fn short_timeouts() -> Tuning {
         snapshot_bytes: u64::MAX,
         snapshot_trail: 0,
         log_bytes: 256 << 20,
+        retention: None,
         snapshot_rate: 1 << 26,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,

@@ -293,6 +293,8 @@ impl fmt::Debug for UnstartedClient {
 pub enum ReplayRequest {
     /// Take a snapshot if a replay would apply a command, and keep the log (rule E1).
     Checkpoint,
+    /// Take a snapshot, because the restored one has a tail (rule A3).
+    TailApplied,
     /// Store digests of the state, which come back in the next [`Completion::Replay`] (rule E2).
     Check {
         /// The application's cursor.

@@ -73,6 +73,8 @@ pub struct Status {
     pub applied: u64,
     /// First index in the log.
     pub first_index: u64,
+    /// The wall time of the oldest entry, retained ones included; `None` without a retention.
+    pub retained_since_ns: Option<u64>,
     /// Last index in the log.
     pub last_index: u64,
     /// Index of the newest snapshot that the log durably refers to; 0 without one.

@@ -10,7 +10,8 @@ use prost::Message;
 use raft::eraftpb::Entry;
 
 use super::LogChange;
-use super::{GroupState, LogReader, LogStats, LogWriter, StorageError, WriteBatch};
+use super::{GroupState, LogReader, LogStats, LogWriter, Retention, StorageError, WriteBatch};
+use crate::engine::command;
 use crate::ids::GroupId;
 
 /// A log in memory.
@@ -23,30 +24,66 @@ pub struct MemoryLog {
 
 /// Opens an empty log in memory.
 pub fn open() -> MemoryLog {
+    open_retaining(None)
+}
+
+/// As [`open`], for a log that may retain compacted entries.
+pub fn open_retaining(retention: Option<Retention>) -> MemoryLog {
     let groups = Arc::new(RwLock::new(BTreeMap::new()));
     MemoryLog {
-        writer: Box::new(MemoryWriter { groups: groups.clone(), failure: None, figures: LogStats::default() }),
-        reader: Arc::new(MemoryReader { groups }),
+        writer: Box::new(MemoryWriter {
+            groups: groups.clone(),
+            retention,
+            failure: None,
+            figures: LogStats::default(),
+        }),
+        reader: Arc::new(MemoryReader { groups, has_retention: retention.is_some() }),
     }
 }
 
 #[derive(Clone, Default)]
 struct GroupLog {
     state: GroupState,
+    /// The index and term of the entry before the first of `entries`.
+    start: (u64, u64),
     entries: VecDeque<Entry>,
     bytes: u64,
+}
+
+impl GroupLog {
+    /// Removes the entries below an index, except those that are retained. All other groups have `other_bytes`.
+    ///
+    /// This log has no clock, so it measures the age of an entry from the newest one.
+    fn compact(&mut self, below: u64, retention: Option<Retention>, other_bytes: u64) {
+        let newest_ns = retention.and_then(|_| self.entries.iter().rev().find_map(command::wall_ns_of)).unwrap_or(0);
+        while let Some(oldest) = self.entries.front().filter(|entry| entry.index < below) {
+            let is_retained = |retention: Retention| {
+                let oldest_ns = self.entries.iter().find_map(command::wall_ns_of).unwrap_or(newest_ns);
+                Duration::from_nanos(newest_ns.saturating_sub(oldest_ns)) <= retention.duration
+                    && other_bytes + self.bytes <= retention.bytes.min(retention.memory_bytes)
+            };
+            if retention.is_some_and(is_retained) {
+                break;
+            }
+            self.start = (oldest.index, oldest.term);
+            self.bytes -= oldest.encoded_len() as u64;
+            self.entries.pop_front();
+        }
+    }
 }
 
 type GroupLogs = Arc<RwLock<BTreeMap<GroupId, GroupLog>>>;
 
 struct MemoryWriter {
     groups: GroupLogs,
+    retention: Option<Retention>,
     failure: Option<String>,
     figures: LogStats,
 }
 
 struct MemoryReader {
     groups: GroupLogs,
+    has_retention: bool,
 }
 
 impl LogWriter for MemoryWriter {
@@ -89,28 +126,27 @@ impl MemoryWriter {
             for write in &batch.groups {
                 super::check_group(write.group)?;
                 if write.is_removed {
-                    changes.push(LogChange::default());
+                    changes.push((LogChange::default(), (0, 0)));
                     continue;
                 }
                 let state = states
                     .entry(write.group)
                     .or_insert_with(|| groups.get(&write.group).map(|group| group.state.clone()).unwrap_or_default());
-                changes.push(state.apply(write)?);
+                changes.push((state.apply(write)?, state.truncated));
             }
         }
         let removed = batch.groups.iter().filter(|write| write.is_removed).map(|write| write.group).collect::<Vec<_>>();
         let mut groups = self.groups.write();
-        for (write, change) in batch.groups.into_iter().zip(changes) {
+        for (write, (change, truncated)) in batch.groups.into_iter().zip(changes) {
             let group = groups.entry(write.group).or_default();
             let bytes_before = group.bytes;
             if change.is_reset {
                 group.entries.clear();
-                group.bytes = 0;
+                (group.start, group.bytes) = (truncated, 0);
             }
-            if let Some(below) = change.compact_below {
-                while group.entries.front().is_some_and(|entry| entry.index < below) {
-                    group.bytes -= group.entries.pop_front().map_or(0, |entry| entry.encoded_len() as u64);
-                }
+            if change.compact_below.is_some() || write.drops_retained {
+                let retention = self.retention.filter(|_| !write.drops_retained);
+                group.compact(truncated.0.saturating_add(1), retention, self.figures.bytes - bytes_before);
             }
             if let Some(first) = write.entries.first().map(|entry| entry.index) {
                 while group.entries.back().is_some_and(|entry| entry.index >= first) {
@@ -139,7 +175,7 @@ impl LogReader for MemoryReader {
         let groups = self.groups.read();
         let empty = GroupLog::default();
         let log = groups.get(&group).unwrap_or(&empty);
-        let first = log.state.truncated.0.saturating_add(1);
+        let first = log.start.0.saturating_add(1);
         let last = log.state.last_index;
         if low < first {
             return Err(StorageError::Compacted { group, low, first });
@@ -150,5 +186,9 @@ impl LogReader for MemoryReader {
         let mut limit = super::ByteLimit::new(max_bytes);
         let (from, to) = ((low - first) as usize, (high - first) as usize);
         Ok(log.entries.range(from..to).take_while(|entry| limit.admits(entry)).cloned().collect())
+    }
+
+    fn retained_after(&self, group: GroupId) -> Option<(u64, u64)> {
+        self.has_retention.then(|| Some(self.groups.read().get(&group)?.start)).flatten()
     }
 }

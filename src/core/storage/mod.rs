@@ -9,6 +9,7 @@
 //! | [`memory`] | the log in memory |
 //! | `state` | how a write changes a [`GroupState`], in memory and on disk |
 //! | [`snapshot`] | the traits and names of snapshot files |
+//! | [`tail`] | the content of a snapshot that has an earlier state, and the commands since |
 //! | `error` | [`StorageError`] |
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use crate::ids::GroupId;
 
 pub mod memory;
 pub mod snapshot;
+pub mod tail;
 
 mod error;
 mod state;
@@ -35,6 +37,8 @@ pub struct GroupWrite {
     /// Index and term of the last entry before the log's first one. Written at bootstrap, by compaction and by the
     /// installation of a snapshot.
     pub truncated: Option<(u64, u64)>,
+    /// Removes the group's retained entries ([`Retention`]), also those that this write compacts.
+    pub drops_retained: bool,
     /// Contiguous entries. They replace all entries from the first one's index on.
     pub entries: Vec<Entry>,
     /// The new hard state, in the same atomic batch as the entries (rule P2).
@@ -45,6 +49,23 @@ pub struct GroupWrite {
     pub is_removed: bool,
     /// The directory gets at least this format first, so that releases that cannot read this write refuse to open it.
     pub format: u64,
+}
+
+/// How long a log *retains* entries that were compacted (rule A1). Raft no longer sees them, and [`GroupState`] does not
+/// count them, but [`LogReader::entries`] still returns them. The oldest go first, once any of these limits is passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Retention {
+    /// For how long after it was written an entry is retained.
+    pub duration: Duration,
+    /// The most bytes that retained entries take, in all groups together.
+    pub bytes: u64,
+    /// The most memory that they take.
+    pub memory_bytes: u64,
+}
+
+impl Retention {
+    /// For tools that write to the log of a node, and do not know its settings.
+    pub const UNLIMITED: Self = Self { duration: Duration::MAX, bytes: u64::MAX, memory_bytes: u64::MAX };
 }
 
 /// An atomic write.
@@ -118,6 +139,12 @@ pub trait LogWriter: Send {
 pub trait LogReader: Send + Sync {
     /// Reads the entries `low..high` of a group: as many as fit into `max_bytes`, but at least one.
     fn entries(&self, group: GroupId, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, StorageError>;
+
+    /// The index and term of the entry before the first one that can be read, retained ones included. `None` if the log
+    /// has no [`Retention`], or lacks the group. It only grows, and may do so at any moment.
+    fn retained_after(&self, _group: GroupId) -> Option<(u64, u64)> {
+        None
+    }
 
     /// About how many bytes the entries `low..high` of a group take; 0 if they are not in the log.
     fn bytes(&self, group: GroupId, low: u64, high: u64) -> u64 {

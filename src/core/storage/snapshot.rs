@@ -71,6 +71,8 @@ pub enum SnapshotForm {
     Bytes = 1,
     /// A sequence of chunks, whose boundaries are kept.
     Chunks = 2,
+    /// An earlier state in one of those two forms, and the commands since ([`super::tail`]). No application returns this.
+    WithTail = 3,
 }
 
 /// The part of a snapshot in front of the chunks.

@@ -358,7 +358,7 @@ impl CaptureJob {
         while let Some(piece) = self.next_piece()? {
             let bytes = (*piece).as_ref();
             match form {
-                SnapshotForm::Chunks => self.write_chunk(writer.as_mut(), bytes)?,
+                SnapshotForm::Chunks | SnapshotForm::WithTail => self.write_chunk(writer.as_mut(), bytes)?,
                 SnapshotForm::Bytes => {
                     bytes.chunks(CHUNK_BYTES).try_for_each(|part| self.write_chunk(writer.as_mut(), part))?
                 }

@@ -21,7 +21,7 @@ use crate::engine::command::{self, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::snapshot::Meta;
 use crate::engine::{
-    Engine, EngineSettings, Fault, GroupId, InitialState, Now, ReplicatedState, SnapshotPolicy, FIRST_GROUP,
+    Engine, EngineSettings, Fault, GroupId, InitialState, NodeId, Now, ReplicatedState, SnapshotPolicy, FIRST_GROUP,
 };
 use crate::node::identity::{self, NodeRecord};
 use crate::storage::disk::{self, LogContents};
@@ -191,7 +191,7 @@ impl Report {
                     durable: None,
                     is_new_cluster: false,
                 };
-                match replay_committed(record, founders, opening, log.reader.clone()) {
+                match replay_committed((record.id, record.boot), founders, opening, log.reader.clone()) {
                     Ok(replicated) => self.replicated = Some(replicated),
                     Err(error) => self.damage.push(error),
                 }
@@ -244,18 +244,18 @@ impl Report {
 
 /// Runs an engine that applies all entries known to be committed, and returns the replicated state. The engine gets no
 /// ticks and no messages, and its effects are ignored, so it does nothing but apply. `founders` are the first voters of
-/// the group.
+/// the group. The engine is that of the node with this id, whose last run had this boot number.
 pub(crate) fn replay_committed(
-    record: &NodeRecord,
+    (id, last_boot): (NodeId, u64),
     founders: &Identities,
     opening: InitialState,
     reader: Arc<dyn LogReader>,
 ) -> Result<ReplicatedState, String> {
     let settings = EngineSettings {
-        id: record.id,
+        id,
         // The boot number that the node would use when it next starts. The engine fails if the log already has commands
         // with that number or a higher one: the directory was then copied or rolled back.
-        boot: record.boot.saturating_add(1),
+        boot: last_boot.saturating_add(1),
         nonce: 0,
         voters: founders.keys().copied().collect(),
         identities: founders.clone(),

@@ -16,11 +16,13 @@
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
 //! | [`replay`] | stores an operator's order for the next replay in a data directory |
 //! | [`restore`] | starts a new cluster with the state in a backup |
+//! | [`moment`] | writes a backup of an earlier moment, from a backup before it and a node's log |
 
 pub mod captures;
 pub mod client;
 pub mod faults;
 pub mod inspect;
+pub mod moment;
 mod node;
 pub mod options;
 pub mod persister;

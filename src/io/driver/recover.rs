@@ -158,7 +158,8 @@ fn apply_all(
     let mut all_committed = state.clone();
     all_committed.hard_state.commit = state.last_index;
     let opening = InitialState { group, start, state: all_committed, snapshot, durable: None, is_new_cluster: false };
-    let replicated = replay_committed(record, founders, opening, opened.reader.clone()).map_err(RecoverError::Log)?;
+    let replicated = replay_committed((record.id, record.boot), founders, opening, opened.reader.clone())
+        .map_err(RecoverError::Log)?;
     Ok((state, replicated))
 }
 

@@ -113,6 +113,8 @@ pub struct Restored {
     pub groups: usize,
     /// Kind and name of the groups that the backup lacks. The new cluster does not have them.
     pub groups_without_copy: Vec<(String, String)>,
+    /// Whether the backup is of an earlier moment, so that the node's application has a tail to apply (rule A3).
+    pub has_tail: bool,
 }
 
 /// Makes `dir` the data directory of the only member of a new cluster, with the state in `file`. `dir` must be empty or
@@ -150,7 +152,7 @@ pub fn check(file: &Path) -> Result<Restored, RestoreError> {
         groups += 1;
     }
     let (index, former) = (backup.first.head().index, first.former.members.into_keys().collect());
-    Ok(Restored { index, begin: first.new.begin, former, groups, groups_without_copy })
+    Ok(Restored { index, begin: first.new.begin, former, groups, groups_without_copy, has_tail: backup.has_tail })
 }
 
 /// Returns whether the directory exists. Fails if it is not empty.
@@ -220,7 +222,7 @@ fn write(
     // Until this write, a node would treat the directory as empty.
     opened.writer.write(WriteBatch { groups, node_records: vec![record.as_stored()], sync: true })?;
     let index = backup.first.head().index;
-    Ok(Restored { index, begin, former, groups: groups_restored, groups_without_copy })
+    Ok(Restored { index, begin, former, groups: groups_restored, groups_without_copy, has_tail: backup.has_tail })
 }
 
 #[cfg(test)]

@@ -133,9 +133,9 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
     let opened = match &options.data_dir {
         Some(dir) => {
             options.tuning.fit_to_disk(storage::disk::log_bytes_max(dir));
-            storage::disk::open_sized(dir, options.tuning.log_bytes)?
+            storage::disk::open_sized(dir, options.tuning.log_bytes, options.tuning.retention)?
         }
-        None => crate::storage::OpenLog::in_memory(),
+        None => crate::storage::OpenLog::in_memory_retaining(options.tuning.retention),
     };
     let mut nonces = nonces::draw().map_err(StartError::Random)?;
     if let Some(identity) = options.joins.as_ref().and_then(|joins| joins.identity) {

@@ -25,7 +25,8 @@
 //! Besides the caller's records, each group has three records: its first and last index, the terms of its entries, and
 //! its hard state with the index of the last configuration change. So opening a log decodes no entries. The log uses
 //! four groups of its own at the end of the id space: one for the sequence number of the batch, one for the node's
-//! records, and two for the probe entries that clear raft-engine's block cache (defect 8).
+//! records, and two for the probe entries that clear raft-engine's block cache (defect 8). A group that retains compacted
+//! entries has a fourth record, which says where they begin (`disk/retention.rs`).
 //!
 //! # Defects of raft-engine
 //!
@@ -71,6 +72,7 @@ mod purge;
 mod reader;
 mod records;
 mod reserve;
+mod retention;
 mod space;
 mod store;
 mod stored_entry;
@@ -87,6 +89,8 @@ mod fuzzing;
 mod group_tests;
 #[cfg(test)]
 mod presence_tests;
+#[cfg(test)]
+mod retention_tests;
 #[cfg(test)]
 mod snapshot_tests;
 #[cfg(test)]
@@ -119,7 +123,7 @@ use self::store::LogStore;
 pub use self::view::{view, view_before_start, DirectoryView, GuardView, LogContents};
 use self::writer::DiskWriter;
 use super::snapshot::{self, DiskFolder};
-use super::{GroupState, OpenLog, StorageError, MAX_GROUP};
+use super::{GroupState, OpenLog, Retention, StorageError, MAX_GROUP};
 use crate::ids::GroupId;
 use crate::storage::file_error;
 use crate::system::files::private_dir_builder;
@@ -145,6 +149,7 @@ struct LogOptions {
     guard_pause_factor: u32,
     /// How often the log checks that the data directory still has its files; `None` for never.
     presence_period: Option<Duration>,
+    retention: Option<Retention>,
 }
 
 /// The size at which a log is purged, if its volume is large enough.
@@ -180,6 +185,7 @@ impl Default for LogOptions {
             guard_period: Duration::from_millis(100),
             guard_pause_factor: 10,
             presence_period: None,
+            retention: None,
         }
     }
 }
@@ -187,7 +193,7 @@ impl Default for LogOptions {
 /// Opens the log in a data directory, and creates the directory and the log if they do not exist.
 ///
 /// The returned state is durable. The directory stays locked until the writer, the reader and the snapshot store are
-/// dropped, or, after an error of the disk, until the process ends.
+/// dropped, or, after an error of the disk, until the process ends. The entries that the log's node has retained stay.
 ///
 /// # Errors
 ///
@@ -195,17 +201,18 @@ impl Default for LogOptions {
 /// [`StorageError::MissingGuard`], [`StorageError::LostTail`] and [`StorageError::Damaged`] if data is missing or
 /// damaged. The log's files are then unchanged.
 pub fn open(dir: &Path) -> Result<OpenLog, StorageError> {
-    open_sized(dir, LOG_BYTES)
+    open_sized(dir, LOG_BYTES, Some(Retention::UNLIMITED))
 }
 
 /// As [`open`], for a log that is purged at a size of about `log_bytes`, or at `log_bytes_max(dir)` if that is less.
-/// An existing log may have files of other sizes.
+/// An existing log may have files of other sizes. Without a `retention`, it loses the entries that it has retained.
 ///
 /// # Errors
 ///
 /// As [`open`].
-pub fn open_sized(dir: &Path, log_bytes: u64) -> Result<OpenLog, StorageError> {
-    into_open_log(dir, open_with(dir, LogOptions::sized(log_bytes.min(log_bytes_max(dir))))?)
+pub fn open_sized(dir: &Path, log_bytes: u64, retention: Option<Retention>) -> Result<OpenLog, StorageError> {
+    let options = LogOptions { retention, ..LogOptions::sized(log_bytes.min(log_bytes_max(dir))) };
+    into_open_log(dir, open_with(dir, options)?)
 }
 
 /// The free space that a node needs on the volume of `path` to start and to take a small snapshot.
@@ -216,9 +223,18 @@ pub(crate) fn free_bytes_needed_to_start(path: &Path) -> u64 {
 /// Opens a log for the simulator, which decides which writes survive a power loss. Every call of
 /// [`LogWriter::maintain`](super::LogWriter::maintain) updates the guard, so that runs do not depend on the real clock.
 #[cfg(feature = "mutants")]
-pub fn open_simulated(dir: &Path, file_bytes: u64) -> Result<(OpenLog, power::Power), StorageError> {
-    let options =
-        LogOptions { file_bytes, guard_period: Duration::ZERO, guard_pause_factor: 0, ..LogOptions::default() };
+pub fn open_simulated(
+    dir: &Path,
+    file_bytes: u64,
+    retention: Option<Retention>,
+) -> Result<(OpenLog, power::Power), StorageError> {
+    let options = LogOptions {
+        file_bytes,
+        guard_period: Duration::ZERO,
+        guard_pause_factor: 0,
+        retention,
+        ..LogOptions::default()
+    };
     let parts = open_with(dir, options)?;
     let power = parts.0.store.files.power();
     power.start_recording();
@@ -277,7 +293,10 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
     for cut in store.files.deferred_cuts() {
         tracing::info!(file = %cut.path.display(), bytes = cut.bytes, "cut off the incomplete end of the log");
     }
-    let recovered = read_records(&store, sequence)?;
+    let mut recovered = read_records(&store, sequence)?;
+    if options.retention.is_none() {
+        recovered.groups.values_mut().for_each(retention::forget);
+    }
     store.files.find_places(&recovered.groups)?;
 
     // The log is complete. Only now may its files be changed.
@@ -427,7 +446,7 @@ fn read_records(store: &LogStore, sequence: u64) -> Result<Recovered, StorageErr
 }
 
 fn read_group(store: &LogStore, group: GroupId) -> Result<GroupState, StorageError> {
-    let state = records::read_group(&store.log_dir, group, &scan_records(store, group)?)?;
+    let mut state = records::read_group(&store.log_dir, group, &scan_records(store, group)?)?;
     let (truncated, last) = (state.truncated.0, state.last_index);
     let span = store.peek(|engine| engine.first_index(group).zip(engine.last_index(group)));
     // Truncated entries can reappear if a purge has deleted the file with raft-engine's record of the truncation.
@@ -441,6 +460,7 @@ fn read_group(store: &LogStore, group: GroupId) -> Result<GroupState, StorageErr
         let detail = format!("group {group} has entries {} to {last}, but the files hold {found}", truncated + 1);
         return Err(StorageError::damaged(&store.log_dir, detail));
     }
+    retention::forget_unless_stored(&mut state, span);
     Ok(state)
 }
 

@@ -39,7 +39,12 @@ pub struct OpenLog {
 impl OpenLog {
     /// Opens an empty log in memory.
     pub fn in_memory() -> Self {
-        let memory::MemoryLog { writer, reader } = memory::open();
+        Self::in_memory_retaining(None)
+    }
+
+    /// As [`Self::in_memory`], for a log that may retain compacted entries.
+    pub fn in_memory_retaining(retention: Option<Retention>) -> Self {
+        let memory::MemoryLog { writer, reader } = memory::open_retaining(retention);
         let snapshots = Arc::new(snapshot::FolderStore::new(snapshot::MemoryFolder::default()));
         Self { writer, reader, groups: BTreeMap::new(), node_records: BTreeMap::new(), snapshots }
     }

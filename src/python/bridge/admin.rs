@@ -16,12 +16,15 @@ use super::dicts::AsDict;
 use super::errors::{AdminError, RaftError};
 use super::group_rows::{self, GroupRow};
 use super::locks::{self, GroupLockRow, LockRow};
+use super::log_rows::{self, EntryRow};
 use super::machines;
 use super::rare_calls::RareCalls;
 use super::settings::{duration, tls_files};
+use crate::driver::moment::cut::{Moment, MomentError};
+use crate::driver::moment::{self, Order, Written};
 use crate::engine::formation::Identity;
 use crate::engine::membership::{encode_changes, Metadata};
-use crate::engine::NodeId;
+use crate::engine::{GroupId, NodeId, FIRST_GROUP};
 use crate::hints::{AnyDict, FutureOf};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::messages::admin::groups::{Filter, GroupOperation, ListGroups, RemoveGroup, ReviveGroup};
@@ -32,6 +35,7 @@ use crate::messages::admin::{
 use crate::storage::snapshot::backup::BackupSummary;
 use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::download::{DownloadError, Downloaded, Scope};
+use crate::transport::admin::log::{GroupLog, ListingStart};
 use crate::transport::tls::TlsFiles;
 
 /// A client, as `AdminClient.clients` returns it.
@@ -140,9 +144,81 @@ impl AdminClient {
             Err(DownloadError::Call(error)) => Err(error),
             downloaded => Ok(downloaded),
         })?;
-        let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_copy } =
-            downloaded.map_err(|error| PyOSError::new_err(error.to_string()))?;
-        Ok((index, bytes, checksum, groups, groups_without_copy))
+        downloaded.map(backup_row).map_err(|error| PyOSError::new_err(error.to_string()))
+    }
+
+    /// Write a backup of an earlier moment to `file`, from the backup `base` and the members' logs. The moment is `at`:
+    /// a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there. Return
+    /// what `backup` does, and the wall time of the backup's last entry, if that is known.
+    ///
+    /// If the log does not lead from `base` to that moment, the `AdminError` has a `reach`.
+    #[pyo3(signature = (
+        file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None
+    ))]
+    #[allow(clippy::too_many_arguments)] // they are the options of one command
+    fn backup_moment(
+        &self,
+        py: Python<'_>,
+        file: PathBuf,
+        base: PathBuf,
+        at: u64,
+        is_index: bool,
+        timeout: f64,
+        group: Option<GroupName>,
+    ) -> PyResult<(BackupRow, Option<u64>)> {
+        let call = self.prepare_call(AdminOperation::Status(()), timeout)?;
+        let moment = if is_index { Moment::Index(at) } else { Moment::Time(at) };
+        let written = self.run_on_thread(py, move |cancelled| {
+            Ok(moment::write(&call, &Order { base: &base, file: &file, moment, group }, cancelled))
+        })?;
+        match written {
+            Ok(Written { backup, wall_ns }) => Ok((backup_row(backup), wall_ns)),
+            Err(MomentError::Call(error)) => Err(to_exception(error)),
+            Err(MomentError::File(error)) => Err(PyOSError::new_err(error.to_string())),
+            Err(MomentError::Refused(reason)) => Err(AdminError::new_err((reason, "refused"))),
+            Err(MomentError::OutOfReach(reason, reach)) => {
+                let error = AdminError::new_err((reason, "refused"));
+                error.value(py).setattr("reach", (reach.node, reach.since_ns, reach.until_ns, reach.has_retention))?;
+                Err(error)
+            }
+        }
+    }
+
+    /// Find the entries of a log from the wall time `since_ns` on. `group` is the id of a group, or None for the cluster's
+    /// own log. Return the address of the member to ask for them, the index after which they begin, and its last index.
+    /// If no member's log reaches back that far, also return the time of the oldest entry.
+    #[pyo3(signature = (group: "int | None", since_ns: "int", timeout: "float"))]
+    fn find_entries(
+        &self,
+        py: Python<'_>,
+        group: Option<GroupId>,
+        since_ns: u64,
+        timeout: f64,
+    ) -> PyResult<(String, u64, u64, Option<u64>)> {
+        let (call, group) = (self.prepare_call(AdminOperation::Status(()), timeout)?, group.unwrap_or(FIRST_GROUP));
+        let ListingStart { address, after, end, oldest_ns } =
+            self.run_on_thread(py, move |cancelled| call.find_listing(group, since_ns, cancelled))?;
+        Ok((address, after, end, oldest_ns))
+    }
+
+    /// Read at least one entry of a log after the index `after`, and none beyond `through`. Return the index of the last,
+    /// and a row for each that has a time: its index, its wall time in nanoseconds, its node, the session of its client
+    /// or None, its kind, whether it had no effect, and its payload if that is a command of an object.
+    #[pyo3(signature = (group: "int | None", after: "int", through: "int", timeout: "float"))]
+    fn entries<'py>(
+        &self,
+        py: Python<'py>,
+        group: Option<GroupId>,
+        after: u64,
+        through: u64,
+        timeout: f64,
+    ) -> PyResult<(u64, Vec<EntryRow<'py>>)> {
+        let (call, group) = (self.prepare_call(AdminOperation::Status(()), timeout)?, group.unwrap_or(FIRST_GROUP));
+        let page = self.run_on_thread(py, move |cancelled| {
+            GroupLog::open(&mut call.logs(cancelled), group)?.map(|mut log| log.read(after, through)).transpose()
+        })?;
+        let page = page.ok_or_else(|| AdminError::new_err(("the group was removed", "refused")))?;
+        Ok((after + page.entries.len() as u64, log_rows::rows(py, page)?))
     }
 
     /// Transfer leadership from this node to node `to`, or to the member with the most complete log. Return the new
@@ -397,6 +473,11 @@ pub(super) fn joined(answer: Result<Answer, CallError>) -> PyResult<(NodeId, BTr
         Answer::Joined(Joined { id, members }) => Ok((id, members)),
         _ => Err(wrong_answer_error()),
     }
+}
+
+fn backup_row(downloaded: Downloaded) -> BackupRow {
+    let Downloaded { index, written: BackupSummary { bytes, checksum }, groups, groups_without_copy } = downloaded;
+    (index, bytes, checksum, groups, groups_without_copy)
 }
 
 fn client_row(ListedClient { session, silent_ns, connection, .. }: ListedClient) -> ClientRow {

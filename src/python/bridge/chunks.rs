@@ -9,10 +9,9 @@ use pyo3::types::{PyBytes, PyIterator};
 
 use super::errors::FatalError;
 use super::payload::to_bytes;
+use super::tail::Tail;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
-use crate::storage::StorageError;
-
-type Reader = Box<dyn Iterator<Item = Result<Vec<u8>, StorageError>> + Send>;
+use crate::storage::tail::{self, Parts, State};
 
 /// A snapshot that is being restored, which may take several turns of the event loop.
 pub struct Restoring {
@@ -23,23 +22,29 @@ pub struct Restoring {
     chunks: Option<Py<Chunks>>,
     /// The result of `aioraft._binding._replica._snapshots.restore`, between two steps.
     steps: Option<Py<PyIterator>>,
+    /// Why the file could not be read before `restore` was called.
+    read_error: Option<String>,
+    /// Set once the state is restored, if the snapshot has a tail.
+    pub tail: Option<Tail>,
 }
 
 impl Restoring {
     /// Reads nothing before the first step.
     pub fn new(file: Arc<dyn SnapshotFile>, source: u64) -> Self {
-        Self { file, source, chunks: None, steps: None }
+        Self { file, source, chunks: None, steps: None, read_error: None, tail: None }
     }
 
-    /// Returns whether this was the last step. `snapshots` is `aioraft._binding._replica._snapshots`.
+    /// Takes a step in restoring the state. Returns whether this was the last one. `snapshots` is
+    /// `aioraft._binding._replica._snapshots`.
     pub fn step(&mut self, snapshots: &Bound<'_, PyModule>, machine: &Py<PyAny>) -> PyResult<bool> {
         let py = snapshots.py();
         let mut steps = match self.steps.take() {
             Some(steps) => steps.into_bound(py),
             None => {
-                let chunks = self.chunks.insert(Py::new(py, Chunks::new(self.file.clone().chunks()))?);
-                let is_chunked = self.file.head().form == SnapshotForm::Chunks;
-                snapshots.call_method1("restore", (machine, &*chunks, is_chunked))?.try_iter()?
+                let state = tail::read_state(&self.file).inspect_err(|error| self.read_error = Some(error.to_string()));
+                let Ok(Some(State { form, chunks })) = state else { return Ok(true) };
+                let chunks = self.chunks.insert(Py::new(py, Chunks::new(chunks))?);
+                snapshots.call_method1("restore", (machine, &*chunks, form == SnapshotForm::Chunks))?.try_iter()?
             }
         };
         self.steps = steps.next().transpose()?.map(|_| steps.unbind());
@@ -47,8 +52,8 @@ impl Restoring {
     }
 
     /// Closes the file. Returns the error if it could not be read.
-    pub fn close(&self) -> Option<String> {
-        self.chunks.as_ref()?.get().close()
+    pub fn close(&mut self) -> Option<String> {
+        self.read_error.take().or_else(|| self.chunks.as_ref()?.get().close())
     }
 }
 
@@ -58,7 +63,7 @@ impl Restoring {
 pub struct Chunks(Mutex<ReadState>);
 
 enum ReadState {
-    Open(Reader),
+    Open(Parts<Vec<u8>>),
     /// The file could not be read, for this reason.
     Failed(String),
     /// `restore` has returned.
@@ -67,7 +72,7 @@ enum ReadState {
 
 impl Chunks {
     /// Reads from `reader`.
-    pub fn new(reader: Reader) -> Self {
+    pub fn new(reader: Parts<Vec<u8>>) -> Self {
         Self(Mutex::new(ReadState::Open(reader)))
     }
 

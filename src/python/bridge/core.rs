@@ -126,7 +126,7 @@ impl Core {
         durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None,
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
-        checks_replays: "bool" = false, bookmarks: "bool" = false
+        checks_replays: "bool" = false, bookmarks: "bool" = false, retention_memory_bytes: "int | None" = None
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -151,17 +151,15 @@ impl Core {
         durable: bool,
         checks_replays: bool,
         bookmarks: bool,
+        retention_memory_bytes: Option<u64>,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
-        let mut core = Self::new_unstarted(
-            &r#loop.0,
-            Settings::read(config)?.into(),
-            node_id,
-            state_machine,
-            batch,
-            snapshots,
-            waker,
-        )?;
+        let mut settings = Settings::read(config)?;
+        if let Some((retention, bytes)) = settings.tuning.retention.as_mut().zip(retention_memory_bytes) {
+            retention.memory_bytes = bytes;
+        }
+        let mut core =
+            Self::new_unstarted(&r#loop.0, settings.into(), node_id, state_machine, batch, snapshots, waker)?;
         let options = NodeOptions {
             id: node_id,
             members,

@@ -64,7 +64,7 @@ aioraft_core::counter_table!(status_as_dict {
     failed_jobs, unswitched_logs,
     memory => memory.map(AsDict),
     memory_trouble, commit, applied, application_applied as python_applied, first_index, last_index, snapshot_index,
-    snapshot_bytes, timestamp_ns, boot, pending_proposals,
+    snapshot_bytes, retained_since_ns, timestamp_ns, boot, pending_proposals,
     groups => groups.map(AsDict),
     group_health => group_health.map(AsDict),
     peers => peers.into_iter().map(AsDict).collect::<Vec<_>>(),

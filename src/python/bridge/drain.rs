@@ -498,6 +498,9 @@ impl Drain<'_> {
         let head = rest.file.head();
         self.port.results.restore(&head.meta);
         self.port.cursor.set_applied(head.index);
+        if rest.tail.is_some() {
+            self.port.inbox.request(Request::Replay(ReplayRequest::TailApplied));
+        }
         self.core.machine.replay.on_restore(py, head.index, rest.source).map(|()| None)
     }
 

@@ -20,6 +20,7 @@ use super::errors::{refuses_build, ApplyError};
 use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::replay::Replay;
+use super::tail::Tail;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
 use crate::engine::replay::Stop;
@@ -389,8 +390,11 @@ impl Machine {
     }
 
     /// Takes the next step in replacing the state with a snapshot. Returns whether the state is replaced now; until
-    /// then it is unchanged. If a step fails, the node must stop.
+    /// then it is unchanged, unless the snapshot has a tail. If a step fails, the node must stop.
     pub fn restore(&self, py: Python<'_>, restoring: &mut Restoring) -> Result<bool, ApplyFailed> {
+        if let Some(tail) = &mut restoring.tail {
+            return self.apply_tail(py, tail);
+        }
         let index = restoring.file.head().index;
         let error = match restoring.step(self.snapshots.bind(py), &self.object) {
             Ok(false) => return Ok(false),
@@ -400,7 +404,10 @@ impl Machine {
         self.refresh_due_time(py);
         let (stopped, to_restart) = self.stop_phrases();
         let (message, cause) = match restored {
-            (None, None) => return Ok(true),
+            (None, None) => {
+                restoring.tail = Tail::of(&restoring.file);
+                return Ok(restoring.tail.is_none());
+            }
             (cause, Some(read_error)) => {
                 (format!("the snapshot of index {index} cannot be restored, so {stopped}: {read_error}"), cause)
             }
@@ -415,6 +422,34 @@ impl Machine {
             }
         };
         Err(ApplyFailed { message, cause, stop: None })
+    }
+
+    /// Applies the next commands of a snapshot's tail, whose results nobody waits for. Returns whether none were left.
+    ///
+    /// Only the first start of a restored node has a tail, and that shows no state until its snapshot is restored.
+    fn apply_tail(&self, py: Python<'_>, tail: &mut Tail) -> Result<bool, ApplyFailed> {
+        let (stopped, _) = self.stop_phrases();
+        let commands = tail.peek().map_err(|error| {
+            let message = format!("the restored backup cannot be read, so {stopped}: {error}");
+            ApplyFailed { message, cause: None, stop: None }
+        })?;
+        let Some(first) = commands.first() else { return Ok(true) };
+        let applied_count = match self.is_batch {
+            true => self.apply_batch(py, within_batch_bytes(&commands[..commands.len().min(BATCH)])).map(|it| it.len()),
+            false => self.apply(py, first).map(|_| 1),
+        };
+        // The usual remedies are for entries in the log, which these are not.
+        let applied_count = applied_count.map_err(|failed| {
+            let problem = failed.cause.as_ref().map_or(failed.message, |cause| describe(py, cause));
+            let message = format!(
+                "entry {} of the restored backup, or a later one, cannot be applied ({problem}), so {stopped}: start it \
+                 with the build that ran at the backup's moment, or restore an earlier moment",
+                first.index
+            );
+            ApplyFailed { message, cause: failed.cause, stop: None }
+        })?;
+        tail.advance(applied_count);
+        Ok(false)
     }
 
     /// The result of an entry for which `method` returned an awaitable. Closes a coroutine, because it is never

@@ -9,6 +9,7 @@
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
 //! | [`replay`] | lets Python check the state that a replay gives |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
+//! | [`tail`] | the commands that follow the state in a backup of an earlier moment |
 //! | [`state`], [`calls`], [`slab`], [`cursor_waiters`], [`leadership`] | pending calls, and what they wait for |
 //! | [`call_queue`] | passes calls of other threads to an event loop |
 //! | [`call_stats`] | counts and times calls |
@@ -26,7 +27,7 @@
 //! | [`claims`] | `Claims`: locks, elections and timers |
 //! | [`caller`] | `GroupRoutes`, `ClaimNumbers`, and the margins of leases |
 //! | [`settings`], [`listen_at`], [`payload`], [`changes`] | conversions from and to Python |
-//! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`dicts`], [`errors`] | conversions to Python |
+//! | [`status`], [`metrics`], [`locks`], [`group_rows`], [`log_rows`], [`dicts`], [`errors`] | conversions to Python |
 //! | [`long_answer`] | a result for a client that is encoded in parts |
 //! | [`admin`], [`rare_calls`] | `AdminClient`: an operator's requests to a node; the runtime on which they run |
 //! | [`inspect`], [`recover`] | reads a data directory without a node, or makes its node the only member |
@@ -77,6 +78,7 @@ pub mod leadership;
 mod lifecycle;
 pub mod listen_at;
 pub mod locks;
+pub mod log_rows;
 pub mod logging;
 pub mod long_answer;
 pub mod loop_waker;
@@ -98,6 +100,7 @@ pub mod slab;
 pub mod start;
 pub mod state;
 pub mod status;
+pub mod tail;
 pub mod task_future;
 pub mod weight;
 pub mod world;

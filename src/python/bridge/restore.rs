@@ -7,11 +7,13 @@ use pyo3::types::PyDict;
 
 use super::chunks::Chunks;
 use super::errors::{ConfigError, RaftError};
+use super::tail::{Tail, TailEntries};
 use crate::driver::restore::{check, restore as restore_into, Founder, Restored};
 use crate::engine::snapshot::Meta;
 use crate::engine::NodeId;
 use crate::hints::AnyDict;
 use crate::storage::snapshot::backup;
+use crate::storage::tail;
 
 /// Write the state in the backup `file` into an empty directory, for the only member of a new cluster. Return what
 /// `aioraft restore --json` prints. Private: use `aioraft restore`.
@@ -39,8 +41,8 @@ pub fn restore<'py>(
     describe(dict, Some(restored.begin), restored)
 }
 
-/// Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups"
-/// and "groups_without_copy", as `restore` does. Private: use `aioraft restore --check`.
+/// Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups",
+/// "groups_without_copy" and "has_tail", as `restore` does. Private: use `aioraft restore --check`.
 ///
 /// Releases the GIL. Raises RaftError if the backup could not be restored.
 #[pyfunction]
@@ -52,7 +54,7 @@ pub fn check_backup(py: Python<'_>, file: PathBuf) -> PyResult<AnyDict<'_>> {
 
 /// Adds what a backup holds to `dict`, in the order of `aioraft restore --json`. Only a written log has a `begin`.
 fn describe(dict: Bound<'_, PyDict>, begin: Option<u64>, restored: Restored) -> PyResult<AnyDict<'_>> {
-    let Restored { index, former, groups, groups_without_copy, .. } = restored;
+    let Restored { index, former, groups, groups_without_copy, has_tail, .. } = restored;
     dict.set_item("index", index)?;
     if let Some(begin) = begin {
         dict.set_item("begin", begin)?;
@@ -60,6 +62,7 @@ fn describe(dict: Bound<'_, PyDict>, begin: Option<u64>, restored: Restored) -> 
     dict.set_item("former", former)?;
     dict.set_item("groups", groups)?;
     dict.set_item("groups_without_copy", groups_without_copy)?;
+    dict.set_item("has_tail", has_tail)?;
     Ok(AnyDict(dict))
 }
 
@@ -70,28 +73,38 @@ pub fn cluster_of_backup(py: Python<'_>, file: PathBuf) -> Option<String> {
     py.detach(|| backup::cluster_of(&file))
 }
 
-/// Check every byte of a backup. Return the chunks of the application's state in one group, and the replicated time of
-/// that state in nanoseconds. Private: use `aioraft export`.
+/// What `read_backup` returns.
+type BackupContent = (Chunks, Option<TailEntries>, u64, usize);
+
+/// Check every byte of a backup, and open one group in it: by default the first one, which every cluster has. Return the
+/// chunks of the application's state; the entries that follow that state, if the backup is of an earlier moment; the
+/// replicated time after those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
 ///
-/// By default this is the first group, which every cluster has. With `other`, it is the group that follows it in the
-/// file: for `--group`, `aioraft export` takes a backup of only these two groups.
-///
-/// Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
+/// Releases the GIL. Raises RaftError if the backup is incomplete or damaged, and ConfigError if it lacks the group.
 #[pyfunction]
-#[pyo3(signature = (file: "str", other: "bool" = false))]
-pub fn read_backup(py: Python<'_>, file: PathBuf, other: bool) -> PyResult<(Chunks, u64)> {
-    let opened = py.detach(|| {
-        let backup = backup::open(&file).map_err(|error| error.to_string())?;
-        if !other {
-            return Ok(backup.first);
+#[pyo3(signature = (file: "str", group: "tuple[str, str] | None" = None))]
+pub fn read_backup(py: Python<'_>, file: PathBuf, group: Option<(String, String)>) -> PyResult<BackupContent> {
+    fn unreadable(error: impl ToString) -> PyErr {
+        RaftError::new_err(error.to_string())
+    }
+    let backup = py.detach(|| backup::open(&file)).map_err(unreadable)?;
+    let table = Meta::decode(&backup.first.head().meta).map_err(unreadable)?.groups;
+    let snapshot = match group {
+        None => backup.first,
+        Some((kind, name)) => {
+            let id = table.find(&kind, &name);
+            let position = backup.groups().position(|group| Some(group) == id);
+            let problem = match id {
+                Some(id) if backup.missing.removed.contains(&id) => "was removed while the backup was taken",
+                Some(_) => "is missing in the backup",
+                None => "did not exist at the time of the backup",
+            };
+            let missing = || ConfigError::new_err(format!("the group {name:?} of {kind:?} {problem}"));
+            position.and_then(|position| backup.open_group(position)).ok_or_else(missing)?.map_err(unreadable)?
         }
-        match backup.open_group(0) {
-            Some(opened) => opened.map_err(|error| error.to_string()),
-            None if backup.missing.removed.is_empty() => Err("the backup contains no other group".to_owned()),
-            None => Err("the group was removed while the backup was taken".to_owned()),
-        }
-    });
-    let opened = opened.map_err(RaftError::new_err)?;
-    let meta = Meta::decode(&opened.head().meta).map_err(|error| RaftError::new_err(error.to_string()))?;
-    Ok((Chunks::new(opened.chunks()), meta.timestamp_ns))
+    };
+    let timestamp_ns = Meta::decode(&snapshot.head().meta).map_err(unreadable)?.timestamp_ns;
+    let state = tail::read_state(&snapshot).map_err(unreadable)?;
+    let chunks = Chunks::new(state.map_or_else(|| Box::new(std::iter::empty()) as _, |state| state.chunks));
+    Ok((chunks, Tail::of(&snapshot).map(TailEntries::new), timestamp_ns, table.iter().count()))
 }

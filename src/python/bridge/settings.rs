@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 
 use super::errors::ConfigError;
 use super::start::{AdminFrom, Rights, TlsFiles, Tuning};
+use crate::storage::Retention;
 
 /// The fields of `Config` that Rust code needs.
 pub struct Settings {
@@ -37,6 +38,7 @@ impl Settings {
                 snapshot_bytes: count_or_max(config, "snapshot_bytes")?,
                 snapshot_trail: config.getattr("snapshot_trail")?.extract()?,
                 log_bytes: config.getattr("log_bytes")?.extract()?,
+                retention: retention(config)?,
                 snapshot_rate: config.getattr("snapshot_rate")?.extract()?,
                 handshake_timeout: seconds(config, "handshake_timeout")?,
                 max_clients: config.getattr("max_clients")?.extract()?,
@@ -58,6 +60,15 @@ impl Settings {
 fn count_or_max(config: &Bound<'_, PyAny>, field: &str) -> PyResult<u64> {
     let value: Option<u64> = config.getattr(field)?.extract()?;
     Ok(value.unwrap_or(u64::MAX))
+}
+
+/// The node limits its memory later, which `Config` does not know.
+fn retention(config: &Bound<'_, PyAny>) -> PyResult<Option<Retention>> {
+    if config.getattr("log_retention")?.is_none() {
+        return Ok(None);
+    }
+    let bytes = config.getattr("log_retention_bytes")?.extract()?;
+    Ok(Some(Retention { duration: seconds(config, "log_retention")?, bytes, memory_bytes: u64::MAX }))
 }
 
 /// Reads an `aioraft.TLS`.

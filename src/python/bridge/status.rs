@@ -52,6 +52,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         applied: qualify(status.applied),
         python_applied: qualify(application.python_applied),
         first_index: qualify(status.first_index),
+        retained_since_ns: status.retained_since_ns,
         last_index: qualify(status.last_index),
         snapshot_index: qualify(status.snapshot_index),
         snapshot_bytes: status.snapshot_bytes,

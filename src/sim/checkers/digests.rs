@@ -1,4 +1,5 @@
-//! Replicas agree: at the same index they have the same sessions, log timestamp, members and application state.
+//! Replicas agree: at the same index they have the same sessions, log timestamp, members and application state. A backup of
+//! an earlier moment has the state that they had then (rule A2).
 
 use std::collections::BTreeMap;
 
@@ -20,6 +21,17 @@ impl Checker for Digests {
     }
 
     fn on_event(&mut self, _: &EventContext, event: &MachineEvent) -> Verdict {
+        if let MachineEvent::Moment { index, engine, application } = event {
+            // Replicas report at the end of each batch, so an index may have no report.
+            let differs = |reported: &BTreeMap<u64, u64>, digest| reported.get(index).is_some_and(|it| it != digest);
+            return match (differs(&self.engine, engine), differs(&self.application, application)) {
+                (false, false) => Ok(()),
+                (true, _) => Err(format!("a backup of entry {index} has another state than the engines had there")),
+                (_, true) => {
+                    Err(format!("a backup of entry {index} has another state than the applications had there"))
+                }
+            };
+        }
         let (digests, applied, digest, component) = match event {
             // Before a node has applied anything, its members are those that it was started with, so nodes may differ.
             MachineEvent::Digest { applied, .. } if *applied <= BOOTSTRAP.0 => return Ok(()),

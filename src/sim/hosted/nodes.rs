@@ -106,7 +106,7 @@ impl World {
         (machine.node, machine.faults.is_off) = (options.id, false);
         machine.start_count += 1;
         let pid = ProcessId { machine: owner.machine, start_number: machine.start_count };
-        let mut opened = machine.storage.disk.open()?;
+        let mut opened = machine.storage.disk.open(options.tuning.retention)?;
         opened.snapshots = machine.storage.snapshots.clone();
         let reader = Arc::clone(&opened.reader);
         let identity = options.joins.as_ref().and_then(|joins| joins.identity).unwrap_or_else(|| self.rng.u128(..));

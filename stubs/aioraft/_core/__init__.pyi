@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "TailEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -29,6 +29,14 @@ class AdminClient:
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
         group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
         """
+    def backup_moment(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
+        """
+        Write a backup of an earlier moment to `file`, from the backup `base` and the members' logs. The moment is `at`:
+        a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there. Return
+        what `backup` does, and the wall time of the backup's last entry, if that is known.
+
+        If the log does not lead from `base` to that moment, the `AdminError` has a `reach`.
+        """
     def cancel_drain(self, /, timeout: "float") -> dict[str, Any]:
         """
         End the node's drain. Return at once how far that is, as `drain` does.
@@ -47,6 +55,18 @@ class AdminClient:
     def drain(self, /, leave: "bool", timeout: "float") -> dict[str, Any]:
         """
         Make the node hand its votes over. Return at once how far it is: "node", "finished", "failed" and "detail".
+        """
+    def entries(self, /, group: "int | None", after: "int", through: "int", timeout: "float") -> tuple[int, list[tuple[int, int, int, int | None, str, bool, bytes | None]]]:
+        """
+        Read at least one entry of a log after the index `after`, and none beyond `through`. Return the index of the last,
+        and a row for each that has a time: its index, its wall time in nanoseconds, its node, the session of its client
+        or None, its kind, whether it had no effect, and its payload if that is a command of an object.
+        """
+    def find_entries(self, /, group: "int | None", since_ns: "int", timeout: "float") -> tuple[str, int, int, int | None]:
+        """
+        Find the entries of a log from the wall time `since_ns` on. `group` is the id of a group, or None for the cluster's
+        own log. Return the address of the member to ask for them, the index after which they begin, and its last index.
+        If no member's log reaches back that far, also return the time of the oldest entry.
         """
     def give_up(self, /) -> None:
         """
@@ -328,7 +348,7 @@ class Core:
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
     `bookmarks` says that the state machine has `make_durable`.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False) -> Core: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False, retention_memory_bytes: "int | None" = None) -> Core: ...
     def _drain(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -1072,6 +1092,20 @@ class Rows:
         """
 
 @final
+class TailEntries:
+    """
+    An iterator over the entries in the tail of a backup. Private: see `read_backup`.
+    """
+    def __iter__(self, /) -> TailEntries:
+        """
+        Return this iterator.
+        """
+    def __next__(self, /) -> Entry:
+        """
+        The next entry. Raises `RaftError` if the file cannot be read.
+        """
+
+@final
 class World:
     """
     A simulation of a cluster, for about a minute of virtual time. Private: use `aioraft.testing.Simulation`.
@@ -1107,8 +1141,8 @@ class World:
 
 def check_backup(file: "str") -> dict[str, Any]:
     """
-    Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups"
-    and "groups_without_copy", as `restore` does. Private: use `aioraft restore --check`.
+    Make all checks of the backup `file` that `restore` makes, and write nothing. Return its "index", "former", "groups",
+    "groups_without_copy" and "has_tail", as `restore` does. Private: use `aioraft restore --check`.
 
     Releases the GIL. Raises RaftError if the backup could not be restored.
     """
@@ -1207,15 +1241,13 @@ def plan_shards(me: SupportsIndex, members: SupportsGetItem[int, SupportsIndex],
     among the `members`.
     """
 
-def read_backup(file: "str", other: "bool" = False) -> tuple[Chunks, int]:
+def read_backup(file: "str", group: "tuple[str, str] | None" = None) -> tuple[Chunks, TailEntries | None, int, int]:
     """
-    Check every byte of a backup. Return the chunks of the application's state in one group, and the replicated time of
-    that state in nanoseconds. Private: use `aioraft export`.
+    Check every byte of a backup, and open one group in it: by default the first one, which every cluster has. Return the
+    chunks of the application's state; the entries that follow that state, if the backup is of an earlier moment; the
+    replicated time after those in nanoseconds; and how many other groups the cluster had. Private: use `aioraft export`.
 
-    By default this is the first group, which every cluster has. With `other`, it is the group that follows it in the
-    file: for `--group`, `aioraft export` takes a backup of only these two groups.
-
-    Releases the GIL. Raises RaftError if the backup is incomplete or damaged, or has no other group.
+    Releases the GIL. Raises RaftError if the backup is incomplete or damaged, and ConfigError if it lacks the group.
     """
 
 def read_kernel_file(path: "str") -> str | None:

@@ -19,6 +19,7 @@ import jobs_archive
 import lists_archive
 import make_archive
 import merges_archive
+import moment_archive
 import results_archive
 import retries_archive
 import topics_archive
@@ -55,6 +56,23 @@ async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: p
     await make_archive.fill_transactions(tmp_path / "new/data")  # it begins with format 1
     text = (tmp_path / "new/data/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
+
+
+@pytest.mark.asyncio
+async def test_a_backup_of_a_moment_is_restored_and_exported(
+    tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, expected = unpacked(moment_archive.ARCHIVE, tmp_path, "backup")
+    assert _cli.main(["export", "prices", "--from", str(file)]) == 0
+    lines = map(json.loads, capsys.readouterr().out.splitlines())
+    assert {line["key"]: line["value"] for line in lines} == expected["prices"]
+
+    assert _cli.main(["restore", str(file), str(tmp_path / "data"), "--cluster", "default"]) == 0
+    node, hits = moment_archive.start(tmp_path / "data")
+    async with node:
+        assert await moment_archive.describe(node, hits) == expected
+        await aioraft.using(node.objects["prices"], key="morning").increment("changes")  # the key is remembered
+        assert await node.objects["prices"].get("changes") == expected["prices"]["changes"] == 2
 
 
 @pytest.mark.parametrize("archive", CLUSTERS, ids=lambda archive: archive.name)

@@ -28,7 +28,7 @@ from .._config import (
 )
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError, WrongLoopError
 from .._log._route import Route
-from .._memory import Budget, fit_to_memory
+from .._memory import Budget, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay import CheckSchedule
 from .._replica._replica import NodeParts, Replica
@@ -550,6 +550,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 durable=is_durable(self._state_machine),
                 bookmarks=has_make_durable(self._state_machine),
                 checks_replays=self._checks is not None,
+                retention_memory_bytes=retention_memory_bytes(),
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)

@@ -11,7 +11,7 @@ Every node reports its memory. Only the floor above has commands that ask the `B
 """
 
 from ._budget import ROW_BYTES, Budget, Need, Size
-from ._process import UNCHECKED_BYTES, check_read, check_spare, fit_to_memory, is_half_used
+from ._process import UNCHECKED_BYTES, check_read, check_spare, fit_to_memory, is_half_used, retention_memory_bytes
 
 __all__ = [
     "ROW_BYTES",
@@ -23,4 +23,5 @@ __all__ = [
     "check_spare",
     "fit_to_memory",
     "is_half_used",
+    "retention_memory_bytes",
 ]

@@ -26,6 +26,9 @@ the state is at its limit, such as during a restart."""
 
 _INFLIGHT_MESSAGES_MIN: Final = 4
 
+_RETENTION_SHARE: Final = 8
+"""The index of the entries that `Config.log_retention` keeps gets this fraction of the limit at most."""
+
 _READ_RESERVE_BYTES_MAX: Final = 128 << 20
 """Reads leave a part of the reserve free, for buffers that do not grow with the limit."""
 
@@ -136,6 +139,11 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
                 f"{format_bytes(spare_bytes)} to spare of {format_bytes(limit.limit_bytes)}: {IN_PAGES}"
             )
     _unmeasured_bytes = 0
+
+
+def retention_memory_bytes() -> int:
+    """Return how much memory the log may use for the index of its retained entries."""
+    return _tightest_limit().limit_bytes // _RETENTION_SHARE
 
 
 def fit_to_memory(config: Config) -> Config:

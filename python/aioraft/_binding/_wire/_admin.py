@@ -33,6 +33,10 @@ Kind: TypeAlias = Literal[
 class AdminError(RaftError):
     """A node did not carry out a request, or may not have. The message says why."""
 
+    reach: tuple[int, int, int, bool] | None = None
+    """Set if no log leads to the moment that `AdminClient.backup_moment` was asked for: the node whose log reaches
+    furthest back, the first and last wall time in it, in nanoseconds, and whether it has a `log_retention`."""
+
     def __init__(self, message: str, kind: Kind, leader: int | None = None, leader_address: str | None = None) -> None:
         """`leader` and `leader_address` name the leader if the node knows it, so that the caller can ask there."""
         super().__init__(message, kind, leader, leader_address)

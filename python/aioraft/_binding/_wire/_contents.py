@@ -30,6 +30,8 @@ class ListedObject(InGroup):
     """The name of its class."""
     ready_made: NotRequired[str | None]
     """That of the ready-made class which it is, or extends. Nodes before format 7 leave it out."""
+    has_secret_keys: NotRequired[bool]
+    """Whether it is a `Map` whose keys have a secret, which `aioraft log` must not show. Older nodes leave it out."""
     entries: int
     size_bytes: int | None
     """The keys and encoded values in its tables. None if it has only plain fields."""

@@ -210,6 +210,9 @@ class Status:
     """Why this node could not carry the cluster; None if it works. A node that has ended is "disconnected"."""
     voters_trouble: str | None = None
     """Which voters do not count although they are connected, and why; None in the status of a group."""
+    retained_since_ns: int | None = None
+    """How far back the log reaches: the wall time of its oldest entry, in nanoseconds since 1970. None without
+    `Config.log_retention`, and while the log has no entry with a time."""
 
     @property
     def voters(self) -> int:

@@ -15,7 +15,7 @@ from aioraft._binding._wire._status import MemoryStatus, failures_tolerated, is_
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
-from .._output import columns, plural, sections, write_result
+from .._output import columns, exact_time, plural, sections, write_result
 from .._parser import member, node_address, node_id
 
 _FULL = 0.99
@@ -165,6 +165,8 @@ def _log_lines(status: StatusAnswer) -> Iterator[str]:
         yield f"no entries, begins at {status['first_index']}"
     else:
         yield f"entries {status['first_index']} to {status['last_index']}, {format_bytes(status['log_bytes'])} on disk"
+    if status["retained_since_ns"] is not None:
+        yield f"reaches back to {exact_time(status['retained_since_ns'])}"
     behind = status["applied"] - status["python_applied"]
     yield f"committed through {status['commit']}, applied through {status['python_applied']}" + (
         f" ({behind} wait for the application)" if behind > 0 else ""
@@ -283,6 +285,7 @@ class NodeStatus(TypedDict):
     last_index: int
     snapshot_index: int
     snapshot_bytes: int
+    retained_since_ns: int | None
     timestamp_ns: int
     boot: int
     pending_proposals: int

@@ -22,7 +22,15 @@ from aioraft._binding._cluster._groups import ClientGroups, Group
 from aioraft._binding._cluster._groups._group import STATE
 from aioraft._binding._codec._values import encoder
 from aioraft._binding._config import is_whole
-from aioraft._binding._errors import AppliedWithoutResultError, ConfigError, Outcome, ProposalTooLargeError, RaftError
+from aioraft._binding._errors import (
+    AppliedWithoutResultError,
+    ApplyError,
+    ConfigError,
+    MemoryLimitError,
+    Outcome,
+    ProposalTooLargeError,
+    RaftError,
+)
 from aioraft.objects import Objects
 from aioraft.objects._codec._json import from_json, to_hashable
 from aioraft.objects._evolution._registry._declaring import replica_class
@@ -31,7 +39,7 @@ from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
 from .._files import LineError, progress
-from .._output import plural, printable
+from .._output import plural, printable, write_notice
 from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
 from ._kinds import KINDS, Call
@@ -58,6 +66,8 @@ def _import_arguments(parser: argparse.ArgumentParser) -> None:
         help="run all migrations on lines without types; or run none, and take all values as they are",
     )
     parser.add_argument("--drop-fields", action="store_true", help="leave out fields that the nodes' types lack")
+    parser.add_argument("--absent", action="store_true", help="only fill in the keys that are missing")
+    parser.add_argument("--prefix", metavar="TEXT", help="import only the keys that begin with this text")
     add_group_argument(parser)
 
 
@@ -175,15 +185,36 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
     for line in lines:
         if line.object in types:
             line.types = types[line.object] = line.types or types[line.object]
+    lines = _select(lines, arguments)
+    kind_by_object = {line.object: line.kind for line in lines}
     names = ", ".join(map(repr, kind_by_object)) or "no object"
     if arguments.group is not None and lines:
         names = "/".join(arguments.group)
+    done = _Progress()
     if lines:
-        done = _Progress()
         with progress(lambda: f"{done.checked} of {lines[-1].number} lines checked, {done.imported} imported"):
             asyncio.run(_put_lines(arguments, lines, kind_by_object, done))
-    sys.stdout.write(f"{plural(len(lines), 'line')} imported, into {printable(names)}\n")
+    imported = len(lines) - done.existing if arguments.absent else len(lines)
+    sys.stdout.write(f"{plural(imported, 'line')} imported, into {printable(names)}\n")
+    if done.existing or done.unknown:
+        keys = f"{'at least ' if done.unknown else ''}{plural(done.existing, 'existing key')}"
+        sys.stdout.write(f"{keys} left unchanged\n" if arguments.absent else f"{keys} replaced\n")
     return ExitStatus.OK
+
+
+def _select(lines: list[_Line], arguments: argparse.Namespace) -> list[_Line]:
+    """Return the lines that --prefix and --absent leave. Raises `CommandError` if no object in the file has keys."""
+    if arguments.prefix is None and not arguments.absent:
+        return lines
+    option = "--absent" if arguments.absent else "--prefix"
+    keyless = ", ".join(map(repr, dict.fromkeys(it.object for it in lines if KINDS[it.kind].key_field is None)))
+    lines = [line for line in lines if KINDS[line.kind].key_field is not None]
+    if keyless:
+        problem = f"{option} leaves out {keyless}: only a Dict, a Map and a Set have keys"
+        if not lines:
+            raise CommandError(f"{problem}; nothing was imported", ExitStatus.USAGE)
+        write_notice("aioraft import", problem)
+    return [it for it in lines if arguments.prefix is None or KINDS[it.kind].has_prefix(it.decoded, arguments.prefix)]
 
 
 def _read(file: str) -> bytes:
@@ -198,11 +229,15 @@ def _read(file: str) -> bytes:
 
 @dataclasses.dataclass
 class _Progress:
-    """The numbers of the last lines that have reached each step."""
+    """The numbers of the last lines that have reached each step, and what has become of their keys."""
 
     checked: int = 0
     sent: int = 0
     imported: int = 0
+    existing: int = 0
+    """How many keys were there just before their lines were sent."""
+    unknown: int = 0
+    """For how many that could not be asked."""
 
 
 async def _put_lines(
@@ -229,16 +264,48 @@ async def _put_lines(
             for batch in batches:
                 if "limits" in batch[0].decoded:  # the former limit must not refuse the items
                     await targets[batch[0].object].set_limits(maxsize=0)
+            # An object that is empty now has nothing to replace, which saves a query for each batch.
+            filled = {
+                name
+                for name, kind in kind_by_object.items()
+                if KINDS[kind].find_existing and await targets[name].size()
+            }
             for batch in batches:
-                done.sent, (command, given) = batch[-1].number, _call_for(batch)
-                with contextlib.suppress(AppliedWithoutResultError):
-                    await getattr(targets[batch[0].object], command)(**given)
+                target = targets[batch[0].object]
+                missing = await _missing(target, batch, done) if batch[0].object in filled else batch
+                done.sent = batch[-1].number
+                await _send(target, batch, missing if arguments.absent else None)
                 done.imported = done.sent
     except (RaftError, TypeError, ValueError, OverflowError) as error:
         state = f"the lines up to {done.imported} are imported" if done.imported else "nothing was imported"
         if done.sent > done.imported and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
             state = f"the lines up to {done.sent} may have been imported: check before you repeat it"
         raise CommandError(f"{error}; {state}", exit_status_of(error)) from error
+
+
+async def _missing(target: Any, batch: list[_Line], done: _Progress) -> list[_Line]:
+    """Return the lines whose keys the object may lack, and count the others."""
+    find_existing = KINDS[batch[0].kind].find_existing
+    try:
+        exists = await find_existing(target, [line.decoded["key"] for line in batch]) if find_existing else []
+    except (ApplyError, ConfigError, MemoryLimitError, TypeError, ValueError):
+        # The present values may be too large for one answer, or unreadable. An import is what would mend them.
+        done.unknown += len(batch)
+        return batch
+    done.existing += sum(exists)
+    return [line for line, is_there in zip(batch, exists, strict=True) if not is_there]
+
+
+async def _send(target: Any, batch: list[_Line], missing: list[_Line] | None) -> None:
+    """Import a batch; with --absent only its `missing` lines, and each only if its key is still missing then."""
+    kind = KINDS[batch[0].kind]
+    calls = [_call_for(batch)]
+    if missing is not None and kind.put_if_absent is not None:
+        calls = [(kind.put_if_absent, kind.put(line.decoded)[1]) for line in missing]
+    sent = (getattr(target, command)(**given) for command, given in calls)
+    for result in await asyncio.gather(*sent, return_exceptions=True):
+        if isinstance(result, BaseException) and not isinstance(result, AppliedWithoutResultError):
+            raise result
 
 
 def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:
@@ -374,7 +441,10 @@ _IMPORT = Subcommand(
     summary="put exported lines into replicated objects",
     description="""\
 Puts the items that `aioraft export` has written into the objects of the same names. Values of existing keys are
-replaced, and everything else stays. Every line is checked before anything is written. Values whose type has changed
+replaced and counted, and everything else stays. With --absent they stay too: each key is written only if it is missing
+at that moment, so no newer write is lost.
+
+Every line is checked before anything is written. Values whose type has changed
 since the export are migrated, or refused.
 
 With --group it puts them into the objects of that group. If there is none, the lines are checked with a temporary group

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import datetime
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from itertools import groupby
 from typing import Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
@@ -52,12 +53,24 @@ class Kind:
     """Returns the command that imports one line."""
     put_many: Callable[[list[tuple[Any, Any]]], Call] | None = None
     """Returns the command that imports the keys and values of several lines."""
+    key_field: str | None = None
+    """The JSON key of a line that identifies its item. None if the items have no keys."""
+    put_if_absent: str | None = None
+    """The command that takes the arguments of `put`, and leaves an existing key as it is. None if `put` does so too, or
+    if there are no keys."""
+    find_existing: Callable[[Any, list[Any]], Awaitable[list[bool]]] | None = None
+    """Asks an object which of these keys it has. Only where a line would replace a value."""
     typed: tuple[str, dict[str, int]] = ("", {})
     """A command, and the positions of its arguments that have the types of a line's "key" and "value"."""
     appends: bool = False
     """Whether a second import of a line would add its item once more."""
     served_with: tuple[Any, ...] | None
     """Its type arguments in `aioraft serve`; None if that does not offer it."""
+
+    def has_prefix(self, line: Record, prefix: str) -> bool:
+        """Whether a line has a key that is a text, and begins with `prefix`."""
+        key = None if self.key_field is None else line[self.key_field]
+        return isinstance(key, str) and key.startswith(prefix)
 
 
 def _counter_problem(row: Record) -> str | None:
@@ -66,6 +79,16 @@ def _counter_problem(row: Record) -> str | None:
 
 def _dict_problem(row: Record) -> str | None:
     return None if isinstance(row["key"], str) else "a key of a Dict must be a string: use a Map for other keys"
+
+
+async def _find_in_dict(target: objects.Dict[Any], keys: list[str]) -> list[bool]:
+    found = await target.get_many(keys)
+    return [key in found for key in keys]
+
+
+async def _find_in_map(target: Any, keys: list[Any]) -> list[bool]:
+    """The result of `get_many` would not do: its keys may be unhashable, or equal only in Python."""
+    return [bool(found) for found in await asyncio.gather(*map(target._stored, keys))]
 
 
 def _dict_records(stored: Stored[objects.Dict[object]]) -> Iterator[Record]:
@@ -151,6 +174,9 @@ KINDS: Final = {
         records=_dict_records,
         typed=("put", {"value": 1}),
         problem=_dict_problem,
+        key_field="key",
+        put_if_absent="setdefault",
+        find_existing=_find_in_dict,
         put=lambda row: ("put", row),
         put_many=lambda items: ("update", {"items": dict(items)}),
         served_with=(Any,),
@@ -169,6 +195,9 @@ KINDS: Final = {
         records=lambda stored: ({"key": key, "value": value} for key, value in stored.target._items.values()),
         put=lambda row: ("put", row),
         put_many=lambda items: ("update", {"items": dict(items)}),
+        key_field="key",
+        put_if_absent="setdefault",
+        find_existing=_find_in_map,
         typed=("put", {"key": 0, "value": 1}),
         served_with=None,
     ),
@@ -186,6 +215,7 @@ KINDS: Final = {
         records=lambda stored: ({"value": element} for element in stored.target.elements),
         put=lambda row: ("add", {"element": row["value"]}),
         put_many=lambda items: ("update", {"elements": [value for _, value in items]}),
+        key_field="value",
         typed=("add", {"value": 0}),
         served_with=(str,),
     ),

@@ -9,9 +9,7 @@ import contextlib
 import json
 import os
 import shutil
-import stat
 import sys
-from collections.abc import Generator
 from typing import Final, TypedDict, cast
 
 from aioraft import _core
@@ -19,13 +17,17 @@ from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
-from .._files import progress, temporary_path
-from .._output import plural, printable, write_notice
+from .._files import PIPE, as_regular_file, display_name, progress, size_of, temporary_path
+from .._output import exact_time, plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
+from ._moment import add_moment_arguments, check_moment_arguments, write_moment
 from ._owner import keeping_owner
 
-_PIPE: Final = "-"
+_USE_THAT_BUILD: Final = (
+    "a restored node applies the entries since the base again, and nothing checks what your own code makes of them: "
+    "start it with the build that ran at that moment"
+)
 
 
 class Backup(TypedDict):
@@ -40,7 +42,10 @@ class Backup(TypedDict):
     groups: int
     """How many groups are in it."""
     groups_without_copy: list[tuple[str, str]]
-    """Kind and name of the groups that `--stale` has left out, because no node could save them."""
+    """Kind and name of the groups that it lacks: with `--stale`, those that no node could save; with `--base`, those
+    that have been removed since the moment, or that `--group` has left out."""
+    time: str | None
+    """The time of its last entry. None without `--base`, or if the log no longer has that entry."""
 
 
 class Restored(TypedDict):
@@ -58,6 +63,8 @@ class Restored(TypedDict):
     """How many groups were restored with their state."""
     groups_without_copy: list[tuple[str, str]]
     """Kind and name of the groups that the backup lacks. The new cluster does not have them."""
+    has_tail: bool
+    """Whether `aioraft backup --base` has written the backup. The node then applies entries at its first start."""
 
 
 class Checked(TypedDict):
@@ -74,6 +81,8 @@ class Checked(TypedDict):
     """How many groups are in it."""
     groups_without_copy: list[tuple[str, str]]
     """Kind and name of the groups that it lacks."""
+    has_tail: bool
+    """Whether `aioraft backup --base` has written it."""
 
 
 def _state_in(backup: Backup | Checked | Restored) -> str:
@@ -90,10 +99,12 @@ def _add_backup_arguments(parser: argparse.ArgumentParser) -> None:
         help="for a cluster without a majority: back up what the nodes have, without asking the leaders for newer "
         "entries, and leave out groups that no node can save",
     )
+    add_moment_arguments(parser)
 
 
 def _back_up(arguments: argparse.Namespace) -> ExitStatus:
-    if arguments.file != _PIPE:
+    check_moment_arguments(arguments)
+    if arguments.file != PIPE:
         sys.stdout.write(_report_backup(_download(arguments, arguments.file), arguments))
         return ExitStatus.OK
     if sys.stdout.isatty():
@@ -112,16 +123,20 @@ def _back_up(arguments: argparse.Namespace) -> ExitStatus:
 
 
 def _download(arguments: argparse.Namespace, path: str) -> Backup:
-    stale = arguments.stale
+    stale, wall_ns = arguments.stale, None
     try:
-        with progress(lambda: describe_download(path)):
-            index, size, checksum, groups, lacking = call_cluster(
-                arguments, lambda client, timeout: client.backup(path, stale, True, timeout), changes=False
-            )
+        if arguments.base is not None:
+            with as_regular_file(arguments.base) as base, progress(lambda: f"{format_bytes(_written(path))} written"):
+                (index, size, checksum, groups, lacking), wall_ns = write_moment(arguments, base, path)
+        else:
+            with progress(lambda: describe_download(path)):
+                index, size, checksum, groups, lacking = call_cluster(
+                    arguments, lambda client, timeout: client.backup(path, stale, True, timeout), changes=False
+                )
     except OSError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     except CommandError as error:
-        if error.status == ExitStatus.TIMED_OUT:
+        if error.status == ExitStatus.TIMED_OUT and arguments.base is None:
             advice = "a large state needs a longer --timeout"
             advice += "" if stale else ", and without a majority --stale takes what the node has"
             raise CommandError(f"{error}; {advice}", error.status) from error
@@ -133,33 +148,39 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
         checksum=f"{checksum:08x}",
         groups=groups,
         groups_without_copy=lacking,
+        time=None if wall_ns is None else exact_time(wall_ns),
     )
 
 
 def describe_download(path: str) -> str:
     """Return how far the download of a backup to `path` is."""
-    size = _size_of(f"{os.path.realpath(path)}.part")
+    size = _written(path)
     return f"{format_bytes(size)} received" if size else "waiting for the node's snapshot"
 
 
-def _size_of(path: str) -> int:
-    try:
-        return os.stat(path).st_size
-    except OSError:
-        return 0
+def _written(path: str) -> int:
+    return size_of(f"{os.path.realpath(path)}.part")
 
 
 def _report_backup(backup: Backup, arguments: argparse.Namespace) -> str:
     if arguments.json:
         return f"{json.dumps(backup)}\n"
-    where = "standard output" if backup["file"] == _PIPE else printable(backup["file"])
-    state = _state_in(backup)
-    return f"{where} holds {state}: {format_bytes(backup['bytes'])}, CRC-32 {backup['checksum']}\n{_lacking(backup)}"
+    where = "standard output" if backup["file"] == PIPE else printable(backup["file"])
+    size = f"{format_bytes(backup['bytes'])}, CRC-32 {backup['checksum']}"
+    if arguments.base is None:
+        return f"{where} holds {_state_in(backup)}: {size}\n{_lacking(backup, 'no node could save')}"
+    of_time = f", whose last entry is of {backup['time']}" if backup["time"] else ""
+    if arguments.group is None:
+        state, lacking = _state_in(backup), _lacking(backup, "have been removed since then")
+    else:
+        state = f"the state of {printable('/'.join(arguments.group))} after its entry {backup['index']}"
+        lacking = "it has no other group, and the cluster's own state as in the base\n"
+    return f"{where} holds {state}{of_time}: {size}\n{lacking}{_USE_THAT_BUILD}\n"
 
 
-def _lacking(backup: Backup | Checked) -> str:
+def _lacking(backup: Backup | Checked, reason: str) -> str:
     lacking = _format_groups(backup["groups_without_copy"])
-    return f"it lacks these groups, which no node could save: {lacking}\n" if lacking else ""
+    return f"it lacks these groups, which {reason}: {lacking}\n" if lacking else ""
 
 
 def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
@@ -183,8 +204,8 @@ def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
 def _restore(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.check == (arguments.data_dir is not None):
         raise CommandError("give either a DATA_DIR to restore into, or --check", ExitStatus.USAGE)
-    name = "standard input" if arguments.file == _PIPE else arguments.file
-    with _as_regular_file(arguments.file, name) as path:
+    name = display_name(arguments.file)
+    with as_regular_file(arguments.file) as path:
         try:
             text = _check(arguments, path, name) if arguments.check else _write_data_dir(arguments, path)
         except RaftError as error:
@@ -194,52 +215,22 @@ def _restore(arguments: argparse.Namespace) -> ExitStatus:
     return ExitStatus.OK
 
 
-@contextlib.contextmanager
-def _as_regular_file(file: str, name: str) -> Generator[str, None, None]:
-    """Yield `file`, or a temporary copy if it is a pipe: a backup is read from its end first."""
-    if file != _PIPE and not _is_pipe(file):
-        yield file
-        return
-    if file == _PIPE and sys.stdin.isatty():
-        raise CommandError("a backup is not read from a terminal: add a pipe, or name a file", ExitStatus.USAGE)
-    with temporary_path("restore") as path:
-        try:
-            with (
-                contextlib.nullcontext(sys.stdin.buffer) if file == _PIPE else open(file, "rb") as source,
-                open(path, "wb") as copy,
-                progress(lambda: f"{format_bytes(_size_of(path))} read"),
-            ):
-                shutil.copyfileobj(source, copy)
-        except OSError as error:
-            raise CommandError(
-                f"{name} cannot be copied to {path}: {error.strerror}; TMPDIR names another place",
-                ExitStatus.UNREADABLE,
-            ) from error
-        yield path
-
-
-def _is_pipe(path: str) -> bool:
-    try:
-        return stat.S_ISFIFO(os.stat(path).st_mode)
-    except OSError:  # reading the file reports it
-        return False
-
-
 def _check(arguments: argparse.Namespace, path: str, name: str) -> str:
-    with progress(lambda: f"checking {format_bytes(_size_of(path))}"):
+    with progress(lambda: f"checking {format_bytes(size_of(path))}"):
         found = _core.check_backup(path)
     checked = cast("Checked", {"file": arguments.file, "cluster": _core.cluster_of_backup(path), **found})
     if arguments.json:
         return f"{json.dumps(checked)}\n"
     of = "" if checked["cluster"] is None else f" of cluster {checked['cluster']!r}"
-    state = _state_in(checked)
-    return f"{printable(name)} is a whole backup{of}, with {state}\n{_lacking(checked)}"
+    reason = "were removed since its moment, or left out" if checked["has_tail"] else "no node could save"
+    state, lacking = _state_in(checked), _lacking(checked, reason)
+    return f"{printable(name)} is a whole backup{of}, with {state}\n{lacking}"
 
 
 def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
     def describe() -> str:
         files = (os.path.join(folder, name) for folder, _, names in os.walk(str(arguments.data_dir)) for name in names)
-        written, size = sum(map(_size_of, files)), format_bytes(_size_of(path))
+        written, size = sum(map(size_of, files)), format_bytes(size_of(path))
         return f"{format_bytes(written)} written, from a backup of {size}" if written else f"checking {size}"
 
     former = _core.cluster_of_backup(path)
@@ -259,10 +250,10 @@ def _write_data_dir(arguments: argparse.Namespace, path: str) -> str:
 def _report_restored(done: Restored) -> str:
     lacking = _format_groups(done["groups_without_copy"])
     lost = f"\nthese groups are lost, because the backup has no copy of them: {lacking}" if lacking else ""
-    state = _state_in(done)
+    state, build = _state_in(done), f"\n{_USE_THAT_BUILD}" if done["has_tail"] else ""
     return f"""\
 node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
-the log continues after entry {done["begin"]}
+the log continues after entry {done["begin"]}{build}
 start the node, and then new members: with seeds they join by themselves, otherwise use `aioraft add`, `aioraft promote`
 """
 
@@ -274,6 +265,10 @@ COMMANDS = (
         description="""\
 Writes one copy of the whole state to a file, with all groups: everything that was committed when it was asked for. The
 file appears whole and durable, or not at all. Ask a follower: the leader has more to do.
+
+With --base and --at it writes the state of an earlier moment instead. It takes a backup from before that moment, and
+the entries since then from the nodes' logs, which need a Config.log_retention for that. The cluster is only read.
+`aioraft log` helps to find the moment.
 
 With - as FILE it goes to standard output, through a temporary file in TMPDIR, and the report to standard error.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any, Final
 
 ANY_DEFAULTS: Final = -1
@@ -29,9 +29,6 @@ def digest_of_commands(commands: Iterable[str]) -> int:
     return zlib.crc32(" ".join(sorted(commands)).encode())
 
 
-def lists_class(announced: Mapping[str, object], kind: str, today: Mapping[str, object]) -> bool:
-    """Whether a node has announced exactly the commands that some release gives to a ready-made class."""
-    optional = _LATER_COMMANDS.get(kind, ())
-    return announced == {
-        name: versions for name, versions in today.items() if name in announced or name not in optional
-    }
+def lists_class(announced: Iterable[str], kind: str, today: Iterable[str]) -> bool:
+    """Whether a node has announced at least the commands that some release gives to a ready-made class."""
+    return {*today} - {*_LATER_COMMANDS.get(kind, ())} <= {*announced}

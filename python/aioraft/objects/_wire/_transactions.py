@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from ..._binding._codec._values import encoder
+from ..._binding._codec._values import decoder_of, encoder
 from ..._binding._errors import ConfigError
 from ..._binding._wire._entries import check_key
 
@@ -156,6 +156,15 @@ def entry_of(record: Commit | Guarded) -> bytes:
     if isinstance(record, Commit):
         return COMMIT + encoder()((record,))
     return GUARDED + encoder()((record[:2] if record.fingerprint is None else record,))
+
+
+def record_in(data: bytes) -> Commit | Guarded | None:
+    """Reverse `entry_of`. Return None for any other entry. Raises ValueError."""
+    if data.startswith((COMMIT, GUARDED)):
+        hint = tuple[Commit] if data.startswith(COMMIT) else tuple[Guarded]
+        record: Commit | Guarded = decoder_of(hint)(data[len(COMMIT) :])[0]
+        return record
+    return None
 
 
 def steps_of(record: Commit | Guarded) -> list[bytes]:

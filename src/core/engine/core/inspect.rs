@@ -67,13 +67,7 @@ impl Engine {
 
     /// The applied index, and a digest of the replicated state there.
     pub fn digest(&self) -> (u64, u64) {
-        let state = &self.applier.state;
-        let conf = self.sorted_conf_state();
-        let parts = [&conf.voters, &conf.learners, &conf.voters_outgoing, &conf.learners_next];
-        let digest = parts.into_iter().fold(state.digest(), |digest, ids| {
-            ids.iter().fold(mix_digest(digest, ids.len() as u64), |digest, id| mix_digest(digest, *id))
-        });
-        (state.index, digest)
+        (self.applied(), self.applier.state.digest_with(&self.sorted_conf_state()))
     }
 
     /// If this node leads: the term, the last index of its log, and its followers.

@@ -104,7 +104,8 @@ impl Engine {
             Ok(name) => {
                 let keeps_log = self.snapshots.is_checkpoint && self.calls.snapshots.is_empty();
                 if self.snapshots.handle_taken(name) {
-                    self.record_snapshot(name, keeps_log);
+                    let persist = self.record_snapshot(name, keeps_log);
+                    self.effects.push(Effect::Persist(persist));
                     self.probe_new_members();
                 }
             }
@@ -309,11 +310,21 @@ impl Engine {
     /// Compacts the log up to this snapshot, except for the *trail*: the last entries, which stay for followers that
     /// lag. The application has applied the snapshot's index already (rule C1).
     pub(super) fn compact_up_to(&mut self, name: SnapshotName) {
-        self.record_snapshot(name, false);
+        let persist = self.record_snapshot(name, false);
+        self.effects.push(Effect::Persist(persist));
     }
 
-    /// Makes the log name the newest snapshot (rule D1), and compacts it unless it `keeps_log`.
-    fn record_snapshot(&mut self, name: SnapshotName, keeps_log: bool) {
+    /// Makes the log begin with another node's snapshot, without a trail and without retained entries. The snapshot lists
+    /// the skipped commands only as far back as that node's log goes, so earlier entries could not be read again (rule C5).
+    pub(super) fn compact_up_to_foreign(&mut self, name: SnapshotName) {
+        self.snapshots.must_free_space = true;
+        self.raw.mut_store().drop_retained(name.index, name.term);
+        let persist = PersistRequest { drops_retained: true, ..self.record_snapshot(name, false) };
+        self.effects.push(Effect::Persist(persist));
+    }
+
+    /// Makes the log name the newest snapshot (rule D1), and compacts it unless it `keeps_log`. Returns the write.
+    fn record_snapshot(&mut self, name: SnapshotName, keeps_log: bool) -> PersistRequest {
         let begin = self.raw.store().truncated_index();
         // Without room on the disk, a follower gets another snapshot instead of the log.
         if self.raw.raft.state != StateRole::Leader || self.snapshots.must_free_space {
@@ -332,11 +343,11 @@ impl Engine {
         let truncated = truncated.filter(|_| index > begin && !mutants::on(Mutant::NeverCompact));
         if let Some((index, term)) = truncated {
             log.compact(index, term);
-            self.applier.handle_compacted(index);
+            let forgotten = if mutants::on(Mutant::RetainWithoutSkipped) { index } else { log.readable_after().0 };
+            self.applier.handle_compacted(forgotten);
         }
         self.offer_snapshot();
         let snapshot = Some(name).filter(|_| !mutants::on(Mutant::NamelessSnapshot));
-        let persist = PersistRequest { truncated, snapshot, sync: true, ..Default::default() };
-        self.effects.push(Effect::Persist(persist));
+        PersistRequest { truncated, snapshot, sync: true, ..Default::default() }
     }
 }

@@ -176,6 +176,7 @@ impl Engine {
             rest: Rest::default(),
             earlier_runs: None,
             carried_time: CarriedTime::default(),
+            retained_since: super::RetainedSince::default(),
             applied_bytes_per_poll: APPLIED_BYTES_PER_POLL,
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },

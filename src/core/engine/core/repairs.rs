@@ -304,9 +304,7 @@ impl Engine {
         self.end_undelivered_calls(undelivered, name.index);
         self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
         self.discard_exports();
-        // No trail stays: the snapshot lists the skipped commands only as far back as the source's log goes (rule C5).
-        self.snapshots.must_free_space = true;
-        self.compact_up_to(name);
+        self.compact_up_to_foreign(name);
         // After the write that names the snapshot: until then, a crash must not end the operator's order.
         (self.replay.check, self.replay.source) = (None, 0);
         self.store_replay_record();

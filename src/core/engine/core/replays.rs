@@ -73,6 +73,13 @@ impl Engine {
         }
     }
 
+    /// The application has restored a snapshot with a tail. Another one replaces it as soon as possible: otherwise each
+    /// start would apply the tail again, unchecked, and perhaps with a later build (rule A3).
+    pub fn handle_tail_applied(&mut self) {
+        self.snapshots.is_wanted = true;
+        self.has_more = true;
+    }
+
     /// Whether a checkpoint is wanted, or a snapshot is not durable yet.
     pub fn is_taking_snapshot(&self) -> bool {
         self.snapshots.is_busy()

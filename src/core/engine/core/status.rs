@@ -25,6 +25,8 @@ pub struct EngineStatus {
     pub snapshot_bytes: u64,
     /// First index in the log.
     pub first_index: u64,
+    /// The wall time of the oldest entry, retained ones included; `None` without a retention.
+    pub retained_since_ns: Option<u64>,
     /// Last index in the log.
     pub last_index: u64,
     /// Replicated time (the clock that the entries' timestamps form) at the applied entry, in nanoseconds.
@@ -107,6 +109,7 @@ impl Engine {
             snapshot_index: self.snapshots.recorded.map_or(0, |name| name.index),
             snapshot_bytes: self.snapshots.recorded.map_or(0, |name| name.bytes),
             first_index: self.raw.store().truncated_index() + 1,
+            retained_since_ns: self.retained_since_ns(),
             last_index: raft.raft_log.last_index(),
             timestamp_ns: self.applier.state.timestamp_ns,
             pending_proposals: self.calls.proposals.len() as u64,

@@ -253,6 +253,7 @@ impl PortService<'_> {
         status.commit = engine.commit;
         status.applied = engine.applied;
         status.first_index = engine.first_index;
+        status.retained_since_ns = engine.retained_since_ns;
         status.last_index = engine.last_index;
         status.snapshot_index = engine.snapshot_index;
         status.snapshot_bytes = engine.snapshot_bytes;

@@ -69,7 +69,7 @@ impl Report {
                     durable: None,
                     is_new_cluster: false,
                 };
-                match replay_committed(record, &founders, opening, log.reader.clone()) {
+                match replay_committed((record.id, record.boot), &founders, opening, log.reader.clone()) {
                     Ok(replicated) if is_selected => self.replicated = Some(replicated),
                     Ok(_) => {}
                     Err(error) => self.damage.push(error),

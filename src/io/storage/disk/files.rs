@@ -20,6 +20,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::SystemTime;
 
 use parking_lot::{Mutex, RwLock};
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
@@ -211,6 +212,12 @@ impl LogFiles {
         }
         closed.pop();
         closed
+    }
+
+    /// When a file was last written; `None` if that is unknown.
+    pub fn written_at(&self, file: FileKey) -> Option<SystemTime> {
+        let open = self.0.handles.lock().get(&file)?.upgrade()?;
+        open.file.metadata().ok()?.modified().ok()
     }
 
     /// Where the entries are in these files.

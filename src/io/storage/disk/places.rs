@@ -14,6 +14,7 @@ use std::ops::Range;
 
 use super::batch_items::{batch_len, BatchItems, Item, HEADER_LEN};
 use super::directory::FileQueue;
+use super::retention;
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::{GroupState, MAX_GROUP};
 
@@ -144,7 +145,7 @@ impl Places {
     pub fn fit_to(&mut self, groups: &BTreeMap<GroupId, GroupState>) {
         self.0.retain(|group, _| groups.contains_key(group));
         for (group, state) in groups {
-            let (places, truncated) = (self.0.entry(*group).or_default(), state.truncated.0);
+            let (places, (truncated, _)) = (self.0.entry(*group).or_default(), retention::start_of(state));
             places.compact_through(truncated);
             if (places.truncated, places.last_index()) != (truncated, state.last_index) {
                 let bytes = u32::try_from(places.bytes).unwrap_or(u32::MAX);
@@ -165,6 +166,21 @@ impl Places {
     /// The oldest file with an entry of this group, and the bytes of all its entries; `None` if it has none.
     pub fn extent(&self, group: GroupId) -> Option<(FileKey, u64)> {
         self.0.get(&group).and_then(|found| Some((found.places.front()?.file, found.bytes)))
+    }
+
+    /// As [`Self::extent`], without the entries through the index `truncated`, which the log only retains.
+    pub fn extent_after(&self, group: GroupId, truncated: u64) -> Option<(FileKey, u64)> {
+        if self.0.get(&group)?.truncated >= truncated {
+            return self.extent(group);
+        }
+        let mut places = self.starting_at(group, truncated.saturating_add(1)).peekable();
+        Some((places.peek()?.file, places.map(|place| u64::from(place.bytes)).sum()))
+    }
+
+    /// The index of a group's last entry in this file or an older one; `None` if it has none there.
+    pub fn last_index_through(&self, group: GroupId, file: FileKey) -> Option<u64> {
+        let places = &self.0.get(&group)?.places;
+        places.get(places.partition_point(|place| place.file <= file).checked_sub(1)?).map(|place| place.index)
     }
 }
 

@@ -11,6 +11,9 @@
 //! | over the threshold | a quarter | a 64th of the threshold |
 //! | over 1.5 times the threshold | two thirds | a 16th of the log |
 //! | any, if disk space is low | two thirds, and half of the free space | a quarter of the free space |
+//!
+//! Files that are kept for their retained entries (`retention.rs`) are not purged, and do not count for this size. With a
+//! retention, a log below the threshold is purged too, because each retained entry takes memory until then.
 
 use super::places::FileKey;
 
@@ -29,7 +32,9 @@ pub(super) struct Extent {
 pub(super) struct LogUsage {
     /// The size of all files.
     pub bytes: u64,
-    /// The append files that take no more batches, oldest first. Each has the bytes of itself and all older files.
+    /// The part of it that is kept for retained entries.
+    pub retained_bytes: u64,
+    /// The other append files that take no more batches, oldest first. Each has the bytes of itself and all older files.
     pub closed: Vec<(FileKey, u64)>,
     /// In ascending order.
     pub extents: Vec<Extent>,
@@ -53,6 +58,7 @@ pub(super) enum Decision {
 #[derive(Default)]
 pub(super) struct PurgePlan {
     threshold_bytes: u64,
+    has_retention: bool,
     /// The size of the log at the last decision, unless that was to purge.
     waited_at_bytes: Option<u64>,
     /// How many groups were compacted or removed since then.
@@ -63,8 +69,8 @@ pub(super) struct PurgePlan {
 }
 
 impl PurgePlan {
-    pub fn new(threshold_bytes: u64) -> Self {
-        Self { threshold_bytes, ..Self::default() }
+    pub fn new(threshold_bytes: u64, has_retention: bool) -> Self {
+        Self { threshold_bytes, has_retention, ..Self::default() }
     }
 
     /// How much a step copies after a write of `written_bytes`. A purge must be faster than the writes, or the log would
@@ -87,19 +93,22 @@ impl PurgePlan {
     pub fn is_due(&self, bytes: u64, groups: usize, is_space_low: bool) -> bool {
         let has_grown = self.waited_at_bytes.is_none_or(|before| bytes >= before + self.step_bytes(0));
         let was_compacted = self.compactions > if is_space_low { 0 } else { groups / 64 };
-        (bytes > self.threshold_bytes || is_space_low) && (has_grown || was_compacted)
+        (bytes > self.threshold_bytes || is_space_low || self.has_retention) && (has_grown || was_compacted)
     }
 
     /// Chooses the fewest files that are worth a purge.
     pub fn decide(&mut self, log: &LogUsage) -> Decision {
-        let threshold = self.threshold_bytes;
-        let movable_bytes = (log.bytes / 16).min(MOVE_BYTES_MAX);
+        let (threshold, bytes) = (self.threshold_bytes, log.bytes - log.retained_bytes);
+        let movable_bytes = (bytes / 16).min(MOVE_BYTES_MAX);
         let (copied_percent, copied_max, group_bytes_max) = match log.low_space {
             // A full disk would stop the node, which is worse than one slow write.
             Some(free) => (66, free / 2, (free.min(threshold) / 4).min(MOVE_BYTES_MAX)),
-            None if log.bytes > threshold + threshold / 2 => (66, u64::MAX, movable_bytes),
+            None if bytes > threshold + threshold / 2 => (66, u64::MAX, movable_bytes),
             None => (25, u64::MAX, self.step_bytes(0).min(MOVE_BYTES_MAX)),
         };
+        // A purge that is not needed frees a whole file, because it also begins one, and each file needs a descriptor.
+        let is_needed = bytes > threshold || log.low_space.is_some();
+        let freed_min = if is_needed { freed_bytes_min(threshold) } else { threshold / 4 };
         (self.waited_at_bytes, self.compactions) = (None, 0);
         let (mut extents, mut moved) = (log.extents.iter().peekable(), 0);
         for (file, freed) in &log.closed {
@@ -109,14 +118,14 @@ impl PurgePlan {
             if extents.peek().is_some_and(|large| large.oldest <= *file) || moved > copied_max {
                 break;
             }
-            if *freed >= freed_bytes_min(threshold) && moved + log.record_bytes <= freed / 100 * copied_percent {
+            if *freed >= freed_min && moved + log.record_bytes <= freed / 100 * copied_percent {
                 return Decision::Purge(*file);
             }
         }
         self.waited_at_bytes = Some(log.bytes);
         // The small groups have yet to move, which makes the log still longer.
         let sizes = || log.extents.iter().map(|extent| extent.bytes);
-        let peak_bytes = log.bytes + sizes().filter(|bytes| *bytes <= movable_bytes).sum::<u64>();
+        let peak_bytes = bytes + sizes().filter(|bytes| *bytes <= movable_bytes).sum::<u64>();
         let is_blocked = peak_bytes > 2 * threshold && sizes().any(|bytes| bytes > movable_bytes);
         let now = log.closed.first().map(|(file, _)| (*file, (peak_bytes / threshold.max(1)).max(1).ilog2()));
         match is_blocked && std::mem::replace(&mut self.asked_at, now) != now {
@@ -146,11 +155,18 @@ mod tests {
     fn log(files: u64, groups: &[(u64, u64)]) -> LogUsage {
         let extents = groups.iter().map(|(oldest, bytes)| Extent { oldest: file(*oldest), bytes: *bytes });
         let closed = (1..files).map(|number| (file(number), number * THRESHOLD / 4)).collect();
-        LogUsage { bytes: files * THRESHOLD / 4, closed, extents: extents.collect(), record_bytes: 0, low_space: None }
+        LogUsage {
+            bytes: files * THRESHOLD / 4,
+            retained_bytes: 0,
+            closed,
+            extents: extents.collect(),
+            record_bytes: 0,
+            low_space: None,
+        }
     }
 
     fn decide(log: &LogUsage) -> Decision {
-        PurgePlan::new(THRESHOLD).decide(log)
+        PurgePlan::new(THRESHOLD, false).decide(log)
     }
 
     #[test]
@@ -173,14 +189,14 @@ mod tests {
 
     #[test]
     fn a_large_group_is_asked_to_compact_each_time_that_the_log_has_doubled() {
-        let mut plan = PurgePlan::new(THRESHOLD);
+        let mut plan = PurgePlan::new(THRESHOLD, false);
         let asked = (5..40).filter(|files| plan.decide(&log(*files, &[(1, 60_000)])) == Decision::Compact);
         assert_eq!(asked.collect::<Vec<_>>(), [9, 16, 32]);
     }
 
     #[test]
     fn a_decision_is_repeated_only_after_a_change() {
-        let mut plan = PurgePlan::new(THRESHOLD);
+        let mut plan = PurgePlan::new(THRESHOLD, false);
         assert!(!plan.is_due(THRESHOLD, 1, false) && plan.is_due(THRESHOLD, 1, true));
         assert_eq!(plan.decide(&log(5, &[(1, 60_000)])), Decision::Wait);
         assert!(!plan.is_due(80_999, 1, true) && plan.is_due(81_000, 1, false));

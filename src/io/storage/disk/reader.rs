@@ -53,6 +53,10 @@ impl LogReader for DiskReader {
         Ok(entries)
     }
 
+    fn retained_after(&self, group: GroupId) -> Option<(u64, u64)> {
+        self.0.retained_after.read().get(&group).copied()
+    }
+
     fn bytes(&self, group: GroupId, low: u64, high: u64) -> u64 {
         let places = self.0.files.places().read();
         places.starting_at(group, low).take_while(|place| place.index < high).map(|place| u64::from(place.bytes)).sum()

@@ -25,8 +25,10 @@ pub(super) struct LogStore {
     pub files: LogFiles,
     /// The directory of the log files.
     pub log_dir: PathBuf,
-    /// Per group: truncated index, last index.
+    /// Per group: the index before the first entry that can be read, and the last index.
     pub bounds: RwLock<BTreeMap<GroupId, (u64, u64)>>,
+    /// Per group, if the log has a retention: the former of these two, with its term.
+    pub retained_after: RwLock<BTreeMap<GroupId, (u64, u64)>>,
 }
 
 impl LogStore {
@@ -38,6 +40,7 @@ impl LogStore {
             files,
             log_dir: log.to_path_buf(),
             bounds: RwLock::default(),
+            retained_after: RwLock::default(),
         }
     }
 

@@ -25,6 +25,7 @@ pub(super) const SMALL: LogOptions = LogOptions {
     guard_period: Duration::ZERO,
     guard_pause_factor: 10,
     presence_period: None,
+    retention: None,
 };
 
 pub(super) fn open_small(dir: &Path) -> (DiskWriter, DiskReader, Recovered) {

@@ -17,7 +17,7 @@ use super::purge::PurgePlan;
 use super::space::DiskSpace;
 use super::store::LogStore;
 use super::stored_entry::{Entries, StoredEntry};
-use super::{block_cache, records, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
+use super::{block_cache, records, retention, LogOptions, Recovered, NODE_GROUP, SEQUENCE_GROUP};
 use crate::engine::level;
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::snapshot::snapshot_name;
@@ -67,7 +67,7 @@ impl DiskWriter {
             sequence: recovered.sequence,
             synced: 0,
             options,
-            plan: PurgePlan::new(options.purge_threshold_bytes),
+            plan: PurgePlan::new(options.purge_threshold_bytes, options.retention.is_some()),
             purge: None,
             written_bytes: 0,
             unreadable: BTreeMap::new(),
@@ -90,7 +90,12 @@ impl DiskWriter {
         for (group, state) in &self.groups {
             // A purge deletes old log files. If it has deleted the file with a `Compact` command, the compacted entries
             // reappear when the log is opened. So repeat the command.
-            batch.add_command(*group, Command::Compact { index: state.truncated.0.saturating_add(1) });
+            let (start, _) = retention::start_of(state);
+            batch.add_command(*group, Command::Compact { index: start.saturating_add(1) });
+            let key = records::record_key(retention::KEY);
+            if start == state.truncated.0 && self.store.peek(|engine| engine.get(*group, &key)).is_some() {
+                batch.delete(*group, key);
+            }
             let is_empty = state.last_index == state.truncated.0;
             if is_empty && self.store.peek(|engine| engine.last_index(*group)) > Some(state.last_index) {
                 // Defect 13. `Clean` also removes the group's records.
@@ -162,6 +167,7 @@ impl DiskWriter {
         }
         let is_new = !self.groups.contains_key(&group);
         let state = self.groups.entry(group).or_default();
+        let retained_after = self.options.retention.map(|_| retention::start_of(state));
         let change = state.apply(&write)?;
         self.space.was_compacted |= change.compact_below.is_some();
         if write.truncated.is_some() {
@@ -171,12 +177,16 @@ impl DiskWriter {
             // `Compact` would keep conflicting entries after the snapshot. `Clean` also removes the group's records,
             // with the vote: all are written again below.
             log.add_command(group, Command::Clean);
+            retention::forget(state);
         }
         if change.is_reset || is_new {
             put_all_records(log, group, state)?;
         } else {
-            if let Some(index) = change.compact_below {
-                log.add_command(group, Command::Compact { index });
+            match (retained_after, change.compact_below) {
+                (Some(_), _) if write.drops_retained => retain_after(log, group, state, state.truncated)?,
+                (Some(start), Some(_)) => retain_after(log, group, state, start)?,
+                (None, Some(index)) => log.add_command(group, Command::Compact { index }),
+                (_, None) => {}
             }
             if change.bounds_changed {
                 put(log, group, records::BOUNDS.to_vec(), records::encode_bounds(group, state))?;
@@ -235,11 +245,20 @@ impl DiskWriter {
     /// Makes the new bounds of these groups visible to readers.
     fn publish_bounds(&self, touched: impl IntoIterator<Item = GroupId>) {
         let mut bounds = self.store.bounds.write();
+        let mut retained_after = self.options.retention.map(|_| self.store.retained_after.write());
         for group in touched {
-            match self.groups.get(&group) {
-                Some(state) => bounds.insert(group, (state.truncated.0, state.last_index)),
-                None => bounds.remove(&group),
-            };
+            match (self.groups.get(&group), &mut retained_after) {
+                (Some(state), None) => drop(bounds.insert(group, (state.truncated.0, state.last_index))),
+                (Some(state), Some(retained_after)) => {
+                    let start = retention::start_of(state);
+                    retained_after.insert(group, start);
+                    bounds.insert(group, (start.0, state.last_index));
+                }
+                (None, retained_after) => {
+                    retained_after.as_mut().and_then(|retained_after| retained_after.remove(&group));
+                    bounds.remove(&group);
+                }
+            }
         }
     }
 
@@ -302,6 +321,22 @@ impl Drop for DiskWriter {
 
 fn put(log: &mut LogBatch, group: GroupId, key: Vec<u8>, value: Vec<u8>) -> Result<(), StorageError> {
     log.put(group, key, value).map_err(|error| too_large_error(&error))
+}
+
+/// Removes a group's entries through `start`, and retains the compacted ones after it.
+fn retain_after(
+    log: &mut LogBatch,
+    group: GroupId,
+    state: &mut GroupState,
+    start: (u64, u64),
+) -> Result<(), StorageError> {
+    log.add_command(group, Command::Compact { index: start.0.saturating_add(1) });
+    let key = records::record_key(retention::KEY);
+    match retention::set_start(state, start) {
+        Some(record) => put(log, group, key, records::seal(group, &record))?,
+        None => log.delete(group, key),
+    }
+    Ok(())
 }
 
 fn put_all_records(log: &mut LogBatch, group: GroupId, state: &GroupState) -> Result<(), StorageError> {

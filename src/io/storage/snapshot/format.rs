@@ -13,7 +13,7 @@
 //! | 16 | 8 | group |
 //! | 24 | 8 | index |
 //! | 32 | 8 | term |
-//! | 40 | 1 | form of the application's data: 1 for a single value, 2 for chunks whose boundaries are kept |
+//! | 40 | 1 | form of the application's data: 1 for a single value, 2 for chunks whose boundaries are kept, 3 for [chunks with a tail](crate::storage::tail) |
 //!
 //! | offset in a piece | bytes | field |
 //! |---|---|---|
@@ -51,6 +51,8 @@ const VERSION: u32 = 1;
 /// The format version in the head of a backup with groups ([`super::backup`]). Snapshot files never get this number, so
 /// a release that cannot read such a backup refuses it as too new.
 pub(super) const BACKUP_VERSION: u32 = 2;
+/// The format version of a file with a tail, and of no other. Earlier releases refuse it as too new.
+const VERSION_WITH_TAIL: u32 = 3;
 
 /// The kind of a piece.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +85,9 @@ impl Damage {
     /// A description for an error.
     pub fn detail(&self) -> String {
         match self {
-            Self::Newer(found) => format!("it has format {found}, and this aioraft reads formats up to {VERSION}"),
+            Self::Newer(found) => {
+                format!("it has format {found}, and this aioraft reads formats up to {VERSION_WITH_TAIL}")
+            }
             Self::At(offset, reason) => format!("{reason} (byte {offset})"),
         }
     }
@@ -91,7 +95,7 @@ impl Damage {
     /// The error for a file in this node's data directory.
     pub fn to_storage_error(&self, path: &Path) -> StorageError {
         match self {
-            Self::Newer(found) => StorageError::newer_format(path, *found, VERSION),
+            Self::Newer(found) => StorageError::newer_format(path, *found, VERSION_WITH_TAIL),
             Self::At(..) => StorageError::damaged(path, self.detail()),
         }
     }
@@ -151,7 +155,7 @@ impl Encoder {
             SnapshotForm::Bytes => chunk
                 .chunks(PIECE_BYTES_MAX)
                 .try_for_each(|part| self.encode_pieces(PieceKind::Chunk, part, false, put)),
-            SnapshotForm::Chunks => self.encode_pieces(PieceKind::Chunk, chunk, true, put),
+            SnapshotForm::Chunks | SnapshotForm::WithTail => self.encode_pieces(PieceKind::Chunk, chunk, true, put),
         }
     }
 
@@ -198,7 +202,14 @@ fn encode_head(head: &Head) -> [u8; HEAD_LEN] {
     bytes[24..32].copy_from_slice(&head.index.to_le_bytes());
     bytes[32..40].copy_from_slice(&head.term.to_le_bytes());
     bytes[40] = head.form as u8;
-    with_version(&bytes, VERSION)
+    with_version(&bytes, version_for(head.form))
+}
+
+fn version_for(form: SnapshotForm) -> u32 {
+    match form {
+        SnapshotForm::Bytes | SnapshotForm::Chunks => VERSION,
+        SnapshotForm::WithTail => VERSION_WITH_TAIL,
+    }
 }
 
 /// Returns the same head with another format version, and with the magic and the checksum that it must have.
@@ -387,11 +398,15 @@ impl Parser {
         if u32_at(bytes, 12) != checksum([before, after]) {
             return Err(Damage::at(0, "the checksum of its head is wrong"));
         }
-        if u32_at(bytes, 8) != VERSION {
-            return Err(Damage::Newer(u32_at(bytes, 8)));
+        let version = u32_at(bytes, 8);
+        match version {
+            VERSION | VERSION_WITH_TAIL => {}
+            BACKUP_VERSION => return Err(Damage::at(8, "it is a backup, which only `aioraft restore` can take")),
+            _ => return Err(Damage::Newer(version)),
         }
         let form = bytes.get(40).and_then(|form| SnapshotForm::from_i32((*form).into()));
-        let form = form.ok_or_else(|| Damage::at(40, "its form is neither bytes nor chunks"))?;
+        let form = form.filter(|form| version_for(*form) == version);
+        let form = form.ok_or_else(|| Damage::at(40, "its form is not one that its version has"))?;
         let (group, index, term) = (u64_at(bytes, 16), u64_at(bytes, 24), u64_at(bytes, 32));
         Ok(Head { group, index, term, form, meta: Vec::new() })
     }

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | [`client`], `group_list` | the tool's side |
 //! | [`download`], `group_downloads` | how a tool downloads a backup, and the groups in it |
+//! | [`log`] | how a tool reads the entries of a node's log |
 //! | `service` | the node's side |
 
 pub mod client;
 pub mod download;
 mod group_downloads;
 mod group_list;
+pub mod log;
 pub(super) mod service;

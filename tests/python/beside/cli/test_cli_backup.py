@@ -172,8 +172,8 @@ async def test_a_backup_without_other_groups_does_not_report_one_as_removed(
         node = await cluster.leader()
         await node.propose(b"1")
         await typed("backup", file, "--node", node.address)
-    with pytest.raises(aioraft.RaftError, match="contains no other group"):
-        _core.read_backup(file, other=True)
+    with pytest.raises(aioraft.ConfigError, match="did not exist at the time of the backup"):
+        _core.read_backup(file, ("shops", "north"))
 
 
 async def piped(folder: pathlib.Path, *arguments: str, given: bytes = b"") -> subprocess.CompletedProcess[bytes]:

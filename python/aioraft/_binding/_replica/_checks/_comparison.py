@@ -24,7 +24,7 @@ from ...._core import Core, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._chores import Chores
 from ..._runtime._pacing import has_succeeded, ignore_failure
-from ..._wire._entries import NOTE
+from ..._wire._entries import NOTE, plain_index
 from ..._wire._reports import DigestReport
 from ..._wire._status import describe_doubt, is_only_doubt
 from ._doubt import Doubt
@@ -94,6 +94,9 @@ class StateComparison:
         self.node = 0
         """The id of this node. It is set before the node starts, because the log may have reports of its earlier
         runs."""
+        self.begins_after = 0
+        """The plain index of the snapshot with which this run begins. The entries up to there are only applied if they
+        are in the tail of a restored backup, and no other node compares its state at those."""
         self.migrated: tuple[int, int] | None = None
         """The number of migrations that the state has had, and the index at which they ran; None without any.
 
@@ -263,6 +266,8 @@ class StateComparison:
                 self._update_status(node)
 
     def _compare_at(self, entry: Entry, digests: Callable[[], Digests]) -> None:
+        if plain_index(entry.index) <= self.begins_after:
+            return
         try:
             self._record_digests(entry.index, digests())
         except Exception:

@@ -214,6 +214,8 @@ class RaisedEntries:
 
     def add(self, index: int) -> None:
         """`apply` has raised for this entry."""
+        if self._start is not None and plain_index(index) <= self._start:
+            return  # it is in the tail of a restored backup, and so a part of the snapshot
         self.history = self.history.with_raised(plain_index(index))
         self._remind()
 

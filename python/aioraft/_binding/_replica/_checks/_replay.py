@@ -162,6 +162,7 @@ class ReplayCheck:
         there is none. With `source`, it takes that node's state. `is_in_doubt` is `StateComparison.is_in_doubt` of the
         last run, and `memos` are what that run gave to `Core.store_memo`.
         """
+        self._machine.copies.begins_after = snapshot
         if self._snapshot_check is not None and not source:
             self._snapshot_check.begin(memos)
         if is_in_doubt:

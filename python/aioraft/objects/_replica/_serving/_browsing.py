@@ -43,10 +43,16 @@ def describe_object(name: str, target: Replicated, place: InGroup) -> ListedObje
         "name": name,
         "kind": type(target).__name__,
         "ready_made": base and base.__name__,
+        "has_secret_keys": base is Map and _has_secret_keys(schema),
         "entries": entries,
         "size_bytes": sum(sizes) if sizes else None,
         "jobs": _count_jobs(target) if base is Queue else None,
     }
+
+
+@functools.cache
+def _has_secret_keys(schema: Schema) -> bool:
+    return Mask(shape_of(key_hint(schema))).has_secrets
 
 
 def _count_jobs(queue: Replicated) -> ListedJobs:

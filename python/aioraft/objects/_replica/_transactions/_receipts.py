@@ -84,11 +84,14 @@ class Receipts:
     def make_room(self, now: float) -> None:
         """Call this before `add`. Raises `NotCommittedError`."""
         self.expire(now, 4)
-        if self.is_limited and self.count >= _KEYS_MAX:
+        if self.is_full():
             raise NotCommittedError(
                 f"the objects remember {_KEYS_MAX} keys already, which is the limit while a member runs a former "
                 "release of aioraft: upgrade it, call without a key, or lower Config.key_lifetime"
             )
+
+    def is_full(self, further_keys: int = 0) -> bool:
+        return self.is_limited and self.count + further_keys >= _KEYS_MAX
 
     def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt, shape: PackedShape = b"") -> None:
         data = encoder()(receipt)

@@ -1,14 +1,18 @@
 //! Carries out the purges that `purge.rs` decides on, one step between two writes (rule P4).
 
+use std::time::SystemTime;
+
 use raft_engine::LogBatch;
 
 use super::super::places::FileKey;
 use super::super::purge::{Decision, Extent, LogUsage};
 use super::super::reader::DiskReader;
+use super::super::retention::{self, Retained};
 use super::super::stored_entry::{Entries, StoredEntry};
 use super::super::{records, NODE_GROUP};
-use super::{put, put_all_records, too_large_error, DiskWriter};
+use super::{put, put_all_records, retain_after, too_large_error, DiskWriter};
 use crate::ids::GroupId;
+use crate::storage::snapshot::snapshot_name;
 use crate::storage::{LogReader, StorageError};
 
 /// A purge that has begun.
@@ -23,7 +27,10 @@ impl DiskWriter {
     /// Does the next step of a purge, if one is due. Returns whether it did.
     pub(super) fn continue_purge(&mut self) -> Result<bool, StorageError> {
         let step_bytes = self.plan.step_bytes(std::mem::take(&mut self.written_bytes));
-        let Some(mut purge) = self.purge.take().or_else(|| self.begin_purge()) else { return Ok(false) };
+        if self.purge.is_none() {
+            self.begin_purge()?;
+        }
+        let Some(mut purge) = self.purge.take() else { return Ok(false) };
         let mut batch = LogBatch::default();
         while let Some(group) = purge.groups.pop() {
             if !self.write_again(&mut batch, group, purge.through)? {
@@ -44,25 +51,74 @@ impl DiskWriter {
         Ok(true)
     }
 
-    fn begin_purge(&mut self) -> Option<Purge> {
+    fn begin_purge(&mut self) -> Result<(), StorageError> {
         if !self.plan.is_due(self.store.files.bytes(), self.groups.len(), self.space.is_low) {
-            return None;
+            return Ok(());
         }
         self.unreadable
             .retain(|group, truncated| self.groups.get(group).is_some_and(|it| it.truncated.0 == *truncated));
         match self.plan.decide(&self.usage()) {
-            Decision::Purge(through) => return Some(Purge { through, groups: self.groups.keys().copied().collect() }),
+            Decision::Purge(through) => {
+                self.release_retained(through)?;
+                self.purge = Some(Purge { through, groups: self.groups.keys().copied().collect() });
+            }
             Decision::Compact => self.space.compaction_requests += 1,
             Decision::Wait => {}
         }
-        None
+        Ok(())
+    }
+
+    /// Removes the retained entries that are in the file `through`, or in an older one.
+    fn release_retained(&mut self, through: FileKey) -> Result<(), StorageError> {
+        let (mut batch, mut touched, reader) = (LogBatch::default(), Vec::new(), DiskReader(self.store.clone()));
+        for (group, state) in self.groups.iter_mut().filter(|(_, state)| retention::start_of(state) < state.truncated) {
+            let Some(last) = self.store.files.places().read().last_index_through(*group, through) else { continue };
+            // The term of the last removed entry is stored with its index. If it cannot be read, all the others go too.
+            let read = (last < state.truncated.0).then(|| reader.entries(*group, last, last + 1, 0).ok()?.pop());
+            let start = read.flatten().map_or(state.truncated, |entry| (entry.index, entry.term));
+            retain_after(&mut batch, *group, state, start)?;
+            touched.push(*group);
+        }
+        if !touched.is_empty() {
+            // The purge syncs this before it deletes a file.
+            self.commit(batch, false)?;
+            self.publish_bounds(touched);
+        }
+        Ok(())
+    }
+
+    /// Returns how many of the `closed` files are not kept for retained entries.
+    fn released_files(&self, closed: &[(FileKey, u64)]) -> usize {
+        let Some(limits) = self.options.retention else { return closed.len() };
+        let files = &self.store.files;
+        let counts =
+            self.groups.iter().map(|(group, state)| (*group, state.truncated.0 - retention::start_of(state).0));
+        let counts = counts.filter(|(_, count)| *count > 0).collect::<Vec<_>>();
+        let oldest = counts.iter().filter_map(|(group, _)| Some(files.places().read().extent(*group)?.0)).min();
+        let Some(oldest) = oldest else { return closed.len() };
+        // Retained entries yield long before the disk counts as almost full, and leave room for the next snapshots.
+        let snapshots = self.groups.values().filter_map(|state| snapshot_name(state).ok().flatten());
+        let wanted_bytes =
+            snapshots.fold(2 * self.options.purge_threshold_bytes, |sum, name| sum.saturating_add(name.bytes));
+        let free_bytes = match self.space.is_low {
+            true => Some(self.space.free_bytes),
+            false => files.reserve().and_then(|reserve| reserve.free_bytes()),
+        };
+        let missing_disk_bytes = free_bytes.map_or(0, |free| wanted_bytes.saturating_sub(free));
+        let entries = counts.iter().map(|(_, count)| count).sum();
+        let retained = Retained { closed, oldest, entries, missing_disk_bytes };
+        retained.released_files(limits, SystemTime::now(), |file| files.written_at(file))
     }
 
     fn usage(&self) -> LogUsage {
         let files = &self.store.files;
+        let mut closed = files.closed_files();
+        let bytes_of = |closed: &[(FileKey, u64)]| closed.last().map_or(0, |(_, bytes)| *bytes);
+        let closed_bytes = bytes_of(&closed);
+        closed.truncate(self.released_files(&closed));
         let places = files.places().read();
-        let extents = self.groups.keys().filter_map(|group| {
-            let (oldest, bytes) = places.extent(*group)?;
+        let extents = self.groups.iter().filter_map(|(group, state)| {
+            let (oldest, bytes) = places.extent_after(*group, state.truncated.0)?;
             let bytes = if self.unreadable.contains_key(group) { u64::MAX } else { bytes };
             Some(Extent { oldest, bytes })
         });
@@ -71,7 +127,8 @@ impl DiskWriter {
         let node_bytes = self.node_records.values().map(|value| value.len() as u64).sum::<u64>();
         LogUsage {
             bytes: files.bytes(),
-            closed: files.closed_files(),
+            retained_bytes: closed_bytes - bytes_of(&closed),
+            closed,
             extents,
             record_bytes: node_bytes + self.groups.values().map(records::group_bytes).sum::<u64>(),
             low_space: self.space.is_low.then_some(self.space.free_bytes),
@@ -82,7 +139,8 @@ impl DiskWriter {
     /// cannot be read. That does not stop the node, which may never need them.
     fn write_again(&mut self, batch: &mut LogBatch, group: GroupId, through: FileKey) -> Result<bool, StorageError> {
         let Some(state) = self.groups.get(&group) else { return Ok(true) };
-        if self.store.files.places().read().extent(group).is_some_and(|(oldest, _)| oldest <= through) {
+        let extent = self.store.files.places().read().extent_after(group, state.truncated.0);
+        if extent.is_some_and(|(oldest, _)| oldest <= through) {
             let (truncated, last) = (state.truncated.0, state.last_index);
             let read = DiskReader(self.store.clone()).entries(group, truncated + 1, last + 1, u64::MAX);
             // A part of the entries would replace all of them.

@@ -8,9 +8,11 @@ use super::reader::{open_section, Backup};
 use super::section::Section;
 use super::{BackupError, MissingGroups};
 use crate::storage::snapshot::folder::Blob;
+use crate::storage::snapshot::SnapshotForm;
 
 /// Opens a snapshot file of the first group as a backup, and checks all of it.
 pub(super) fn open_plain(path: &Path, file: Arc<dyn Blob>) -> Result<Backup, BackupError> {
     let first = open_section(path, Section { file, start: 0, bytes: u64::MAX, original_head: Vec::new() })?;
-    Ok(Backup { first, missing: MissingGroups::default(), groups: Vec::new(), path: path.to_path_buf() })
+    let has_tail = first.head().form == SnapshotForm::WithTail;
+    Ok(Backup { first, missing: MissingGroups::default(), has_tail, groups: Vec::new(), path: path.to_path_buf() })
 }

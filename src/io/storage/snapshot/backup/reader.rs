@@ -13,7 +13,7 @@ use crate::storage::snapshot::complete_file::CompleteFile;
 use crate::storage::snapshot::folder::Blob;
 use crate::storage::snapshot::format::{self, HEAD_LEN};
 use crate::storage::snapshot::piece_reader::PieceReader;
-use crate::storage::snapshot::{SnapshotFile, SnapshotName};
+use crate::storage::snapshot::{SnapshotFile, SnapshotForm, SnapshotName};
 use crate::storage::StorageError;
 
 /// An open backup, whose snapshot files were all checked.
@@ -23,6 +23,8 @@ pub struct Backup {
     pub first: Arc<dyn SnapshotFile>,
     /// The groups that the backup lists as missing. Empty if the backup is just the first group's snapshot file.
     pub missing: MissingGroups,
+    /// Whether any of its snapshots has a [tail](crate::storage::tail).
+    pub has_tail: bool,
     pub(super) groups: Vec<(SnapshotName, Section)>,
     pub(super) path: PathBuf,
 }
@@ -58,7 +60,7 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let damaged = |detail: &str| BackupError::from(StorageError::damaged(path, detail));
     let contents = contents.ok_or_else(|| damaged("its end is missing or damaged"))?;
     let BackupContents { format, files, removed, without_copy, .. } = contents;
-    let (mut first, mut groups, mut start) = (None, Vec::new(), 0_u64);
+    let (mut first, mut groups, mut start, mut has_tail) = (None, Vec::new(), 0_u64, false);
     for name in files {
         let original_head = if first.is_none() { format::with_version(&head, format).to_vec() } else { Vec::new() };
         let section = Section { file: blob.clone(), start, bytes: name.bytes, original_head };
@@ -67,13 +69,14 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
             return Err(damaged(&format!("the snapshot of group {} in it is not the listed one", name.group)));
         }
         start = start.saturating_add(name.bytes);
+        has_tail |= file.head().form == SnapshotForm::WithTail;
         match first {
             None => first = Some(file),
             Some(_) => groups.push((name, section)),
         }
     }
     let first = first.ok_or_else(|| damaged("it is empty"))?;
-    Ok(Backup { first, missing: MissingGroups { removed, without_copy }, groups, path: path.to_path_buf() })
+    Ok(Backup { first, missing: MissingGroups { removed, without_copy }, has_tail, groups, path: path.to_path_buf() })
 }
 
 /// Returns the name of a backup's cluster, without reading the rest. `None` if the file has none, or cannot be read.

@@ -18,7 +18,7 @@ use crate::storage::snapshot::buffered_writer::SYNC_BYTES;
 use crate::storage::snapshot::folder::{Blob, Folder};
 use crate::storage::snapshot::format::{self, HEAD_LEN};
 use crate::storage::snapshot::store::FolderStore;
-use crate::storage::snapshot::{SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore};
+use crate::storage::snapshot::{Head, SnapshotFile, SnapshotName, SnapshotReceiver, SnapshotStore, SnapshotWriter};
 
 /// A backup that is being written to a temporary file. If it is dropped before it has finished, an earlier backup stays
 /// unchanged.
@@ -67,11 +67,34 @@ impl BackupWriter {
     /// # Errors
     /// The file cannot be written.
     pub fn add(&mut self, name: &SnapshotName) -> Result<FileWriter<'_>, BackupError> {
+        let receiver = self.next_section().receive(name)?;
+        Ok(FileWriter { backup: self, receiver })
+    }
+
+    /// As [`Self::add`], for a snapshot that no node has. `write_chunks` writes its content.
+    ///
+    /// # Errors
+    /// The file cannot be written, or `write_chunks` has failed.
+    pub fn create<E: From<BackupError>>(
+        &mut self,
+        head: &Head,
+        write_chunks: impl FnOnce(&mut dyn SnapshotWriter) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut writer = self.next_section().create(head).map_err(BackupError::from)?;
+        write_chunks(writer.as_mut())?;
+        self.count_file(*writer.finish().map_err(BackupError::from)?.name());
+        Ok(())
+    }
+
+    fn next_section(&self) -> FolderStore {
         let section =
             Section { file: self.part.clone(), start: self.bytes, bytes: u64::MAX, original_head: Vec::new() };
-        let folder = SectionFolder { part: self.place.temporary_path(), section: Arc::new(section) };
-        let receiver = FolderStore::new(folder).receive(name)?;
-        Ok(FileWriter { backup: self, receiver })
+        FolderStore::new(SectionFolder { part: self.place.temporary_path(), section: Arc::new(section) })
+    }
+
+    fn count_file(&mut self, name: SnapshotName) {
+        self.files.push(name);
+        self.bytes = self.bytes.saturating_add(name.bytes);
     }
 
     /// Completes the backup. It is durable and at its path when this returns. Without other groups and without
@@ -171,8 +194,7 @@ impl FileWriter<'_> {
     /// As [`Self::write`].
     pub fn finish(self) -> Result<Arc<dyn SnapshotFile>, BackupError> {
         let file = self.receiver.finish()?;
-        self.backup.files.push(*file.name());
-        self.backup.bytes = self.backup.bytes.saturating_add(file.name().bytes);
+        self.backup.count_file(*file.name());
         Ok(file)
     }
 }

@@ -1,0 +1,86 @@
+"""The options with which `aioraft backup` writes the state of an earlier moment (rule A2)."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from typing import TypeAlias
+
+from aioraft import _core
+from aioraft._binding._wire._admin import AdminError
+
+from .._command import CommandError, ExitStatus
+from .._connect import call_cluster, parse_group
+from .._files import PIPE
+from .._output import exact_time
+from .._parser import count, wall_time_ns
+
+Written: TypeAlias = tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]
+"""What `AdminClient.backup_moment` returns."""
+
+
+def add_moment_arguments(parser: argparse.ArgumentParser) -> None:
+    options = parser.add_argument_group("an earlier moment")
+    options.add_argument("--base", metavar="FILE", help="a backup of this cluster from before the moment")
+    moment = options.add_mutually_exclusive_group()
+    moment.add_argument(
+        "--at", metavar="TIME", type=wall_time_ns, help="the moment, with its zone: 2026-03-14T14:05+01:00"
+    )
+    moment.add_argument("--at-index", metavar="INDEX", type=_index, help="or the last entry that it is to include")
+    options.add_argument(
+        "--group", metavar="KIND/NAME", type=parse_group, help="bring only this group there; INDEX is one of its log"
+    )
+
+
+def _index(text: str) -> int:
+    if (index := count(text)) >= 2**64:
+        raise argparse.ArgumentTypeError(f"{text!r} is too large for an index")
+    return index
+
+
+def check_moment_arguments(arguments: argparse.Namespace) -> None:
+    """Raise `CommandError` for options that do not go together."""
+    has_moment = arguments.at is not None or arguments.at_index is not None
+    problem = None
+    if arguments.base is None:
+        if has_moment or arguments.group is not None:
+            problem = "--at, --at-index and --group need --base, a backup from before the moment"
+    elif not has_moment:
+        problem = "--base needs the moment: add --at or --at-index"
+    elif arguments.stale:
+        problem = "--stale does not go with --base: a moment that the nodes have passed needs no majority"
+    elif PIPE not in (arguments.file, arguments.base) and _is_same_file(arguments.file, arguments.base):
+        problem = "FILE would replace the base, which any other moment needs too: choose another name"
+    if problem is not None:
+        raise CommandError(problem, ExitStatus.USAGE)
+
+
+def _is_same_file(first: str, second: str) -> bool:
+    try:
+        return os.path.samefile(first, second)
+    except OSError:  # the first is new, and reading the second reports what is wrong with it
+        return False
+
+
+def write_moment(arguments: argparse.Namespace, base: str, path: str) -> Written:
+    """Write the backup to `path`. Raises `CommandError`, and OSError for the two files."""
+    is_index = arguments.at is None
+    moment = arguments.at_index if is_index else arguments.at
+
+    def write(client: _core.AdminClient, timeout: float) -> Written:
+        try:
+            return client.backup_moment(path, base, moment, is_index, timeout, arguments.group)
+        except AdminError as error:
+            if error.reach is None:
+                raise
+            raise CommandError(f"{error}; {_describe_reach(*error.reach)}", ExitStatus.REFUSED) from error
+
+    return call_cluster(arguments, write, changes=False)
+
+
+def _describe_reach(node: int, since_ns: int, until_ns: int, has_retention: bool) -> str:
+    times = (
+        f"the log of node {node} reaches from {exact_time(since_ns)} to {exact_time(until_ns)}, so any moment in that "
+        "time can be had with a base from that time"
+    )
+    return times if has_retention else f"{times}; Config.log_retention makes it longer"

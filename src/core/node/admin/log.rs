@@ -1,0 +1,90 @@
+//! Sends tools the committed entries of a log, as far back as it retains them. Reading wakes no group that rests.
+
+use super::{refused, Purpose, ToolRequest};
+use crate::engine::{GroupId, Reader, BOOTSTRAP, FIRST_GROUP};
+use crate::messages::admin::log::{FindLog, LogPage, LogRange, ReadLog, PAGE_BYTES, PAGE_ENTRIES_MAX};
+use crate::messages::admin::{Answer, Problem};
+use crate::node::Node;
+use crate::storage::StorageError;
+
+impl Node {
+    /// Answers which part of a log this node has: at once, or after a read from the leader.
+    pub(super) fn find_log(&mut self, request: ToolRequest, find: FindLog) -> Result<(), Problem> {
+        let (ToolRequest { caller, deadline_ns }, group) = (request, find.group);
+        if self.log_range(group)?.is_none() || !find.asks_leader {
+            let answer = self.log_range_answer(group, 0);
+            self.answer(caller, answer);
+            return Ok(());
+        }
+        let token = self.admin_calls.begin(caller, Purpose::FindLog(group));
+        if let Some(engine) = self.engine_of(group) {
+            engine.handle_read(Reader { token, deadline_ns });
+        }
+        Ok(())
+    }
+
+    pub(super) fn log_range_answer(&self, group: GroupId, committed: u64) -> Answer {
+        match self.log_range(group) {
+            Ok(Some(range)) => Answer::LogRange(LogRange { committed, ..range }),
+            Ok(None) => Answer::GroupRemoved(()),
+            Err(problem) => Answer::Problem(problem),
+        }
+    }
+
+    /// Returns the part of a group's log that [`Self::log_page`] can read; `None` if the group was removed.
+    ///
+    /// # Errors
+    /// This node has no copy of the group.
+    pub fn log_range(&self, group: GroupId) -> Result<Option<LogRange>, Problem> {
+        let (me, first) = (self.id, &self.replica.engine);
+        let is_here = match first.groups().get(group) {
+            _ if group == FIRST_GROUP => true,
+            // A copy that has moved away keeps its log, but gets no more entries.
+            Some(row) => row.has_replica_on(me),
+            None if first.has_passed(group) => return Ok(None),
+            None => false,
+        };
+        let replica = self.group(group).filter(|_| is_here);
+        let engine = &replica.ok_or_else(|| refused(format!("node {me} has no copy of it")))?.engine;
+        let ((start, start_term), (end, end_term)) = engine.readable_range();
+        let members = self.members.borrow();
+        let founders = members.record.stage.identities().into_iter().flat_map(|founders| founders.values().copied());
+        let identities = founders.chain(first.membership().members.values().map(|member| member.identity));
+        Ok(Some(LogRange {
+            node: me,
+            start,
+            start_term,
+            end,
+            end_term,
+            committed: 0,
+            now_ns: self.now.clock.wall_ns,
+            has_retention: engine.has_retention(),
+            is_whole: start <= first.groups().get(group).map_or(BOOTSTRAP, |row| row.start.log_id()).0,
+            identities: identities.map(|identity| identity.to_be_bytes().to_vec()).collect(),
+        }))
+    }
+
+    /// Reads a page of a group's log.
+    ///
+    /// # Errors
+    /// This node does not have these entries, or cannot read them.
+    pub fn log_page(&self, ReadLog { group, after, count, offset }: ReadLog) -> Result<LogPage, Problem> {
+        let (me, engine) = (self.id, &self.existing_replica(group)?.engine);
+        let read = engine.read_entries(after, count.min(PAGE_ENTRIES_MAX), PAGE_BYTES as u64);
+        let mut entries = read.map_err(|error| match error {
+            StorageError::Compacted { low, .. } => {
+                refused(format!("node {me} has meanwhile deleted entry {low}, which was among its oldest"))
+            }
+            error => refused(format!("node {me} cannot read its log: {error}")),
+        })?;
+        let mut is_continued = false;
+        // An entry that is longer than a page is always the only one.
+        if let [only] = entries.as_mut_slice() {
+            let rest = usize::try_from(offset).ok().and_then(|offset| only.data.get(offset..)).unwrap_or_default();
+            is_continued = rest.len() > PAGE_BYTES;
+            only.data = rest[..rest.len().min(PAGE_BYTES)].to_vec();
+        }
+        let skipped = entries.iter().map(|entry| entry.index).filter(|index| engine.has_skipped(*index)).collect();
+        Ok(LogPage { entries, skipped, is_continued })
+    }
+}
