@@ -12,13 +12,13 @@ from aioraft.objects import Replicated
 from aioraft.objects._codec._json import to_json
 from aioraft.objects._evolution._own_classes._methods import Methods
 from aioraft.objects._former.announcements import lists_class
-from aioraft.objects._replica._offline import OfflineReplay, read_snapshot
 
 from .._command import CommandError, ExitStatus
 from ._content import Record
 from ._export_values import ExportedValues
 from ._import_types import exported_types
 from ._kinds import KINDS, Stored
+from ._offline import OfflineReplay, read_snapshot
 
 
 class BackupObjects:
@@ -137,8 +137,8 @@ def _ready_made_for(name: str, commands: Mapping[str, Any], initial_fields: Mapp
     for kind in KINDS:
         target = getattr(objects, kind)()
         inherited = Methods({"": target}).versions().get("", {})
-        has_fields = target._schema().fields.keys() <= initial_fields.keys()
-        if inherited and has_fields and lists_class(commands, kind, inherited):
+        may_be_subclass = target._schema().fields.keys() <= initial_fields.keys()
+        if (may_be_subclass or commands.keys() <= inherited.keys()) and lists_class(commands, kind, inherited):
             equal = [it for it, versions in inherited.items() if versions.items() <= commands.get(it, {}).items()]
             candidates.append((len(equal), target))
     equal_count, target = max(candidates, key=lambda it: it[0], default=(0, None))

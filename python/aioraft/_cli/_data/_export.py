@@ -45,13 +45,18 @@ def _run_export(arguments: argparse.Namespace) -> ExitStatus:
         raise CommandError(f"{has} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED)
     unknown = [name for name in arguments.objects if name not in backup.names]
     if unknown:
-        raise CommandError(f"{has} no object {unknown[0]!r}: there are {_format(backup.names)}", ExitStatus.REFUSED)
+        others = f"{'they have' if has.endswith('have') else 'it has'} {_format(backup.names)}"
+        raise CommandError(f"{has} no object {unknown[0]!r}: {others}", ExitStatus.REFUSED)
 
     wanted = arguments.objects or sorted(backup.names)
     left_out = _why_left_out(backup, wanted)
     if left_out and arguments.objects:
         raise CommandError("; ".join(left_out), ExitStatus.REFUSED)
     exported = [name for name in wanted if name in backup.targets]
+    # A file with all objects passes for a full copy, so a part of an object is written only if that object is named.
+    if not arguments.objects and (in_part := backup.own_state.keys() & exported):
+        exported = [name for name in exported if name not in in_part]
+        left_out.append(f"{_format(in_part)} cannot be exported whole: name it to get its items without its own fields")
     for name in exported:
         kind = type(backup.targets[name]).__name__
         if arguments.prefix is not None and arguments.objects and KINDS[kind].key_field is None:
@@ -59,17 +64,11 @@ def _run_export(arguments: argparse.Namespace) -> ExitStatus:
     for name in exported:
         for record in backup.records(name, arguments.prefix):
             sys.stdout.write(f"{json.dumps(record)}\n")
-
-    in_part = [
-        f"{name!r} is written without {_format(backup.own_state[name])}, which only its own class knows"
-        for name in exported
-        if name in backup.own_state
-    ]
-    if arguments.objects:
-        for notice in in_part:
-            write_notice("aioraft export", notice)
-    elif left_out or in_part:  # a script that takes the file for a full copy must notice
-        raise CommandError("; ".join([*left_out, *in_part, "all others are written"]), ExitStatus.REFUSED)
+        if name in backup.own_state:
+            fields = _format(backup.own_state[name])
+            write_notice("aioraft export", f"{name!r} is written without {fields}, which only its own class knows")
+    if left_out:
+        raise CommandError("; ".join([*left_out, "all others are written"]), ExitStatus.REFUSED)
     return ExitStatus.OK
 
 
@@ -120,8 +119,8 @@ def _why_left_out(backup: BackupObjects, wanted: list[str]) -> list[str]:
         index = plain_index(min(backup.unknown_since[name] for name in unknown))
         reasons.append(
             f"{_format(unknown)} cannot be exported from this file: from entry {index} on, the state depends on the "
-            "application's own code, as for a class of its own or before `aioraft switch`; restore the file, start a "
-            "node on it with the build of that time, and export from that node"
+            "application's own code, as for its own class or type of keys, or before `aioraft switch`; restore the "
+            "file, start a node on it with the build of that time, and export from that node"
         )
     if own := {name for name in wanted if name not in backup.targets} - unknown:
         reasons.append(

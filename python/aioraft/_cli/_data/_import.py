@@ -232,7 +232,7 @@ class _Progress:
     """The numbers of the last lines that have reached each step, and what has become of their keys."""
 
     checked: int = 0
-    sent: int = 0
+    perhaps_imported: int = 0
     imported: int = 0
     existing: int = 0
     """How many keys were there just before their lines were sent."""
@@ -264,30 +264,35 @@ async def _put_lines(
             for batch in batches:
                 if "limits" in batch[0].decoded:  # the former limit must not refuse the items
                     await targets[batch[0].object].set_limits(maxsize=0)
-            # An object that is empty now has nothing to replace, which saves a query for each batch.
-            filled = {
+            # An empty object has no keys to ask for, and a line of a `Set` replaces nothing.
+            counted = {
                 name
                 for name, kind in kind_by_object.items()
-                if KINDS[kind].find_existing and await targets[name].size()
+                if (arguments.absent or KINDS[kind].put_if_absent) and await targets[name].size()
             }
-            for batch in batches:
-                target = targets[batch[0].object]
-                missing = await _missing(target, batch, done) if batch[0].object in filled else batch
-                done.sent = batch[-1].number
-                await _send(target, batch, missing if arguments.absent else None)
-                done.imported = done.sent
+            for together in _rounds(batches):
+                some = [line for batch in together for line in batch]
+                target, kind = targets[some[0].object], KINDS[some[0].kind]
+                missing = await _missing(target, some, done) if some[0].object in counted else some
+                calls = {batch[-1].number: _call_for(batch) for batch in together}
+                if arguments.absent and kind.put_if_absent is not None:  # the key may have been written since
+                    calls = {line.number: (kind.put_if_absent, kind.put(line.decoded)[1]) for line in missing}
+                await _send(target, calls, done)
+                done.imported = some[-1].number
     except (RaftError, TypeError, ValueError, OverflowError) as error:
         state = f"the lines up to {done.imported} are imported" if done.imported else "nothing was imported"
-        if done.sent > done.imported and isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
-            state = f"the lines up to {done.sent} may have been imported: check before you repeat it"
+        if done.perhaps_imported > done.imported:
+            state = f"the lines up to {done.perhaps_imported} may have been imported: check before you repeat it"
         raise CommandError(f"{error}; {state}", exit_status_of(error)) from error
 
 
 async def _missing(target: Any, batch: list[_Line], done: _Progress) -> list[_Line]:
     """Return the lines whose keys the object may lack, and count the others."""
-    find_existing = KINDS[batch[0].kind].find_existing
+    kind = KINDS[batch[0].kind]
+    if kind.find_existing is None or kind.key_field is None:
+        return batch
     try:
-        exists = await find_existing(target, [line.decoded["key"] for line in batch]) if find_existing else []
+        exists = await kind.find_existing(target, [line.decoded[kind.key_field] for line in batch])
     except (ApplyError, ConfigError, MemoryLimitError, TypeError, ValueError):
         # The present values may be too large for one answer, or unreadable. An import is what would mend them.
         done.unknown += len(batch)
@@ -296,16 +301,42 @@ async def _missing(target: Any, batch: list[_Line], done: _Progress) -> list[_Li
     return [line for line, is_there in zip(batch, exists, strict=True) if not is_there]
 
 
-async def _send(target: Any, batch: list[_Line], missing: list[_Line] | None) -> None:
-    """Import a batch; with --absent only its `missing` lines, and each only if its key is still missing then."""
-    kind = KINDS[batch[0].kind]
-    calls = [_call_for(batch)]
-    if missing is not None and kind.put_if_absent is not None:
-        calls = [(kind.put_if_absent, kind.put(line.decoded)[1]) for line in missing]
-    sent = (getattr(target, command)(**given) for command, given in calls)
-    for result in await asyncio.gather(*sent, return_exceptions=True):
-        if isinstance(result, BaseException) and not isinstance(result, AppliedWithoutResultError):
-            raise result
+def _rounds(batches: list[list[_Line]]) -> Iterator[list[list[_Line]]]:
+    """Yield the batches that are sent at once. Each key with a `ttl` is a batch, and these share their fsyncs."""
+    together: list[list[_Line]] = []
+    keys: set[str] = set()
+    characters = 0
+    for batch in batches:
+        line = batch[0]
+        has_ttl = line.kind == "Dict" and "ttl" in line.decoded
+        has_room = len(keys) < _BATCH_LINES_MAX and characters + line.characters <= _BATCH_CHARACTERS_MAX
+        may_join = has_ttl and keys and has_room and line.object == together[0][0].object and line.key not in keys
+        if together and not may_join:
+            yield together
+            together, keys, characters = [], set(), 0
+        together.append(batch)
+        if has_ttl:
+            keys.add(line.key)
+            characters += line.characters
+    if together:
+        yield together
+
+
+async def _send(target: Any, calls: dict[int, Call], done: _Progress) -> None:
+    """Make these calls at once. Each has the number of its last line. Raises the error of the first that fails."""
+    sent = (getattr(target, command)(**given) for command, given in calls.values())
+    first_error: BaseException | None = None
+    for number, result in zip(calls, await asyncio.gather(*sent, return_exceptions=True), strict=True):
+        error = result if isinstance(result, BaseException) else None
+        if error is None or isinstance(error, AppliedWithoutResultError):
+            done.perhaps_imported = number
+            done.imported = number if first_error is None else done.imported
+            continue
+        first_error = first_error or error
+        if isinstance(error, RaftError) and error.outcome is Outcome.UNKNOWN:
+            done.perhaps_imported = number
+    if first_error is not None:
+        raise first_error
 
 
 def _new_objects(kind_by_object: dict[str, str]) -> dict[str, Any]:

@@ -59,7 +59,7 @@ class Kind:
     """The command that takes the arguments of `put`, and leaves an existing key as it is. None if `put` does so too, or
     if there are no keys."""
     find_existing: Callable[[Any, list[Any]], Awaitable[list[bool]]] | None = None
-    """Asks an object which of these keys it has. Only where a line would replace a value."""
+    """Asks an object which of these keys it has. None if there are no keys."""
     typed: tuple[str, dict[str, int]] = ("", {})
     """A command, and the positions of its arguments that have the types of a line's "key" and "value"."""
     appends: bool = False
@@ -89,6 +89,10 @@ async def _find_in_dict(target: objects.Dict[Any], keys: list[str]) -> list[bool
 async def _find_in_map(target: Any, keys: list[Any]) -> list[bool]:
     """The result of `get_many` would not do: its keys may be unhashable, or equal only in Python."""
     return [bool(found) for found in await asyncio.gather(*map(target._stored, keys))]
+
+
+async def _find_in_set(target: objects.Set[Any], elements: list[Any]) -> list[bool]:
+    return await asyncio.gather(*map(target.has, elements))
 
 
 def _dict_records(stored: Stored[objects.Dict[object]]) -> Iterator[Record]:
@@ -216,6 +220,7 @@ KINDS: Final = {
         put=lambda row: ("add", {"element": row["value"]}),
         put_many=lambda items: ("update", {"elements": [value for _, value in items]}),
         key_field="value",
+        find_existing=_find_in_set,
         typed=("add", {"value": 0}),
         served_with=(str,),
     ),

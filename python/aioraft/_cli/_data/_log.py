@@ -33,7 +33,7 @@ class LoggedEntry(TypedDict):
     time: str
     """When the leader took the entry, by its clock."""
     node: int
-    """The node that has proposed it."""
+    """The node that has proposed it; 0 if the leader has written it by itself."""
     client: int | None
     """The session of the client for which that node has proposed it, as `aioraft clients` shows it."""
     kind: Kind
@@ -54,7 +54,8 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(arguments: argparse.Namespace) -> ExitStatus:
-    since_ns: int = arguments.since or 0
+    # A printed time is rounded up to a microsecond, and its entry is meant too.
+    since_ns: int = 0 if arguments.since is None else arguments.since - 999
     until_ns: float = arguments.until or math.inf
     if since_ns > until_ns:
         raise CommandError("--since is later than --until", ExitStatus.USAGE)
@@ -112,7 +113,9 @@ def _objects_by_name(arguments: argparse.Namespace) -> dict[str, ListedObject]:
 
 
 def _describe_entry(entry: LoggedEntry) -> str:
-    sender = f"node {entry['node']}" if entry["client"] is None else f"client {entry['client']}"
+    sender = f"node {entry['node']}" if entry["node"] else "the leader"
+    if entry["client"] is not None:
+        sender += f" for client {entry['client']}"
     what = "; ".join(" ".join(_describe_command(command)) for command in entry["commands"])
     if entry["kind"] != "command":
         what = f"{entry['kind']}: {what}" if what else f"({entry['kind']})"

@@ -169,7 +169,7 @@ def _report_backup(backup: Backup, arguments: argparse.Namespace) -> str:
     size = f"{format_bytes(backup['bytes'])}, CRC-32 {backup['checksum']}"
     if arguments.base is None:
         return f"{where} holds {_state_in(backup)}: {size}\n{_lacking(backup, 'no node could save')}"
-    of_time = f", whose last entry is of {backup['time']}" if backup["time"] else ""
+    of_time = f", as of {backup['time']}" if backup["time"] else ""
     if arguments.group is None:
         state, lacking = _state_in(backup), _lacking(backup, "have been removed since then")
     else:

@@ -12,6 +12,5 @@
 | `_gate`, `_upkeep` | admits commands by memory; removes keys by their dates, and from caches |
 | `_journal` | what entries have changed, for conflicts, earlier states and watched queries |
 | `_shared_watches` | lets every replica record the changes of a watched `Dict` |
-| `_offline` | applies the tail of a backup without a node, and without the application |
 | `_blueprint` | unused objects for each run |
 """

@@ -14,7 +14,7 @@ import make_archive
 from aioraft._binding._codec._values import decoder, encoder
 from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft._cli._command import ExitStatus as Status
-from aioraft._cli._data._export import _BackupObjects
+from aioraft._cli._data._backup_objects import BackupObjects
 from aioraft.objects import Counter, Dict, List, Map, Objects, Queue, Set
 from aioraft.testing.plugin import RaftCluster
 from replicas import alone, snapshot
@@ -155,4 +155,4 @@ def test_the_objects_of_nodes_of_the_first_release_are_exported(kind: Any) -> No
     if kind.__name__ == "Queue":
         versions |= {"put": {1: 2, 2: 3}, "take": {1: 1, 2: 1}, "give_back": {1: 1, 2: 3}}
     header["nodes"] = {1: {"it": versions}}
-    assert list(_BackupObjects(iter([OBJECTS_MAGIC + encoder()(header), *rest]), 0, "").targets) == ["it"]
+    assert list(BackupObjects(iter([OBJECTS_MAGIC + encoder()(header), *rest]), None, 0).targets) == ["it"]

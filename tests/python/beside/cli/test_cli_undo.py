@@ -206,7 +206,7 @@ async def test_a_subclass_is_exported_without_its_own_fields(raft_cluster, typed
         status, output, errors = await with_notices(capsys, "export", "stock", *at)
         assert (status, items_of(output)) == (Status.OK, {"bolt": 4})
         assert "'stock' is written without 'sold'" in errors
-        assert "is written without 'sold'" in await typed("export", *at, status=Status.REFUSED)
+        assert "'stock' cannot be exported whole" in await typed("export", *at, status=Status.REFUSED)
         await typed("clear", "stock", "--yes", *at)
         await typed("import", "lines", "--absent", *at)
         assert await stock.items() == {"bolt": 5}
@@ -253,6 +253,20 @@ async def test_import_fills_in_missing_keys_or_says_how_many_it_has_replaced(raf
         assert output == "1 line imported, into 'orders'\n1 existing key replaced\n"
         assert [(await orders.get(it)).count for it in ("a/594", "a/595")] == [2, 1]
         assert (await typed("import", "all", *at)).endswith("\n1202 existing keys replaced\n")
+
+
+async def test_keys_with_a_ttl_and_elements_are_imported_and_counted(raft_cluster, typed):
+    async with raft_cluster(1, objects=ready_made) as cluster:
+        node = await cluster.leader()
+        keys, at = node.objects["keys"], ("--node", node.address)
+        lines = [{"object": "keys", "kind": "Dict", "key": f"{it % 700}", "value": it, "ttl": 99} for it in range(900)]
+        lines += [{"object": "tags", "kind": "Set", "value": it} for it in "ab"]
+        pathlib.Path("lines").write_text("\n".join(map(json.dumps, lines)))
+        await node.objects["tags"].add("a")
+        assert (await typed("import", "lines", "--prefix", "a", "--absent", *at)).startswith("0 lines imported")
+        await typed("import", "lines", *at)
+        assert await keys.items() == {line["key"]: line["value"] for line in lines[:900]}
+        assert 0 < await keys.ttl("699") <= 99
 
 
 async def test_absent_keeps_a_key_that_is_written_after_it_was_found_missing(raft_cluster, typed, monkeypatch):
@@ -306,6 +320,8 @@ async def test_the_log_shows_senders_commands_and_keys_but_no_values(raft_cluste
         text = await typed("log", "--since", since, "--until", until, *at)
         status, whole, errors = await with_notices(capsys, "log", "--since", "2020-01-01T00:00Z", *at)
         first = next(it for it in entries if it["commands"])
+        only = await typed("log", "--since", first["time"], "--until", first["time"], *at)
+        assert f"for client {session}  texts.put" in only
 
     assert all(it.keys() == LoggedEntry.__annotations__.keys() for it in entries)
     assert all(a["index"] < b["index"] for a, b in itertools.pairwise(entries))

@@ -11,19 +11,19 @@ that it would write are then *tainted*, and are treated like those outside from 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, cast
 
-from ..._binding._codec._values import decoder, decoder_of
-from ..._binding._replica._snapshots import OBJECTS_MAGIC
-from ..._binding._wire._entries import OBJECT, TIME
-from ..._core import Entry
-from .._evolution._registry._lookup import name_in
-from .._former.snapshots import read_chunks, todays_head
-from .._wire._headers import split_header
-from .._wire._registry import REGISTER, RELEASE, Registration
-from .._wire._transactions import RECEIPTS, Commit, Guarded, entry_of, record_in, steps_of
-from ._objects import Objects
+from aioraft._binding._codec._values import decoder, decoder_of
+from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
+from aioraft._binding._wire._entries import OBJECT, TIME
+from aioraft._core import Entry
+from aioraft.objects._evolution._registry._lookup import name_in
+from aioraft.objects._former.snapshots import read_chunks, todays_head
+from aioraft.objects._replica._objects import Objects
+from aioraft.objects._wire._headers import split_header
+from aioraft.objects._wire._registry import REGISTER, RELEASE, Registration
+from aioraft.objects._wire._transactions import RECEIPTS, Commit, Guarded, entry_of, record_in, steps_of
 
 _AFTER_ALL_ENTRIES: Final = 2**63
 
@@ -76,7 +76,7 @@ class OfflineReplay:
                 case _:
                     yield chunk
 
-    def _set_aside(self, name: str, content: list[Any]) -> None:
+    def _set_aside(self, name: str, content: Sequence[Any]) -> None:
         self._with_state.add(name)
         self._outside.append(content)
         match content:
