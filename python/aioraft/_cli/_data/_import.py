@@ -272,11 +272,11 @@ async def _put_lines(
             }
             for together in _rounds(batches):
                 some = [line for batch in together for line in batch]
-                target, kind = targets[some[0].object], KINDS[some[0].kind]
+                target, ready_made = targets[some[0].object], KINDS[some[0].kind]
                 missing = await _missing(target, some, done) if some[0].object in counted else some
                 calls = {batch[-1].number: _call_for(batch) for batch in together}
-                if arguments.absent and kind.put_if_absent is not None:  # the key may have been written since
-                    calls = {line.number: (kind.put_if_absent, kind.put(line.decoded)[1]) for line in missing}
+                if arguments.absent and (command := ready_made.put_if_absent):  # the key may have been written since
+                    calls = {line.number: (command, ready_made.put(line.decoded)[1]) for line in missing}
                 await _send(target, calls, done)
                 done.imported = some[-1].number
     except (RaftError, TypeError, ValueError, OverflowError) as error:
