@@ -313,7 +313,7 @@ def _rounds(batches: list[list[_Line]]) -> Iterator[list[list[_Line]]]:
         may_join = has_ttl and keys and has_room and line.object == together[0][0].object and line.key not in keys
         if together and not may_join:
             yield together
-            together, keys, characters = [], set(), 0
+            together, keys, characters = [], set[str](), 0
         together.append(batch)
         if has_ttl:
             keys.add(line.key)
