@@ -97,14 +97,14 @@ fn the_disk_conforms() {
     let next = std::cell::Cell::new(0);
     conformance::conformance(|| {
         next.set(next.get() + 1);
-        open(&root.path().join(next.get().to_string())).unwrap()
+        open_sized(&root.path().join(next.get().to_string()), LOG_BYTES, None).unwrap()
     });
 }
 
 #[test]
 fn written_data_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
-    conformance::reopening(|| open(dir.path()).unwrap());
+    conformance::reopening(|| open_sized(dir.path(), LOG_BYTES, None).unwrap());
 }
 
 #[test]

@@ -74,11 +74,12 @@ fn a_backup_with_groups_has_each_groups_file_and_its_own_format_version() {
     assert_eq!(opened.open_group(1).unwrap().unwrap().name(), &groups[1].0);
     assert!(opened.open_group(2).is_none());
     assert_eq!(chunks(opened.first), [b"one".to_vec(), vec![], b"three".to_vec()]);
-    // A release that reads only plain snapshot files refuses the backup: its parser stops at the head.
+    // A reader of plain snapshot files stops at the head. Releases without such backups take its version for a newer one.
+    assert_eq!(bytes[8..12], 2_u32.to_le_bytes());
     let mut parser = crate::storage::snapshot::format::Parser::default();
     let damage = parser.feed(&mut bytes.as_slice()).unwrap_err();
     let error = BackupError::from(damage.to_storage_error(&file)).to_string();
-    assert!(error.ends_with("monday has format 2, and this aioraft reads formats up to 1: upgrade it"), "{error}");
+    assert!(error.contains("it is a backup, which only `aioraft restore` can take"), "{error}");
 }
 
 #[test]

@@ -159,11 +159,11 @@ fn the_checksum_of_the_file_depends_on_all_of_it() {
 #[test]
 fn a_newer_format_is_reported() {
     let (name, mut bytes, _) = sample();
-    bytes[8] = 2;
+    bytes[8] = 4;
     let checksum = crc32fast::hash(&[&bytes[..12], &bytes[16..41]].concat());
     bytes[12..16].copy_from_slice(&checksum.to_le_bytes());
     let error = store_with_file(&name, &bytes).open(&name).unwrap_err();
-    assert!(matches!(error, StorageError::NewerFormat { found: 2, supported: 1, .. }), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { found: 4, supported: 3, .. }), "{error}");
 }
 
 #[test]
