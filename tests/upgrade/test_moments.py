@@ -36,7 +36,7 @@ async def test_a1_one_upgraded_node_serves_a_moment_and_goes_back(run):
     assert (status, json.loads(line)["value"]) == (0, 1)
     for where in (str(run.folder / "restored"), "--check"):
         status, reason = await without_node(FORMER, "restore", moment, where)
-        assert (status, "newer" in reason) == (UNREADABLE, True), reason
+        assert (status, "has format 3" in reason) == (UNREADABLE, True), reason
 
     for release, build in ((FORMER, "first"), (THIS, "retaining")):
         await run.start([3], release, build)
