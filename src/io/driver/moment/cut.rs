@@ -2,7 +2,7 @@
 //!
 //! The log is read twice. The first pass finds the *cut*, which is the last entry of the moment, and lets an engine apply
 //! the entries up to it. That gives the replicated state, with which a snapshot begins. The second pass writes the
-//! [tail](crate::storage::tail). So no more than a few megabytes of entries are in memory, however long the tail is.
+//! [tail]. So no more than a few megabytes of entries are in memory, however long the tail is.
 
 use std::sync::Arc;
 
