@@ -65,7 +65,8 @@ def test_entries_have_seconds():
 
 def test_config_has_seconds_and_tells_type_checkers_all_its_arguments():
     fields, usual = dataclasses.fields(aioraft.Config), aioraft.Config()
-    assert aioraft.Config(**{it.name: timedelta(seconds=it.default) for it in fields if "float" in it.type}) == usual
+    durations = {it.name: it.default and timedelta(seconds=it.default) for it in fields if "float" in it.type}
+    assert aioraft.Config(**durations) == usual
     assert dataclasses.replace(aioraft.Config(read_timeout=LONG), join_only=True).read_timeout == 10_500
     with pytest.raises(aioraft.ConfigError, match="read_timeout"):
         aioraft.Config(read_timeout=-LONG)
