@@ -17,6 +17,8 @@ export PATH := $(CURDIR)/$(BIN):$(PATH)
 unexport PROTOC
 # Tests start Python a thousand times. Without cached bytecode, compiling aioraft's modules would take most of their time.
 unexport PYTHONDONTWRITEBYTECODE
+# The build backend is maturin's, behind .ci/build_backend.py.
+export MATURIN_NO_MISSING_BUILD_BACKEND_WARNING := 1
 export PYO3_PYTHON := $(CURDIR)/$(BIN)/python
 # Pin all tools to the tested versions, so that a new release of one cannot break the build.
 export PIP_CONSTRAINT := $(CURDIR)/.ci/constraints.txt
@@ -44,7 +46,7 @@ SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_th
 
 SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
 
-# The last release, for `make test-upgrade` and the check of the public API.
+# The commit of the last release, 0.1.0, for `make test-upgrade` and the check of the public API.
 FORMER ?= f1f607db
 
 # The number of seeds that `make sim` runs.
@@ -310,10 +312,12 @@ wheel: $(BUILD_TOOLS) ## Build a wheel into dist/ as `pip install .` does, and c
 	PATH="$${PATH#*:}" $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 	$(BIN)/python .ci/check_wheel.py dist
 
-sdist: $(BUILD_TOOLS)
+sdist: $(BUILD_TOOLS) ## Build the source distribution into dist/, and check that it is complete
 	$(BIN)/maturin sdist --out dist
+	$(BIN)/python .ci/check_sdist.py dist
 
 wheel-manylinux: $(WHEEL_TOOLS) ## Build a wheel into dist/ that runs on any Linux since 2014 (glibc 2.17)
+	$(BIN)/python .ci/crate_licenses.py
 	$(BIN)/maturin build --release --compatibility manylinux2014 --zig --out dist
 	$(BIN)/python .ci/check_wheel.py dist
 

@@ -27,6 +27,7 @@ EXPECTED = (
     "aioraft/_web/page/dashboard.html",
     "aioraft/py.typed",
 )
+LICENSES = ("LICENSE", "LICENSE-THIRD-PARTY")
 MACHINES = {
     ("linux", 62): "x86_64",
     ("linux", 183): "aarch64",
@@ -74,9 +75,9 @@ def check_contents(path: pathlib.Path) -> None:
         for stub in (name for name in EXPECTED if name.startswith("aioraft/_core/")):
             if wheel.read(stub) != (ROOT / "stubs" / stub).read_bytes():
                 sys.exit(f"{path} holds another stub than stubs/{stub}")
-        licenses = [name for name in wheel.namelist() if name.endswith("LICENSE")]
-        if not licenses:
-            sys.exit(f"{path} has no LICENSE")
+        for license in LICENSES:
+            if not any(name.endswith(f".dist-info/licenses/{license}") for name in wheel.namelist()):
+                sys.exit(f"{path} has no {license}")
         [metadata] = [wheel.read(name).decode() for name in wheel.namelist() if name.endswith(".dist-info/METADATA")]
         if lost := [extra for extra in FORMER_EXTRAS if f"Provides-Extra: {extra}" not in metadata.splitlines()]:
             sys.exit(f"{path} lacks the extras {', '.join(lost)}")

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from typing import Final
 
 import check_wheel
+import crate_licenses
 import pgo
 
 ROOT: Final = pathlib.Path(__file__).parents[1]
@@ -96,6 +97,8 @@ def main() -> None:
     for command in (check, wheels):
         command.add_argument("names", nargs="+", choices=TARGETS, metavar="NAME", help=" ".join(TARGETS))
     options = parser.parse_args()
+    if options.command == "wheels":
+        crate_licenses.write()
     for name in options.names:
         target, tag = TARGETS[name]
         print(f"== {name}", flush=True)
