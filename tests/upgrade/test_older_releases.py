@@ -16,7 +16,7 @@ pytestmark = pytest.mark.asyncio
 beside_format_5 = pytest.mark.skipif(FORMER_FORMAT != 5, reason="needs FORMER=c65567d6")
 
 REFUSED = 5
-ADVICE = "upgrade every member to f1f607db first"
+ADVICE = "upgrade every member to 0.1.0 (commit f1f607db) first"
 
 
 async def restart_all(run, release):

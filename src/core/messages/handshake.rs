@@ -111,10 +111,9 @@ impl Hello {
             return Ok(());
         }
         let reason = format!(
-            "node {} runs a release of aioraft before f1f607db (format {}), which this release cannot run beside: \
-             upgrade every member to f1f607db first, or stop the whole cluster and start it with this release",
-            self.from,
-            level::OLDEST_PEER
+            "node {} runs a build of aioraft from before release 0.1.0, which this release cannot run beside: stop the \
+             whole cluster and start it with this release, or upgrade every member to 0.1.0 (commit f1f607db) first",
+            self.from
         );
         Err(Refusal::new(RefusalCode::Version, reason))
     }

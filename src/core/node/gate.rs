@@ -488,7 +488,7 @@ mod tests {
         for older in [with_levels(&[]), with_levels(&[2, 1, level::OLDEST_PEER - 1, 3, 1, level::OWN])] {
             let (code, reason) = refused(&gate, &older);
             assert_eq!(code, RefusalCode::Version);
-            assert!(reason.contains("f1f607db first") && reason.contains("whole cluster"), "{reason}");
+            assert!(reason.contains("to 0.1.0") && reason.contains("whole cluster"), "{reason}");
         }
         assert!(!gate.members.borrow().is_changed() && gate.members.borrow().record.peers.is_empty());
         assert_eq!(gate.admit(&with_levels(&[2, 1, level::OLDEST_PEER])), Ok(()));

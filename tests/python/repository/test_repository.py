@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
 import tomllib
 
+import pytest
 from packaging.requirements import Requirement
 
+import aioraft
 import chart
+import crate_licenses
 import report
 from documents import ROOT
 
@@ -34,3 +38,21 @@ def test_git_has_only_the_medians_from_which_the_chart_is_drawn() -> None:
     drawn = chart.side_by_side(published["side-by-side"]["medians"], published["failover"]["medians"])
     assert drawn == (ROOT / "docs/side-by-side.svg").read_text()
     assert report.RESULTS.is_relative_to(ROOT / "target")
+
+
+def test_the_package_the_crates_and_the_changelog_have_one_version() -> None:
+    crates = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    newest = re.findall(r"^## ([\d.]+)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)[0]
+    assert aioraft.__version__ == crates == newest
+
+
+@pytest.mark.slow
+def test_a_wheel_gets_the_licences_of_what_it_links(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(crate_licenses, "FILE", tmp_path / "licenses")
+    crate_licenses.write()
+    text = crate_licenses.FILE.read_text(encoding="utf-8")
+    names = set(re.findall(r"^([\w-]+) \d\S+ \(", text, re.MULTILINE))
+    assert {"raft", "raft-proto", "tokio", "pyo3", "ring", "windows-sys"} <= names
+    assert not {"aioraft-core", "syn", "proptest", "prost-build"} & names
+    assert "Yann Collet" in text  # of the C library in lz4-sys
+    assert "GNU GENERAL PUBLIC LICENSE" not in text  # of LZ4's programs, which are not linked
