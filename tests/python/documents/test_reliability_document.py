@@ -91,7 +91,7 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_burst_of_a_client_does_not_clog_a_slow_link",
         "client::tests::back_pressure::*",
     ),
-    "`aclose()` with calls in flight": (
+    "you call `aclose()` with calls in flight": (
         "node:closed_under_load",
         "test_a_signal_ends_the_process_within_the_close_timeout",
     ),
@@ -107,7 +107,7 @@ TESTS: dict[str, tuple[str, ...]] = {
         "node:without_aclose",
         "core:loop_closed_first",
     ),
-    "Ctrl-C": (
+    "you press Ctrl-C": (
         "node:ctrl_c",
         "core:ctrl_c_in_apply",
     ),
@@ -133,7 +133,7 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_damaged_snapshot_is_not_restored",
         "snapshot::tests::damage::a_flipped_bit_anywhere_is_noticed",
     ),
-    "a crash while a snapshot is taken, received or installed": (
+    "a node crashes while it takes, receives or installs a snapshot": (
         "test_a_node_killed_while_taking_a_snapshot_recovers",
         "test_a_node_killed_while_installing_a_snapshot_recovers",
         "snapshot::tests::faults::d1_*",
@@ -148,16 +148,16 @@ TESTS: dict[str, tuple[str, ...]] = {
         "snapshot::tests::faults::a_snapshot_that_does_not_fit_leaves_room_for_the_log_and_is_written_only_once",
         "engine::snapshots::a_growing_log_does_not_shorten_the_pause_after_a_failed_snapshot",
     ),
-    "a leader's snapshot does not fit on the disk": (
+    "the leader's snapshot does not fit on a follower's disk": (
         "test_a_follower_refuses_a_snapshot_that_does_not_fit",
         "snapshot::tests::faults::a_snapshot_that_does_not_fit_on_the_disk_is_not_begun",
     ),
-    "the connection breaks, hangs or damages data": (
+    "the connection breaks, hangs or damages data during a snapshot's transfer": (
         "test_a_snapshot_arrives_although_its_connection_breaks",
         "network::snapshots::a_transfer_resumes_after_a_disconnect_between_or_within_frames",
         "network::snapshots::corruption_in_transit_is_detected_at_any_byte_and_never_delivered",
     ),
-    "a state of 1 GiB, in chunks": (
+    "the state has 1 GiB, and is written in chunks": (
         "test_snapshot_size",
         "test_snapshot_transfer",
         "network::snapshots::ordinary_messages_go_on_while_a_large_file_is_sent",
