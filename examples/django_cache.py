@@ -3,7 +3,11 @@
 CACHES = {"default": {"BACKEND": "django_cache.ClusterCache", "LOCATION": "node-1:7400,node-2:7400,node-3:7400"}}
 
 The nodes need a dictionary for it, which evicts what was written longest ago:
-`Node(..., objects={"django": Dict[bytes](max_bytes=256 << 20)})`.
+`Node(..., objects={"django": Dict[bytes](max_bytes=256 << 20, maxsize=200_000)})`. Give both limits: `max_bytes` does
+not count the overhead of each key, so small values alone could take eight times as much memory.
+
+All aliases in CACHES share that dictionary. Give each its own `KEY_PREFIX`: `clear()` removes only the keys of that
+prefix, so clearing the pages keeps the sessions.
 
 `"OPTIONS": {"timeout": 2}` bounds each call, in seconds. Once the cluster is known to be down, calls fail at once.
 """
@@ -11,11 +15,14 @@ The nodes need a dictionary for it, which evicts what was written longest ago:
 import contextlib
 import functools
 import pickle
+import urllib.parse
 from collections.abc import Iterable
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache import caches
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache, default_key_func
+from django.core.exceptions import ImproperlyConfigured
 
 import aioraft.sync
 from aioraft.objects import Dict
@@ -44,6 +51,15 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         self._wait: float | None = params.get("OPTIONS", {}).get("timeout", 10)
         self._cluster = connected(location, self._wait)
         self._dict = self._cluster.object(Dict[bytes], "django")
+        # Its only colon is at the end, so the namespace of "shop" does not include that of "shop:sessions".
+        self._namespace = urllib.parse.quote(self.key_prefix) + ":"
+
+    def make_key(self, key: str, version: int | None = None) -> str:
+        """Begin every key with this alias's namespace, by which `clear` finds it. Django's usual keys already do."""
+        name: str = super().make_key(key, version)
+        if self.key_func is default_key_func and self._namespace == f"{self.key_prefix}:":
+            return name
+        return self._namespace + name
 
     @property
     def _items(self) -> aioraft.sync.Dict[bytes]:
@@ -107,7 +123,14 @@ class ClusterCache(BaseCache):  # type: ignore[misc]  # Django has no types
         return self._items.delete(self.make_and_validate_key(key, version), timeout=self._wait)
 
     def clear(self) -> None:
-        self._items.clear(timeout=self._wait)
+        """Remove the keys of this alias, in all versions. Django passes no alias, so `KEY_PREFIX` stands for it."""
+        prefixes = [cache.key_prefix for cache in caches.all() if isinstance(cache, ClusterCache)]
+        if prefixes.count(self.key_prefix) > 1:
+            raise ImproperlyConfigured(
+                f"several aliases in CACHES have the KEY_PREFIX {self.key_prefix!r}, so clear() would remove the keys "
+                "of all of them: give each alias its own"
+            )
+        self._items.delete_prefix(self._namespace, timeout=self._wait)
 
     def _ttl(self, timeout: Any) -> float | None:
         ttl: float | None = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

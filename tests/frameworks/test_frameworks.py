@@ -21,6 +21,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Never
 
 import pytest
+from django.core.cache import CacheHandler
+from django.core.exceptions import ImproperlyConfigured
 
 import aioraft.sync
 from aioraft.objects import Dict, List
@@ -39,7 +41,7 @@ pytestmark = pytest.mark.timeout(4 * LONG_DEADLINE_S)
 
 @pytest.fixture
 def node() -> Iterator[aioraft.sync.Node[Never]]:
-    objects = {"django": Dict[bytes](max_bytes=4 << 20), "beats": List[int]()}
+    objects = {"django": Dict[bytes](max_bytes=4 << 20, maxsize=1000), "beats": List[int]()}
     with (
         reserved_addresses(1) as members,
         aioraft.sync.Node(id=1, members=members, data_dir=None, objects=objects, config=TEST_CONFIG) as node,
@@ -107,6 +109,46 @@ def test_the_cache_evicts_and_takes_many_keys(node: aioraft.sync.Node[Never], mo
     assert cache.get_many("abc") == {"a": 1, "b": None}
     cache.set_many(dict.fromkeys("cdefghijk", bytes(500_000)))
     assert [key for key in "abcdk" if cache.has_key(key)] == ["d", "k"]
+
+
+def configured_caches(address: str, monkeypatch: pytest.MonkeyPatch, **aliases: dict[str, Any]) -> Any:
+    """Return Django's `caches` for these aliases. Real settings can be configured only once in a process."""
+    monkeypatch.syspath_prepend(EXAMPLES)
+    common = {"BACKEND": "django_cache.ClusterCache", "LOCATION": address}
+    caches = CacheHandler({alias: common | options for alias, options in aliases.items()})
+    monkeypatch.setattr("django_cache.caches", caches)
+    return caches
+
+
+@pytest.mark.parametrize(
+    ("pages", "sessions"),
+    [
+        ({}, {"KEY_PREFIX": "sessions"}),
+        ({"KEY_PREFIX": "pages"}, {}),
+        ({"KEY_PREFIX": "shop"}, {"KEY_PREFIX": "shop:sessions"}),
+        ({"KEY_PREFIX": "pages", "KEY_FUNCTION": lambda key, prefix, version: f"{key}/{version}/{prefix}"}, {}),
+    ],
+)
+def test_clear_leaves_the_keys_of_other_aliases(
+    node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch, pages: dict[str, Any], sessions: dict[str, Any]
+) -> None:
+    caches = configured_caches(node.address, monkeypatch, default=pages, sessions=sessions)
+    caches["sessions"].set("ada", "logged in")
+    caches["default"].set("home", "a page")
+    caches["default"].set("home", "a newer page", version=2)
+    caches["default"].clear()
+    assert caches["sessions"].get("ada") == "logged in"
+    assert node.object(Dict[bytes], "django").size() == 1
+
+
+def test_clear_is_refused_if_another_alias_has_the_same_prefix(
+    node: aioraft.sync.Node[Never], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    caches = configured_caches(node.address, monkeypatch, default={}, sessions={})
+    caches["sessions"].set("ada", "logged in")
+    with pytest.raises(ImproperlyConfigured, match="KEY_PREFIX"):
+        caches["default"].clear()
+    assert caches["sessions"].get("ada") == "logged in"
 
 
 def test_the_cache_has_a_timeout_and_fails_at_once_in_an_outage(
