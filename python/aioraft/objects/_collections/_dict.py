@@ -113,6 +113,9 @@ class Dict(Collection[V]):
 
     With `maxsize` keys, or `max_bytes` of keys and encoded values, it is a cache: it drops the items that were written
     longest ago. 0 means no limit. If the members declare different limits, the widest holds.
+
+    Give a cache both limits. Each item takes 224 bytes of memory that `max_bytes` does not count, and more with a
+    `ttl`. So with items of 32 bytes, a cache without `maxsize` takes eight times its `max_bytes`.
     """
 
     _unlisted: ClassVar[tuple[str, ...]] = (*Collection._unlisted, "expire", "_end_dates")
