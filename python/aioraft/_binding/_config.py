@@ -48,13 +48,14 @@ class Config:
 
     election_timeout: float = 1.0
     """A follower starts an election when it has received nothing from the leader for this time, or up to twice as long,
-    chosen at random."""
+    chosen at random. A lower value replaces a lost leader sooner, but lets a slow network cause needless elections."""
     heartbeat_interval: float = 0.1
-    """How often a leader sends heartbeats; at most a third of `election_timeout`."""
+    """How often the leader tells its followers that it is alive. It may be at most a third of `election_timeout`."""
     propose_timeout: float | None = 10.0
-    """The default deadline of `propose`, `propose_many` and `transfer_leader`; None waits for ever."""
+    """How long a write, a transaction or `transfer_leader` may take if the call has no `timeout=`. None waits for
+    ever."""
     read_timeout: float | None = 10.0
-    """The default deadline of `read_barrier` and of queries; None waits for ever."""
+    """How long a query or `read_barrier` may take if the call has no `timeout=`. None waits for ever."""
     membership_timeout: float | None = 60.0
     """The default deadline of `add_learner`, `promote` and the other membership changes; None waits for ever. It is
     longer than for proposals, because a learner must first catch up, and may need a snapshot for that."""
@@ -62,72 +63,79 @@ class Config:
     """When a node has been unreachable for this long, its replicas of groups (see `Node.groups`) move to other nodes.
     Applies only to groups that were made with `replicas`."""
     key_lifetime: float = 3600.0
-    """How long the cluster remembers an idempotency key. For a client, the longer of its own and its node's counts."""
+    """How long the cluster remembers an idempotency key, and so recognizes a repeated request. If a client and its node
+    have different values, the longer one counts."""
     close_timeout: float = 5.0
-    """How long `aclose()` waits for pending calls; half of that is for the transfer of leadership."""
+    """How long `aclose()` waits for pending calls. A leader uses up to half of this time to transfer its leadership."""
     join_only: bool = False
-    """The node never founds a cluster: with an empty data directory, it waits for an existing one. Set this once your
-    cluster exists. Otherwise founders that have all lost their disks form a second one if the first cannot reach
-    them."""
+    """If True, a node with an empty data directory waits for an existing cluster, and never founds one. Set this once
+    your cluster exists. Otherwise, if the founding nodes all lose their disks while the rest of the cluster cannot
+    reach them, they found a second, empty cluster."""
     leave_on_close: bool = False
-    """Every close is one with `leave=True`, for nodes whose disks end with them. Nodes whose address is in `seeds`
-    ignore this, because a stopped cluster starts again from them."""
+    """If True, the node leaves the cluster whenever it closes, as with `aclose(leave=True)`. Use it for nodes whose
+    disks are deleted when they end. Nodes whose address is in `seeds` ignore it, because a stopped cluster starts again
+    from them."""
     release_locks_on_exit: bool = True
-    """If this process is killed, its locks are released at once, not after their `ttl`. The leader must see the exit,
-    so it must run on the same Linux machine, as the same user and in the same PID namespace. A client's exit must be
-    seen by the node that serves the client. Set this option to False if work under a lock can outlive the process, for
-    example in a subprocess: then its locks always wait for their `ttl`. Otherwise a restarted node also releases them,
-    unless the former process still works under them."""
+    """If True, the locks of a killed process are released before their `ttl` is over, as soon as the cluster knows that
+    the process has ended. It knows that when the process's node starts again, or when the leader (for a client, its
+    node) sees the exit, which takes the same Linux machine, user and PID namespace. Set it to False if work under a
+    lock can outlive the process, for example in a subprocess: the locks then always wait for their `ttl`."""
     max_entry_bytes: int = 8 * _MIB
-    """The longest command; a longer one is refused with `ProposalTooLargeError`."""
+    """The size of the largest command or transaction. A larger one is refused with `ProposalTooLargeError`."""
     max_state_bytes: int | None = None
-    """Commands of ready-made objects raise `MemoryLimitError` if they would make the state larger than this on a voter.
-    `MemoryStatus.state_bytes` says what counts. The process's memory limit applies in any case. So that a backlog can
-    drain, the leases and errors of jobs may go beyond it, and transactions that end a job by up to 3 %."""
+    """A limit for the size of all replicated objects on a voter, as `MemoryStatus.state_bytes` counts it. A command of
+    a ready-made object that would exceed it raises `MemoryLimitError`. With None, only the process's memory limit
+    applies. So that a full cluster can still work off its jobs, their leases and errors may exceed the limit, and a
+    transaction that ends a job may exceed it by up to 3 %."""
     max_pending_proposals: int = 65_536
-    """`propose` waits while this node has this many pending commands."""
+    """How many proposals of this node may be under way at once. Further calls of `propose` wait for room."""
     max_pending_bytes: int = 64 * _MIB
-    """`propose` waits while the pending commands of this node have this many bytes."""
+    """How many bytes this node's proposals may have while they are under way. Further calls of `propose` wait for
+    room."""
     max_message_bytes: int = 1 * _MIB
     """A leader puts entries of up to this many bytes into one message (always at least one entry)."""
     max_inflight_messages: int = 32
-    """A leader sends a follower at most this many messages that are not acknowledged yet. Capped so that messages of
-    `max_entry_bytes` take 1/16 of the memory limit, but not below 4."""
+    """How many messages the leader sends to a follower before it waits for an acknowledgement. With little memory the
+    node uses fewer, but at least 4, so that messages of `max_entry_bytes` take at most 1/16 of the process's memory
+    limit."""
     max_uncommitted_bytes: int = 256 * _MIB
     """A leader accepts no more commands while its uncommitted entries have this many bytes."""
     max_unapplied_bytes: int = 64 * _MIB
-    """How many bytes of committed entries wait in memory for `apply`; the node reads the others from the log again. If
-    you use `Node.groups`, all groups together may use the same amount again. Capped at 1/32 of the memory limit."""
+    """When `apply` falls behind, this many bytes of committed entries wait for it in memory, and the node reads the
+    rest from disk later. All groups of `Node.groups` together may use the same amount again. The node uses at most 1/32
+    of the process's memory limit."""
     entry_cache_bytes: int = 64 * _MIB
-    """How many bytes of the log's newest entries are kept in memory while a follower or `apply` lags; otherwise 2 MiB
-    at most. If you use `Node.groups`, all groups together may use the same amount again. Capped at 1/32 of the memory
-    limit."""
+    """While a follower or `apply` lags behind, the node keeps this many bytes of the newest entries in memory, to save
+    reading them from disk. Otherwise it keeps 2 MiB at most. All groups of `Node.groups` together may use the same
+    amount again. The node uses at most 1/32 of the process's memory limit."""
     snapshot_entries: int | None = 100_000
-    """A node takes a snapshot when it has applied this many entries since the last one, and these entries are together
-    at least as large as the last snapshot. The second condition keeps a large state from being written too often. None:
-    the number of entries is ignored."""
+    """A node takes a snapshot, which lets it delete old entries, when it has applied this many entries since the last
+    one. So that a large state is not written too often, these entries must also be together as large as the last
+    snapshot. With None, the number of entries causes no snapshot."""
     snapshot_bytes: int | None = 256 * _MIB
-    """A node takes a snapshot when the entries applied since the last one have this many bytes. If the last snapshot
-    was larger and the disk has room, it waits for as many bytes as that had. None: their size does not matter."""
+    """A node also takes a snapshot when the entries applied since the last one have this many bytes. If the last
+    snapshot was larger than this and the disk has room, the node waits until the entries are as large as that snapshot.
+    With None, the size of the entries causes no snapshot."""
     snapshot_trail: int = 10_000
-    """How many entries before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that lacks
-    only these gets them, and not the whole snapshot."""
+    """How many entries from before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that
+    is only this far behind can catch up from the log, and does not need the whole snapshot."""
     log_bytes: int = 256 * _MIB
     """When the log's files have this many bytes, the node deletes the files whose entries are all in a
     snapshot. `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data
     directory's volume. If you use `Node.groups`, groups take snapshots so that all their entries together fit into half
     of `log_bytes`."""
     log_retention: float | None = None
-    """For how long the log keeps entries that are already in a snapshot, such as `timedelta(days=2)`; None keeps none
-    beyond `snapshot_trail`. With an earlier backup, `aioraft backup --base` can then write the state of any moment in
-    that time, and `commits()` can begin there. The oldest entries go sooner if `log_retention_bytes` is reached, if the
-    disk fills, or if their index would take an eighth of the memory limit: `Status.retained_since_ns` says what is
-    left. A lagging member still gets a snapshot, as without this setting."""
+    """For how long the log keeps entries that are already in a snapshot, such as `timedelta(days=2)`. Set it to be able
+    to undo mistakes: from an earlier backup, `aioraft backup --base` can write the state of any moment in that time.
+    `commits()` can begin that far back too. The oldest entries go sooner if `log_retention_bytes` is reached, if the
+    disk fills, or if their index would take an eighth of the memory limit; `Status.retained_since_ns` says what is
+    left. With None, only `snapshot_trail` is kept. A lagging member gets a snapshot in either case."""
     log_retention_bytes: int = 1024 * _MIB
-    """How much disk space `log_retention` may take in addition to `log_bytes`, for all groups together. At most 32
-    times `log_bytes`, which decides the size of the log's files: each of them stays open."""
+    """How much disk space `log_retention` may take in addition to `log_bytes`, for all groups together. It may be at
+    most 32 times `log_bytes`, because the log would otherwise keep too many files open."""
     snapshot_rate: int = 64 * _MIB
-    """A node sends at most this many bytes of snapshots per second, to all followers together."""
+    """How many bytes of snapshots a node sends per second, to all followers together. Lower it if a follower that
+    catches up takes too much of your network."""
     max_clients: int = 4096
     """A node serves this many clients at once; further ones are refused, and connect to another node."""
     max_clients_per_address: int = 1024
@@ -142,8 +150,8 @@ class Config:
     """Allows listening without TLS on an address that other machines can reach. Anyone there can then read and change
     the data."""
     admin_from: Literal["localhost", "anywhere"] = "localhost"
-    """Where operators may run `aioraft status` and the other commands: on the node's own machine, or on any machine
-    that reaches its port."""
+    """From where operators may run `aioraft status` and the other commands: with "localhost" only on the node's own
+    machine, and with "anywhere" on any machine that reaches its port."""
 
     if TYPE_CHECKING:  # the arguments take a `timedelta`, but the fields always have seconds
 
@@ -301,7 +309,8 @@ class TLS:
     key: str | os.PathLike[str] | None = None
     """The private key of `cert`, without a password."""
     anonymous: Literal["client", "read-only"] | None = None
-    """What clients without a certificate may do at this node. None: they are refused."""
+    """What clients without a certificate may do at this node: "client" lets them read and write, and "read-only" only
+    read. With None, the node refuses them."""
 
     def __post_init__(self) -> None:
         """Check every field; the files are read when they are used."""

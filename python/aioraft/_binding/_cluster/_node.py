@@ -176,16 +176,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         - `id`: this node's key in `members`. Never use an id with a second data directory, even if the first is lost.
         - `members`: the address, "host:port", of every member by its id. The first nodes of a cluster need the same
-          `members`. Later the log records the members, and the addresses given here are tried as well. Listing more
-          nodes adds none, and logs a warning. A new node for an existing cluster lists itself and existing members, and
-          waits until it is added (`add_learner`). Host names are resolved again at each reconnect. In a test with one
-          node, port 0 lets the system choose.
+          `members`. After that the log records who is a member, so listing another node here does not add it, and logs
+          a warning; the addresses given here are still tried. A new node for an existing cluster lists itself and
+          existing members, and waits until one of them calls `add_learner`. Host names are resolved again at each
+          reconnect. In a test with one node, port 0 lets the system choose.
         - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
           and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
           knows its votes and what it has acknowledged.
-        - `state_machine`: a new instance, for this node only. Leave it out if you use only replicated objects, locks,
-          elections and timers.
-        - `objects`: replicated objects by their names, the same on all nodes: see `Replicated`.
+        - `state_machine`: a new instance of your `StateMachine`, for this node only. Leave it out if you use only
+          replicated objects, locks, elections and timers.
+        - `objects`: the replicated objects by their names, such as `{"stock": Dict[int]()}`. Give all nodes the same.
         - `listen`: where to accept connections, if not at the node's address in `members`: "host:port" (port 0 lets
           the system choose), or a bound TCP socket, which the node takes over and closes.
         - `advertise`: the address under which other nodes reach this one, if not the one in `members`.
@@ -195,14 +195,17 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `metadata`: facts about this node, such as `{"http": "http://10.0.0.1:8080"}`, which `status()` and
           `members()` return on all nodes. The node publishes these facts at its start, and again whenever another
           node has changed them. With None, only `update_member` changes them. 4 KiB at most.
-        - `voters`: the cluster keeps this many voters. Its other members follow, and replace a voter that closes or
-          stays away (docs/operations/scaling.md). The same on all nodes.
-        - `zone`: where this node runs. Voters, and the copies of each group, are spread over zones.
-        - `priority`: the healthy voter with the highest one leads; 1 by default. With 0 a node only votes. With
-          `voters`, higher priorities get the votes first.
-        - `forget_after`: seconds after which an unreachable member is removed; a voter only if it has been replaced.
-          The same on all nodes.
-        - `cluster`: the name of the cluster. Nodes of another cluster are refused.
+        - `voters`: how many members should vote, usually 3 or 5. The other members are learners, and the leader
+          promotes one when a voter closes or stays away (docs/operations/scaling.md). Give all nodes the same value.
+        - `zone`: the name of the data centre or availability zone in which this node runs. The cluster spreads its
+          voters, and the copies of each group, over as many zones as possible.
+        - `priority`: how much this node is preferred as the leader; 1 by default. The leader hands over to a healthy
+          voter with a higher priority. A node with 0 votes, but leads only until another voter can. With `voters`,
+          nodes with higher priorities are also the first to become voters.
+        - `forget_after`: the seconds after which the cluster removes an unreachable member. A voter is removed only
+          once another node has replaced it. Give all nodes the same value.
+        - `cluster`: the name of the cluster. A node refuses nodes with another name, so that a wrong address cannot mix
+          two clusters.
         """
         super().__init__(config)
         if self._config.tls is not None and self._config.tls.cert is None:
@@ -285,12 +288,13 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `name`: the name of this node, such as its pod's. If `data_dir` belongs to a member, the node continues as
           that member. Otherwise it asks the seeds, and the cluster gives it an id, and a vote once it has caught up.
           The cluster then removes a former member of the same name, assuming that its disk is lost.
-        - `seeds`: addresses to ask, the same on all nodes, in the same order. Use stable host names, such as those of
-          pods, not IP addresses that change.
-        - `bootstrap_expect`: if there is no cluster yet, the first `bootstrap_expect` seeds form it once they are all
-          connected. They may restart meanwhile. Use 1 only for trials: a node that has lost its disk and reaches no
-          other one would found a second cluster. The default is 3. With a single seed and no `bootstrap_expect`, the
-          node only joins, and the seed may be a DNS name for all members. `Config.join_only` forbids founding.
+        - `seeds`: the addresses at which a starting node looks for its cluster. Give all nodes the same ones, in the
+          same order. Use stable host names, such as those of pods, not IP addresses that change.
+        - `bootstrap_expect`: how many nodes found a new cluster. If there is no cluster yet, the first
+          `bootstrap_expect` seeds form it once they are all connected. `Node.join` and `Node.from_env` use 3 by
+          default. Use 1 only for trials: a node that has lost its disk and reaches no other one would found a second
+          cluster. With a single seed and no `bootstrap_expect`, the node only joins, and the seed may be a DNS name for
+          all members. `Config.join_only` forbids founding.
         - `advertise`: the address under which other nodes reach this one. By default it is the seed whose host name, or
           the first label of it, is `name`.
 

@@ -24,7 +24,7 @@ __all__ = [
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Histogram:
-    """Durations since the start, counted in buckets."""
+    """Durations since the node's start, counted in buckets. `quantile(0.99)` estimates their 99th percentile."""
 
     bounds_s: tuple[float, ...] = ()
     """The longest duration in each bucket, in seconds, ascending."""
@@ -67,21 +67,21 @@ class ProposalMetrics:
     """
 
     applied: int = 0
-    """The command was applied, by this call or an earlier one with the same key."""
+    """Proposals that were applied, by their own call or by an earlier one with the same idempotency key."""
     failed: int = 0
-    """`apply` raised an exception."""
+    """Proposals for which `apply` raised an exception."""
     refused: int = 0
-    """Certainly not committed: `NotCommittedError` and similar errors."""
+    """Proposals that have certainly changed nothing. Their calls raised `NotCommittedError` or a similar error."""
     unknown: int = 0
-    """May be committed or not: `OutcomeUnknownError`."""
+    """Proposals that may or may not have been applied. Their calls raised `OutcomeUnknownError`."""
     pending: int = 0
-    """Not resolved yet."""
+    """Proposals that are under way at this moment."""
     pending_bytes: int = 0
     """Bytes of the pending proposals."""
     waiting: int = 0
     """Calls that wait because `Config.max_pending_proposals` or `max_pending_bytes` is reached."""
     latency: Histogram = Histogram()
-    """From the call to the result, for proposals that were applied."""
+    """The time from the call to its result, for proposals that were applied."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,21 +93,21 @@ class ReadMetrics:
     failed: int = 0
     """Reads that were not answered in time."""
     latency: Histogram = Histogram()
-    """From the call to its answer."""
+    """The time from a read's call to its answer."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class QueueMetrics:
-    """The present lengths of the node's queues. They stay near 0 while the node keeps up."""
+    """The present lengths of the node's internal queues. They stay near 0 while the node keeps up."""
 
     inbox: int = 0
-    """Calls that the node's background thread (the driver) has not taken yet."""
+    """Calls that the node's consensus thread has not taken yet."""
     completions: int = 0
-    """Results and entries that the event loop has not taken yet."""
+    """Results and entries that the event loop has not taken yet. The number grows while the loop is blocked."""
     unapplied_entries: int = 0
-    """Committed entries that are not applied yet."""
+    """Committed entries that are not applied yet. The number grows if `apply` is slower than the writes arrive."""
     unapplied_bytes: int = 0
-    """Bytes of these entries in memory: `Config.max_unapplied_bytes` at most."""
+    """The bytes of unapplied entries that wait in memory: `Config.max_unapplied_bytes` at most."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,11 +115,11 @@ class SnapshotProgress:
     """A snapshot that is being transferred."""
 
     index: int
-    """The index of the last entry in it."""
+    """The index of the last entry that the snapshot includes."""
     done_bytes: int
-    """Bytes transferred."""
+    """The bytes that have been transferred so far."""
     total_bytes: int
-    """Bytes in all."""
+    """The size of the whole snapshot, in bytes."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,19 +129,20 @@ class PeerMetrics:
     id: int
     """The peer's id."""
     connected: bool
-    """Whether this node is connected to it."""
+    """Whether this node is connected to the peer."""
     connections: int = 0
     """How often this node has connected or reconnected to the peer. The number grows if the network is unstable."""
     lag_entries: int | None = None
-    """Entries of this node's log that are not on the peer's disk, as far as is known; None unless this node leads."""
+    """How many entries the peer is behind: those in this node's log that are not known to be on the peer's disk. None
+    unless this node is the leader."""
     sent_bytes: int = 0
-    """Bytes sent to it, snapshots included."""
+    """Bytes sent to the peer, snapshots included."""
     received_bytes: int = 0
-    """Bytes received from it, snapshots included."""
+    """Bytes received from the peer, snapshots included."""
     sending: SnapshotProgress | None = None
-    """The snapshot that this node is sending to it, if any."""
+    """The snapshot that this node is sending to the peer, if any."""
     receiving: SnapshotProgress | None = None
-    """The snapshot that it is sending to this node, if any."""
+    """The snapshot that the peer is sending to this node, if any."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,11 +152,12 @@ class SnapshotMetrics:
     taken: int = 0
     """Snapshots that this node has taken."""
     failed: int = 0
-    """`snapshot` raised, or the file could not be written. The log continues to grow."""
+    """Snapshots that failed, because `snapshot` raised or the file could not be written. The log grows until one
+    succeeds."""
     installed: int = 0
-    """Received from a leader whose log no longer had the entries that this node lacked."""
+    """Snapshots that this node has received, because it had fallen further behind than the leader's log reaches."""
     sent: int = 0
-    """Sent completely to a peer."""
+    """Snapshots that this node has sent completely to another member."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -163,7 +165,7 @@ class LockMetrics:
     """Locks, semaphores, elections and timers of this process."""
 
     held: int = 0
-    """Held at this moment."""
+    """How many locks, semaphores, elections and timers this process holds at this moment."""
     waiting: int = 0
     """Calls that wait for a lock, semaphore, election or timer."""
     lost: int = 0
@@ -175,7 +177,7 @@ class TaskMetrics:
     """Background work of this process, in all groups: `Queue.consume`, `Timer.run`, `Election.run` and `tasks=`."""
 
     running: int = 0
-    """Loops that run at this moment. `consume` counts as its `concurrency`."""
+    """Loops that run at this moment. A `consume` with `concurrency=4` counts as four."""
     failures: int = 0
     """How often a handler has raised an exception. Its loop goes on."""
     hangs: int = 0
@@ -191,9 +193,10 @@ class TransactionMetrics:
     """The transactions that this node or client has run, in all groups."""
 
     conflicts: int = 0
-    """How often one has found that what it read had changed, or has given way to an older one."""
+    """How often a transaction has found that something it read had changed, or has had to wait for an older
+    transaction. docs/reference/transactions.md#conflicts says how to avoid that."""
     reruns: int = 0
-    """How often a function has run again."""
+    """How often the function of a transaction has run again."""
 
 
 @dataclasses.dataclass(slots=True)
@@ -204,12 +207,12 @@ class TransactionCounts:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class ClientMetrics:
-    """Clients: processes that are not nodes."""
+    """The load from clients: processes that use the cluster through a node, without a copy of their own."""
 
     connected: int = 0
-    """Connected to this node."""
+    """The clients that are connected to this node."""
     sessions: int = 0
-    """Known to the cluster, whichever node they use."""
+    """The clients that the whole cluster knows, whichever node they use."""
     calls: int = 0
     """Pending calls of clients on this node: proposals, reads, and watches of locks."""
 
@@ -228,45 +231,47 @@ class GroupMetrics:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Metrics:
-    """Counters of a node since its start, and the current lengths of its queues. `Status` has its role and indexes.
+    """Counters of a node since its start, and its current load. For its role and indexes, see `Status`.
 
     A `Client` counts its own calls. Its metrics that apply only to nodes are 0, and `peers` is empty.
     """
 
     proposals: ProposalMetrics = ProposalMetrics()
-    """What was proposed here."""
+    """The writes of this process and of its clients: how they ended, and how long they took."""
     reads: ReadMetrics = ReadMetrics()
-    """What was read here."""
+    """The reads of this process: how many were answered, and how long they took."""
     fsync: Histogram = Histogram()
-    """How long fsyncs of the log took. Every proposal takes at least as long as one fsync."""
+    """How long the disk took to make writes to the log durable. Every proposal takes at least as long as one fsync."""
     drain: Histogram = Histogram()
-    """How long aioraft blocked the event loop each time, `apply` included."""
+    """How long aioraft blocked the event loop each time that it handled new entries and results. That includes your
+    `apply`, so look there first if these times are long."""
     queues: QueueMetrics = QueueMetrics()
-    """The lengths of the node's queues."""
+    """How much work waits inside the node. These are not your `Queue` objects."""
     elections: int = 0
-    """How often this node began to campaign. A candidate that keeps trying counts once."""
+    """How often this node began to campaign for leadership. A candidate that keeps trying counts once."""
     leader_changes: int = 0
     """How often the leader changed. The first leader counts as a change."""
     peers: tuple[PeerMetrics, ...] = ()
-    """The other members."""
+    """This node's connection to each other member, and how far that member lags behind."""
     snapshots: SnapshotMetrics = SnapshotMetrics()
-    """Snapshots of the state machine."""
+    """How many snapshots this node has taken, sent and received."""
     locks: LockMetrics = LockMetrics()
-    """Locks, semaphores, elections and timers."""
+    """The locks, semaphores, elections and timers that this process holds, waits for or has lost."""
     tasks: TaskMetrics = TaskMetrics()
-    """Background work."""
+    """The loops that run this process's jobs, timers and elections, and the failures of their handlers."""
     transactions: TransactionMetrics = TransactionMetrics()
-    """Calls of `transact`."""
+    """How often calls of `transact` have conflicted and run again."""
     clients: ClientMetrics = ClientMetrics()
-    """Processes that use this node."""
+    """The clients that use this node, and their pending calls."""
     groups: tuple[GroupMetrics, ...] = ()
-    """The Raft groups of `Node.groups`, by their kind."""
+    """For each kind of `Node.groups`, how many groups this node knows and leads."""
     idempotency_keys: int = 0
-    """The keys of transactions and commands that this node remembers, in all groups. It is up to a second old."""
+    """How many idempotency keys of transactions and commands this node remembers, in all groups. The number is up to a
+    second old."""
     disk_bytes: int | None = None
     """The size of the volume of the data directory; None without a data directory."""
     disk_free_bytes: int | None = None
-    """Free bytes on that volume."""
+    """The free bytes on the volume of the data directory; None without a data directory."""
     limits: dict[str, int] = dataclasses.field(default_factory=dict[str, int])
     """How often each limit has refused or delayed something; docs/reference/guarantees.md#limits lists the limits."""
 
