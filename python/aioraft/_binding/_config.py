@@ -60,8 +60,9 @@ class Config:
     """The default deadline of `add_learner`, `promote` and the other membership changes; None waits for ever. It is
     longer than for proposals, because a learner must first catch up, and may need a snapshot for that."""
     absence_timeout: float = 300.0
-    """When a node has been unreachable for this long, its replicas of groups (see `Node.groups`) move to other nodes.
-    Applies only to groups that were made with `replicas`."""
+    """How long the cluster waits for an unreachable node to return. After this time, the node's copies of groups that
+    were made with `replicas` (see `Node.groups`) move to other nodes. In any cluster, an absent voter's memory limit
+    and `max_state_bytes` then stop limiting the state, which can grow too large for that voter."""
     key_lifetime: float = 3600.0
     """How long the cluster remembers an idempotency key, and so recognizes a repeated request. If a client and its node
     have different values, the longer one counts."""
@@ -150,8 +151,9 @@ class Config:
     """Allows listening without TLS on an address that other machines can reach. Anyone there can then read and change
     the data."""
     admin_from: Literal["localhost", "anywhere"] = "localhost"
-    """From where operators may run `aioraft status` and the other commands: with "localhost" only on the node's own
-    machine, and with "anywhere" on any machine that reaches its port."""
+    """From where operators may run commands such as `aioraft status` and `backup`: with "localhost" only on the node's
+    own machine, and with "anywhere" on any machine that reaches its port. It does not limit clients, nor the commands
+    that connect as clients, such as `aioraft put` and `clear`."""
 
     if TYPE_CHECKING:  # the arguments take a `timedelta`, but the fields always have seconds
 

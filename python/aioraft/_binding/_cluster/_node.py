@@ -200,8 +200,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `zone`: the name of the data centre or availability zone in which this node runs. The cluster spreads its
           voters, and the copies of each group, over as many zones as possible.
         - `priority`: how much this node is preferred as the leader; 1 by default. The leader hands over to a healthy
-          voter with a higher priority. A node with 0 votes, but leads only until another voter can. With `voters`,
-          nodes with higher priorities are also the first to become voters.
+          voter with a higher priority. A node with priority 0 still votes, but leads only until another voter can. With
+          `voters`, nodes with higher priorities are also the first to become voters, once the zones are covered.
         - `forget_after`: the seconds after which the cluster removes an unreachable member. A voter is removed only
           once another node has replaced it. Give all nodes the same value.
         - `cluster`: the name of the cluster. A node refuses nodes with another name, so that a wrong address cannot mix
