@@ -1,4 +1,4 @@
-"""A job that runs on one of three machines at a time: the first program in the README.
+"""A job that runs on one of three machines at a time.
 
 python examples/one_of_three.py 1    # and 2 and 3, in other terminals
 """
