@@ -96,9 +96,10 @@ of `Config` to None. There you can also write `{{id}}` and `{{name}}`, which sta
 ## Node
 
 These are the arguments of `aioraft.Node`. Either you number the nodes yourself, with `id` and `members`, or the cluster
-numbers them, and you give `name`, `seeds` and `bootstrap_expect`. In variables, write members as
-`1=host:7400,2=other:7400`, and seeds as `host:7400,other:7400`. With neither, `Node.from_env` runs a single node for
-development, on a free port of 127.0.0.1, with its data in `aioraft-data/app`.
+numbers them, and you give `name`, `seeds` and `bootstrap_expect`. As environment variables, the two lists look like
+`AIORAFT_MEMBERS=1=host:7400,2=other:7400` and `AIORAFT_SEEDS=host:7400,other:7400`. If you give neither members nor
+seeds, `Node.from_env` runs a single node for development, on a free port of 127.0.0.1, with its data in
+`aioraft-data/app`.
 
 {table("node", aioraft.Node, argument_docs(aioraft.Node.join) | argument_docs(aioraft.Node.__init__))}
 
