@@ -23,23 +23,25 @@ export PYO3_PYTHON := $(CURDIR)/$(BIN)/python
 # Pin all tools to the tested versions, so that a new release of one cannot break the build.
 export PIP_CONSTRAINT := $(CURDIR)/.ci/constraints.txt
 
-# Tests run with debug assertions and overflow checks, in aioraft and raft-rs.
-# Tests and the extension module share the compiled dependencies.
-CHECKED := --release --config .ci/checked.toml
+# The demo is built to compile quickly. Tests add debug assertions and overflow checks, and share the demo's compiled dependencies.
+QUICK := --release --config .ci/quick.toml
+CHECKED := $(QUICK) --config .ci/checked.toml
 
-# The simulator. SIM compiles each crate as one codegen unit: it runs a quarter faster, which pays off from a thousand seeds on.
-WORLD := $(CHECKED) --no-default-features --features aioraft-sim/mutants
-SIM := $(WORLD) $(foreach crate,core io sim,$(foreach it,codegen-units=1 opt-level=3,--config profile.release.package.aioraft-$(crate).$(it)))
+# The simulator. SIM is fully optimised, which pays off from a thousand seeds on.
+MUTANTS := --no-default-features --features aioraft-sim/mutants
+WORLD := $(CHECKED) $(MUTANTS)
+SIM := --release --config .ci/checked.toml $(MUTANTS) $(foreach crate,core io sim,--config profile.release.package.aioraft-$(crate).opt-level=3)
 
 # Only `make nightly` tries new seeds.
 SEEDED := env $(if $(AIORAFT_NIGHTLY),,PROPTEST_RNG_SEED=1 PYTHONHASHSEED=0)
 CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
 
 # The stubs are read from a build of the extension module that is never run, so it needs no optimisation.
-STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release $(foreach crate,aioraft aioraft-core aioraft-io aioraft-sim,--config profile.release.package.$(crate).opt-level=0)
+STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --config .ci/quick.toml
 
 # Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV=$(CURDIR)/$(VENV) $(BIN)/maturin develop --release --features echo --group build --extras cli
+DEVELOP = PIP_QUIET=1 VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/maturin develop --features echo --group build --extras cli
+ANNOUNCE_BUILD = test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
@@ -56,20 +58,37 @@ SEEDS ?= 1000
 WORKERS ?= 4
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-rust test-rust-parts test-rust-seeds test-bridge test-python test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
-##@ Start
+##@ Every day
 
-help: ## Show this list
-	@sed -n -e 's/^##@ \(.*\)/\1:/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
-
-demo: build ## Run three processes, and kill their leader half-way (ARGS="--input FILE --out DIR")
+demo: $(BUILD_TOOLS) ## Run three processes, and kill their leader half-way (ARGS="--input FILE --out DIR")
+	@$(ANNOUNCE_BUILD)
+	@$(DEVELOP) $(QUICK) </dev/null >&2
 	@$(BIN)/python examples/demo.py $(ARGS)
 
-# With the same checks and features as the Rust tests, so both share the compiled core and io. It compiles in half the time of a wheel, and runs an eighth slower.
+# With the same checks and features as the Rust tests, so both share the compiled core and io.
 build: $(BUILD_TOOLS) ## Build the extension module into .venv, for tests and trials
-	@test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
-	@$(DEVELOP) --features aioraft-io/mutants --config .ci/checked.toml </dev/null >&2
+	@$(ANNOUNCE_BUILD)
+	@$(DEVELOP) $(CHECKED) --features aioraft-io/mutants </dev/null >&2
+
+test: test-core test-python ## Run the quick tests of every subject, in Rust and Python
+
+test-slow: test-rust test-python-slow ## Run the tests that `make test` leaves to CI
+
+# The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
+verify: venv build ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
+
+fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
+	cargo fmt --all
+	cargo fmt --manifest-path fuzz/Cargo.toml
+	$(BIN)/ruff check --fix .
+	$(BIN)/ruff format .
+	$(BIN)/python .ci/reference.py
+
+stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
+	$(STUBS) --out stubs
 
 docs: $(DOCS_TOOLS) build ## Build README and docs/ as HTML in target/docs; fails on warnings, and on public names missing from the reference
 	@$(BIN)/python -m sphinx --fail-on-warning --keep-going --quiet -c docs . target/docs
@@ -78,12 +97,17 @@ docs: $(DOCS_TOOLS) build ## Build README and docs/ as HTML in target/docs; fail
 clean: ## Remove what was built
 	rm -rf target dist $(VENV) .tools .demo
 
-##@ Before a commit
+help: ## Show this list
+	@sed -n -e 's/^##@ \(.*\)/\1:/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  \1\t\2/p' $(MAKEFILE_LIST) | expand -t 20
 
-test: test-rust test-python ## Run the Rust and Python tests: the whole API, every rule and every fault once
+##@ Parts of the tests and checks
+
+# The bridge's crate is among the packages so that cargo chooses the features of `make build`, and compiles no dependency again.
+test-core: $(BUILD_TOOLS) ## Run the Rust tests of the core
+	$(SEEDED) cargo test $(CHECKED) --no-default-features --features aioraft-io/mutants --package aioraft-core --package aioraft --lib --quiet
 
 # The tests of io mostly wait, for disks and timeouts. The simulator's seeds use the processors meanwhile.
-test-rust: $(BUILD_TOOLS)
+test-rust: $(BUILD_TOOLS) ## Run all Rust tests: also those of disks, sockets and the simulator (FILTER=part of a name)
 	$(CARGO_TEST) $(or $(FILTER),--no-run)
 	@$(if $(FILTER),,$(MAKE) --no-print-directory --jobs 2 --output-sync=target test-rust-parts test-rust-seeds)
 
@@ -99,15 +123,11 @@ test-bridge: $(BUILD_TOOLS)
 	if [ -n "$$libdir" ] && ls "$$libdir"/libpython3.*.so >/dev/null 2>&1; then LD_LIBRARY_PATH="$$libdir" cargo test $(CHECKED) --package aioraft --lib bridge; \
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
-test-python: venv build
+test-python: venv build ## Run the quick Python tests (ARGS=folders, or a test by its name)
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(if $(AIORAFT_NIGHTLY)$(findstring ::,$(ARGS)),,-m 'not slow') $(ARGS)
 
-test-slow: venv build ## Run the Python tests that `make test` leaves to CI: the other pages, scenarios and ways, and long runs of processes
+test-python-slow: venv build ## Run the Python tests that are marked as slow
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m slow $(ARGS)
-
-# The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
-verify: venv build ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
 
 verify-rust:
 	cargo fmt --check --all
@@ -129,20 +149,10 @@ verify-python:
 	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml aioraft._core
 	$(BIN)/python .ci/surface.py $(FORMER)
 
-fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
-	cargo fmt --all
-	cargo fmt --manifest-path fuzz/Cargo.toml
-	$(BIN)/ruff check --fix .
-	$(BIN)/ruff format .
-	$(BIN)/python .ci/reference.py
-
-stubs: $(BUILD_TOOLS) ## Regenerate the stubs of the extension module from the Rust sources
-	$(STUBS) --out stubs
-
 ##@ Test with other software and releases
 
 # Uses the options of `make build`, so that both share the compiled code.
-test-pythons: TEST_WHEEL = $(BIN)/maturin build --release --features echo,aioraft-io/mutants --config .ci/checked.toml --compatibility linux --out target/pythons/dist
+test-pythons: TEST_WHEEL = $(BIN)/maturin build $(CHECKED) --features echo,aioraft-io/mutants --compatibility linux --out target/pythons/dist
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=unit, or paths)
 	$(TEST_WHEEL)
 	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
@@ -179,14 +189,15 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
-# It begins as a copy of ours without aioraft's own crates, so that only those are compiled.
+# It begins as a copy of ours without aioraft's own crates, and gets our profiles, so that only those are compiled.
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
 	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
 		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
 	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
+		cp ../../../.ci/quick.toml ../../../.ci/checked.toml .ci && \
 		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
-		maturin build --release --features echo --config .ci/checked.toml --compatibility linux --target-dir target --out dist && \
+		maturin build $(CHECKED) --features echo --compatibility linux --target-dir target --out dist && \
 		python -m zipfile -e dist/*.whl package && rm -rf target; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
@@ -243,7 +254,7 @@ exits: venv build ## Repeat the tests that interrupt a node or end its process (
 ##@ Measure
 
 optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for measurements
-	@$(DEVELOP) </dev/null >&2
+	@$(DEVELOP) --release </dev/null >&2
 
 bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node, three processes and failover (ARGS="--rounds 3 --seconds 3")
 	@rm -rf target/criterion

@@ -19,7 +19,7 @@ use crate::mutants::{set as set_mutant, Mutant};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// How many rounds a test runs: few in `make test`, more in `make nightly` (AIORAFT_NIGHTLY=1).
+/// How many rounds a test runs: few in `make test-slow`, more in `make nightly` (AIORAFT_NIGHTLY=1).
 fn rounds<T>(few: T, nightly: T) -> T {
     if std::env::var_os("AIORAFT_NIGHTLY").is_some() {
         nightly
@@ -45,7 +45,7 @@ fn a_seed_decides_everything() {
     }
 }
 
-/// `make test` runs the newest seed of each edition, and the newest with each kind of fault.
+/// `make test-slow` runs the newest seed of each edition, and the newest with each kind of fault.
 #[test]
 fn the_seeds_of_the_corpus_pass() {
     let lines = include_str!("tests/corpus.txt").lines().filter(|line| !line.starts_with('#'));
@@ -125,7 +125,7 @@ fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
     panic!("one of these never happens: {total}");
 }
 
-/// Each kind of checker finds a deliberate bug. `make test` tries only the first few. `make sim-mutants` tries all.
+/// Each kind of checker finds a deliberate bug. `make test-slow` tries only the first few. `make sim-mutants` tries all.
 #[test]
 fn deliberate_bugs_are_found() {
     let expected = [
