@@ -37,7 +37,7 @@ EXPENSIVE_FOLDERS = ("documents", "repository", "beside/cli", "contract")
 """The most expensive first."""
 MARKERS = {
     "nightly": "left out unless AIORAFT_NIGHTLY=1: another case of what a cheaper test shows, or the test of a measurement",
-    "slow": "left to `make test-slow`, which CI runs too: it takes seconds of CPU time, and its subject has a cheaper test",
+    "slow": "left to `make test-slow`, which CI runs too: it takes over 0.15 s of CPU time, and its subject has a cheaper test",
     "mostly_slow(*ids)": "its cases are `slow`, except those with these ids, or else the first",
     "virtual": "runs in virtual time, so that a busy machine changes nothing; with AIORAFT_NIGHTLY=1 in real time",
     "real_time": "an exception in a file that is `virtual`: it needs threads, sockets, files or the time that work takes",

@@ -13,6 +13,7 @@ A, B, *_ = ORDERS
 TTL_S = 300
 
 
+@pytest.mark.slow
 @every_way("jobs", "history")
 async def test_a_transactional_consumer_keeps_only_the_writes_of_attempts_that_succeed(way):
     jobs, history, attempts = way["jobs"], way.objects["history"], []
@@ -58,6 +59,7 @@ LOOPS = {
 }
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("loop", ["every", "election", "share", pytest.param("cron", marks=pytest.mark.nightly)])
 @every_way("hits")
 async def test_a_handler_writes_under_its_grant_and_is_called_again_after_an_exception(way, loop):

@@ -50,6 +50,7 @@ def test_every_public_method_is_called_with_each_of_its_options(kind):
     assert options - {(method, name) for method, names in calls for name in names} == set()
 
 
+@pytest.mark.slow
 def test_the_sequences_reach_every_line_of_the_models():
     """After a change of a model, this may need other `_weights`, or another `SEED`."""
     missed = {

@@ -78,6 +78,7 @@ async def test_a_position_beyond_the_cluster_is_refused(way):
     assert (await anext(way.home.commits(after=raised.value.restart))).data == b"1"
 
 
+@pytest.mark.mostly_slow
 @every_way("hits")
 async def test_a_call_with_a_key_is_applied_once_also_after_a_restart(way):
     async def add(t):

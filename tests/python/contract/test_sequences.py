@@ -10,7 +10,7 @@ from sequences import ROUNDS, SEED, Sequence, Step
 from thorough import rounds
 
 
-@pytest.mark.mostly_slow("OnItsThread-0", "OtherWorker-0", "Node-0", "Transaction-0")
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEED, SEED + rounds(1, nightly=10)))
 @every_way(*KINDS, nightly=(), close_timeout=0)  # without time to close, a node takes no last snapshot
 async def test_objects_follow_their_models(way, seed):
@@ -42,6 +42,7 @@ async def test_objects_follow_their_models(way, seed):
         await step.check(way.kinds[step.name].on(other, step.name), chosen)
 
 
+@pytest.mark.slow
 @every_way("stock", nightly=())
 async def test_a_scan_has_all_its_pages_or_raises(way):
     items = {f"{number:03}": number for number in range(501)}

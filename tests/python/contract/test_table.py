@@ -4,6 +4,8 @@ import fnmatch
 import functools
 import inspect
 
+import pytest
+
 import aioraft
 from contract_models.mappings import DATE
 from declared import KINDS, ORDERS, make_objects
@@ -58,6 +60,7 @@ async def error_of(way, function, *args):
     return None
 
 
+@pytest.mark.slow
 @every_way(*KINDS)
 async def test_the_listed_calls_of_objects_are_refused(way):
     """The sequences and the other tests make all calls that are not listed."""

@@ -56,6 +56,7 @@ async def test_a_query_can_be_watched(way):
     assert await value(stale=True) == 2
 
 
+@pytest.mark.slow
 @every_way("events")
 async def test_a_subscription_begins_now(way):
     events, elsewhere = way["events"], KINDS["events"].on(await way.other(), "events")
@@ -74,6 +75,7 @@ async def test_a_subscription_begins_now(way):
     assert [message async for message in messages] == []
 
 
+@pytest.mark.mostly_slow
 @every_way("jobs")
 async def test_a_queue_waits_for_items_and_for_room(way):
     jobs = way["jobs"]

@@ -38,6 +38,7 @@ async def stored_as(data_dir: pathlib.Path, hint: Any, value: Any) -> Any:
         return await items.get("a") or await items.setdefault("a", value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "fields"),
     [
@@ -58,6 +59,7 @@ async def test_the_builds_of_an_item(program: str, fields: dict[str, Any], tmp_p
     assert await stored_as(tmp_path, new, None) == new("bolt", **fields)
 
 
+@pytest.mark.slow
 async def test_a_retired_migration(tmp_path: pathlib.Path) -> None:
     first, second, last = (declared(it, "Item") for it in (FIRST, RETYPED, RETIRED))
     await stored_as(tmp_path, first, first("bolt", 7))

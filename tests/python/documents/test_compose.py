@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 import yaml
 
 from aioraft import _cli
@@ -11,6 +12,7 @@ from documents import ROOT
 FOLDER = ROOT / "examples" / "compose"
 
 
+@pytest.mark.slow
 def test_each_compose_service_matches_a_member_in_node_toml() -> None:
     services = yaml.safe_load((FOLDER / "compose.yaml").read_text())["services"]
     text = (FOLDER / "node.toml").read_text()

@@ -160,6 +160,7 @@ def test_what_from_env_returns_fits_the_annotations_of_the_pages() -> None:
     assert [name for name in names if not issubclass(aioraft.Worker, getattr(aioraft, name))] == []
 
 
+@pytest.mark.slow
 def test_make_targets_and_extras_named_in_documents_exist() -> None:
     texts = "\n".join((ROOT / document).read_text() for document in DOCUMENTS)
     for target in set(re.findall(r"`make ([a-z-]+)", texts)):
@@ -181,6 +182,7 @@ def test_every_page_installs_in_the_same_way() -> None:
             assert not is_ours or re.match(f"pip install ({'|'.join(ways)})", command), f"{document}: {command}"
 
 
+@pytest.mark.slow
 def test_the_tests_that_the_rules_name_exist() -> None:
     sources = (*ROOT.glob("src/**/*.rs"), *ROOT.glob("tests/**/*.py"))
     known = {name for path in sources for name in re.findall(r"(?:fn|def) (\w+)", path.read_text())}
@@ -207,6 +209,7 @@ def test_links_lead_to_files_and_headings() -> None:
     assert not broken, broken
 
 
+@pytest.mark.slow
 def test_the_pages_that_code_and_messages_name_exist() -> None:
     folders = (".ci", ".github", "benches", "docs", "examples", "python", "src", "stubs", "tests")
     paths = [*ROOT.iterdir(), *(path for folder in folders for path in (ROOT / folder).rglob("*"))]

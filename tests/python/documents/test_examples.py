@@ -55,6 +55,7 @@ async def http_replicas(data_dir: pathlib.Path) -> AsyncIterator[list[str]]:
         yield [str(server.make_url("/")) for server in servers]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_http_service_reads_everywhere_what_was_written_anywhere(tmp_path: pathlib.Path) -> None:
     async with http_replicas(tmp_path) as urls, ClientSession() as session:
@@ -71,6 +72,7 @@ async def test_the_http_service_reads_everywhere_what_was_written_anywhere(tmp_p
             assert response.status == 404
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_three_counters_count_together(tmp_path: pathlib.Path) -> None:
     program = (EXAMPLES / "counter.py").read_text()
@@ -82,6 +84,7 @@ async def test_three_counters_count_together(tmp_path: pathlib.Path) -> None:
     assert len(set(counts)) == 6  # no two calls got the same number
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_killed_workers_job_is_done_by_another_worker(tmp_path: pathlib.Path) -> None:
     with reserved_ports(3) as first:
@@ -138,6 +141,7 @@ def run_demo(folder: pathlib.Path, *arguments: str, given: str = "") -> subproce
     )
 
 
+@pytest.mark.slow
 def test_the_demos_replicas_agree_on_the_input(tmp_path: pathlib.Path) -> None:
     text = "".join(f"line {number} of {number % 7}\n" for number in range(3000))
     demo = run_demo(tmp_path, "--input", "-", "--out", "states", given=text)

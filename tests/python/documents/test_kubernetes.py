@@ -287,6 +287,7 @@ async def test_a_rolling_update_beside_a_pod_that_is_not_ready_stops_writes_and_
             assert text in await response.text()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_sigterm_ends_a_pod_that_waits_for_the_others(pods: Pods) -> None:
     await pods[0].start()

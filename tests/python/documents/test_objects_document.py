@@ -35,6 +35,7 @@ async def test_waiting(raft_cluster: RaftCluster) -> None:
                 assert await sent.get() == cents
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_models_and_exceptions(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
     shown = run(MODELS) | run(EXCEPTIONS)

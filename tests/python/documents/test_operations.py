@@ -143,6 +143,7 @@ def three(walk: Walk) -> Walk:
     return walk
 
 
+@pytest.mark.slow
 def test_a_node_is_replaced(three: Walk) -> None:
     (replace,) = chapters("### Change the members")
     three.run_all(replace)
@@ -151,6 +152,7 @@ def test_a_node_is_replaced(three: Walk) -> None:
     assert "was removed" in (three.nodes[3].stdout or sys.stdin).read()
 
 
+@pytest.mark.slow
 def test_a_lost_quorum_is_recovered(three: Walk) -> None:
     assert three.add(3, 5) == 5
     (recover,) = chapters("## When the quorum is lost for good: `aioraft recover DATA_DIR`")
@@ -161,6 +163,7 @@ def test_a_lost_quorum_is_recovered(three: Walk) -> None:
     assert three.add(4, 1) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_everything_is_lost_and_restored(three: Walk) -> None:
     (backup, *lose), restore, grow = chapters("### Everything is lost")
@@ -177,6 +180,7 @@ def test_everything_is_lost_and_restored(three: Walk) -> None:
     assert three.add(2, 1) == 9
 
 
+@pytest.mark.slow
 def test_all_nodes_pass_over_a_command_that_stops_them(walk: Walk) -> None:
     start, way_out = chapters("## A command stops every node")
     walk.run_all(start)

@@ -50,6 +50,7 @@ def can_isolate() -> bool:
         return False
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.asyncio
 @pytest.mark.skipif(not can_isolate(), reason="this user may not make namespaces")

@@ -31,6 +31,7 @@ def test_every_command_is_known_and_tested() -> None:
     assert processes == [f".venv/bin/python examples/{name}.py {number}" for name in examples for number in (1, 2, 3)]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_another_process_takes_over_the_job_when_its_process_ends(tmp_path: pathlib.Path) -> None:
     async with running("examples/README.md", REPORT, "examples/one_of_three.py", tmp_path) as processes:

@@ -32,6 +32,7 @@ class Writing(Processes):
     program = HERE / "recipes_node.py"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_what_becomes_of_a_report_when_the_node_that_writes_it_is_killed(tmp_path: pathlib.Path) -> None:
     ways = ("timer", "timer, missed=run", "election", "claim", "lock")
@@ -71,6 +72,7 @@ async def test_apscheduler_runs_on_one_node_and_fails_over_to_another(raft_clust
         assert await cleaned.get() != first
 
 
+@pytest.mark.slow
 def test_the_calls_in_the_tables_are_valid() -> None:
     """The calls in the tables' aioraft column are valid as written."""
     text = text_of("docs/reference/comparison.md") + text_of("docs/guide/redis.md")

@@ -15,6 +15,7 @@ from aioraft._binding._cluster._settings import SECTIONS, parse_environment
 from aioraft._field_docs import explain_fields
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", reference.PAGES)
 def test_a_generated_page_is_current(page: str) -> None:
     assert (reference.FOLDER / page).read_text(encoding="utf-8") == reference.PAGES[page](), "run `make fix`"

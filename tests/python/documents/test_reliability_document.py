@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from documents import ROOT, text_of
 
 TESTS: dict[str, tuple[str, ...]] = {
@@ -353,6 +355,7 @@ def test_each_fault_on_the_page_has_tests() -> None:
     assert not [fault for fault, names in TESTS.items() if all("::" in name for name in names)], "only Rust tests"
 
 
+@pytest.mark.slow
 def test_the_listed_tests_exist() -> None:
     sources = (*ROOT.glob("src/**/*.rs"), *ROOT.glob("tests/**/*.py"))
     known = {name for path in sources for name in (path.stem, *re.findall(r"(?:fn|def) (\w+)", path.read_text()))}

@@ -4,6 +4,8 @@ import itertools
 import pathlib
 import re
 
+import pytest
+
 from aioraft._binding._wire._entries import OBJECT
 from aioraft.objects import Dict, Objects
 from aioraft.objects._evolution._registry._states import ObjectState
@@ -27,6 +29,7 @@ def name_of(entry):
     return None
 
 
+@pytest.mark.slow
 @played(3)
 async def test_the_rollout_entry_by_entry(service, monkeypatch):
     await (await service.deploy(Dict[First])).update(dict.fromkeys("ab", First(1, "gift")))

@@ -24,6 +24,7 @@ def errors_in(content: dict[Any, Any], schema: str) -> list[str]:
     return [error.message for error in validator.iter_errors(json.loads(json.dumps(content)))]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("file", FILES)
 def test_it_follows_the_schema(file: str) -> None:
     content = yaml.safe_load((ROOT / file).read_text())

@@ -38,6 +38,7 @@ def here(text: str, served: list[Served]) -> str:
     return text
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed here")
 def test_the_commands_are_answered(served: list[Served]) -> None:
     install, serve, *rest = commands(DOCUMENT)
@@ -78,6 +79,7 @@ def test_the_transaction(served: list[Served]) -> None:
             assert json.load(answer) == expected
 
 
+@pytest.mark.slow
 def test_environment_variables_alone_configure_a_node() -> None:
     [variables] = blocks(DOCUMENT, "ini")
     environment = dict(line.split("=", 1) for line in variables.splitlines())

@@ -23,6 +23,7 @@ DOCUMENT = "docs/reference/coordination.md#sharing-work-between-processes"
 SHARDS, PRESENCE = blocks(DOCUMENT, "python")
 
 
+@pytest.mark.slow
 def test_the_shards(capsys: pytest.CaptureFixture[str]) -> None:
     exec(compile(SHARDS, DOCUMENT, "exec", dont_inherit=True), {"__name__": __name__})
     assert [capsys.readouterr().out] == blocks(DOCUMENT, "text")

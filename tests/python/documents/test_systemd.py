@@ -28,6 +28,7 @@ def service() -> configparser.SectionProxy:
     return unit["Service"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd is not installed here")
 def test_systemd_accepts_the_unit(tmp_path: pathlib.Path) -> None:
     text = UNIT.read_text()

@@ -24,6 +24,7 @@ from web_servers import served_by_aiohttp
 TOKEN = "a token of the test"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_commands() -> None:
     said = []

@@ -123,6 +123,7 @@ async def load(send: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
         is_over = True
 
 
+@pytest.mark.slow
 async def test_flags_in_one_process(tmp_path: pathlib.Path) -> None:
     with serving(tmp_path, FLAGS, UVICORN) as server:
         await server.call("PUT", "/flags/new?on=true")

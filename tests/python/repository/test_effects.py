@@ -7,6 +7,7 @@ import effects_archive
 LOGS = effects_archive.read()
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("number", range(len(LOGS)))
 @pytest.mark.parametrize(("build", "batch_size"), [(1, 1), (0, 50)])
 def test_each_entry_has_the_effect_that_it_had(number, build, batch_size):

@@ -58,6 +58,7 @@ def run(folder, body, **options):
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 def test_a_plain_node_never_loads_the_objects(tmp_path):
     run(
         tmp_path,
@@ -83,6 +84,7 @@ def test_a_plain_node_never_loads_the_objects(tmp_path):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use",
     [
@@ -109,6 +111,7 @@ def test_the_objects_are_loaded_whole_before_anything_starts(tmp_path, use):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", ["aioraft.Replicated", "node(objects={})"])
 def test_the_package_of_the_objects_is_locked_before_its_modules(tmp_path, use):
     """A thread that imports the package takes the locks in that order. With another one here, the two could deadlock."""
@@ -152,6 +155,7 @@ async def test_a_plain_group_has_no_objects_with_or_without_a_copy():
                 aioraft.objects.Counter.on(group, "hits")
 
 
+@pytest.mark.slow
 def test_a_plain_node_loads_the_objects_for_a_snapshot_of_a_build_that_had_some(tmp_path):
     run(
         tmp_path,
@@ -172,6 +176,7 @@ def test_a_plain_node_loads_the_objects_for_a_snapshot_of_a_build_that_had_some(
     )
 
 
+@pytest.mark.slow
 def test_the_objects_of_another_release_are_not_loaded_beside_this_binding(tmp_path):
     shutil.copytree(Path(aioraft.__file__).parent, tmp_path / "aioraft")  # `python -c` prefers its folder
     run(
@@ -192,6 +197,7 @@ def test_the_objects_of_another_release_are_not_loaded_beside_this_binding(tmp_p
     )
 
 
+@pytest.mark.slow
 def test_a_type_that_the_binding_has_used_refuses_a_later_migration(tmp_path):
     """Its shape is cached, so objects would not see the migration."""
     run(
@@ -233,6 +239,7 @@ def test_a_pickle_names_the_module_of_the_last_release(kind, module):
         assert typing.get_type_hints(kind)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("former", "public"),
     [

@@ -50,6 +50,7 @@ def unpacked(archive: pathlib.Path, folder: pathlib.Path, name: str = "data") ->
     return folder / name, json.loads((folder / "expected.json").read_text())
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: pathlib.Path) -> None:
     formats = {unpacked(archive, tmp_path / archive.name)[1]["format"] for archive in CLUSTERS}
@@ -110,6 +111,7 @@ async def test_a_whole_cluster_of_an_earlier_release_keeps_everything(
             await asyncio.gather(*(member.node.aclose() for member in members))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["log", "snapshot"])
 @pytest.mark.asyncio
 async def test_r3_the_first_job_of_a_group_raises_the_format_of_each_copy(
@@ -175,6 +177,7 @@ async def test_a_directory_of_format_2_gets_format_3_with_the_first_removal_of_a
         assert stock.items == expected["items"]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_group_that_was_placed_around_a_lost_node_opens(tmp_path: pathlib.Path) -> None:
     data_dir, expected = unpacked(make_archive.HERE / "placed-4.tar.gz", tmp_path)
@@ -283,6 +286,7 @@ async def test_a_backup_keeps_the_second_format(tmp_path: pathlib.Path, shops: l
     assert format_of(tmp_path / "backup") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "has_types"), [("objects-2", False), ("objects-3", True)])
 @pytest.mark.asyncio
 async def test_stored_objects_open_and_take_a_migration(name: str, has_types: bool, tmp_path: pathlib.Path) -> None:
@@ -300,6 +304,7 @@ async def test_stored_objects_open_and_take_a_migration(name: str, has_types: bo
             await read("renamed", record(name=str, amount=(int, 0)))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_typed_values_of_a_killed_node_open_whole_and_keep_their_digests(tmp_path: pathlib.Path) -> None:
     data_dir, expected = unpacked(make_archive.HERE / "typed-5.tar.gz", tmp_path)
@@ -387,6 +392,7 @@ async def tool(node: aioraft.Node[Any], *arguments: str) -> int:
     return await asyncio.to_thread(_cli.main, [*arguments, "--node", node.address, "--cluster", node.cluster])
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_typed_values_and_migrations_of_format_5_come_through_the_switch(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
@@ -404,6 +410,7 @@ async def test_typed_values_and_migrations_of_format_5_come_through_the_switch(
                     assert await objects[name].compare_and_set(key, value, value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["start", "restore"])
 @pytest.mark.asyncio
 async def test_a_stored_catalog_opens_whole(tmp_path: pathlib.Path, way: str) -> None:
@@ -444,6 +451,7 @@ async def test_r2_stored_commands_of_lists_do_what_they_did(tmp_path: pathlib.Pa
             assert await node.objects["texts"].pop(1) == expected["texts"].pop(1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["merges-6", "merges-7"])
 @pytest.mark.asyncio
 async def test_r2_stored_merges_do_what_they_did(tmp_path: pathlib.Path, name: str) -> None:
@@ -502,6 +510,7 @@ async def test_stored_caches_and_dates_open_whole(tmp_path: pathlib.Path) -> Non
         assert [*objects["resets"]._end_dates.values()] == [caches_archive.DATE.timestamp()] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_stored_catalog_is_exported_and_imported(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]

@@ -39,12 +39,14 @@ def test_the_import_loads_neither_asyncio_nor_anything_else_that_takes_long() ->
     }
 
 
+@pytest.mark.slow
 def test_pytest_loads_no_node_where_no_test_uses_one() -> None:
     found = loaded_by("import aioraft.testing.plugin", after="import pytest")
     assert not [name for name in found if not name.startswith("aioraft")]
     assert "aioraft._binding._cluster._node" not in found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["status", "inspect"])
 def test_a_command_for_operators_loads_neither_a_node_nor_asyncio(command: str) -> None:
     """Probes and scripts run these commands every few seconds."""
@@ -59,12 +61,14 @@ def test_a_command_for_operators_loads_neither_a_node_nor_asyncio(command: str) 
     } & set(found)
 
 
+@pytest.mark.slow
 def test_a_node_loads_no_third_party_package() -> None:
     found = loaded_by("import aioraft; aioraft.Node")
     assert {"aioraft._binding._cluster._node", "asyncio"} <= set(found)
     assert not {"aiohttp", "argparse", "cronsim", "msgspec", "prometheus_client", "pytest", "rich"} & set(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", PUBLIC)
 def test_each_public_module_can_be_imported_first(module: str) -> None:
     assert f"aioraft.{module}" in loaded_by(f"import aioraft.{module}; aioraft.{module}.__all__")
@@ -80,6 +84,7 @@ def test_lazy_loading_does_not_overwrite_a_patched_name() -> None:
         assert aioraft.Node is node
 
 
+@pytest.mark.slow
 def test_dir_and_star_import_work_before_any_name_is_used() -> None:
     shown = "import aioraft; assert set(aioraft.__all__) < set(dir(aioraft)); from aioraft import *; Node"
     loaded_by(shown)

@@ -34,6 +34,7 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
     assert subprocess.check_output(command, env=environment, text=True) == f"{name} {SCENARIOS[name].run(2).digest}\n"
 
 
+@pytest.mark.slow
 def test_a_planted_bug_is_found():
     """`make sim-mutants` tries all."""
     assert run_scenarios.find_bug(SCENARIOS["takeover"], "keys-not-restored")

@@ -44,12 +44,14 @@ def help_of(*arguments: str) -> str:
     return said.getvalue()
 
 
+@pytest.mark.slow
 def test_the_aioraft_script_is_installed() -> None:
     script = pathlib.Path(sys.executable).with_name("aioraft")
     done = subprocess.run([script, "--version"], capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stdout) == (0, f"aioraft {aioraft.__version__}\n")
 
 
+@pytest.mark.slow
 def test_each_help_and_the_documentation_say_what_the_exit_statuses_mean() -> None:
     documented = "".join(map(text_of, PAGES))
     helps = [help_of(), *(help_of(it.name) for it in _cli.commands())]
@@ -80,6 +82,7 @@ def test_the_reference_has_all_types_of_the_json() -> None:
                 assert f".. autoclass:: {module.__name__}.{name}\n" in page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments", [(), ("unheard-of",), ("inspect",), ("inspect", "a", "b"), ("inspect", "--js", "a")]
 )
@@ -136,6 +139,7 @@ def test_an_interrupt_ends_the_command_without_a_traceback() -> None:
     assert (done.returncode, done.stderr) == (-signal.SIGINT, "")
 
 
+@pytest.mark.slow
 def test_an_interrupt_during_imports_shows_no_traceback(tmp_path: pathlib.Path) -> None:
     (tmp_path / "asyncio.py").write_text("import signal, time; signal.raise_signal(signal.SIGINT); time.sleep(60)")
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
@@ -155,6 +159,7 @@ def test_a_command_error_becomes_a_message_and_an_exit_status(
     assert capsys.readouterr().err == "aioraft inspect: it is broken: mend it\n"
 
 
+@pytest.mark.slow
 def test_importing_the_cli_starts_no_thread_and_loads_few_modules() -> None:
     program = (
         "import sys, threading; import aioraft; aioraft.Node; before = set(sys.modules); import aioraft._cli; "
@@ -176,6 +181,7 @@ def test_importing_the_cli_starts_no_thread_and_loads_few_modules() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
 def test_closed_standard_streams_cause_no_error(closed: str) -> None:
     for arguments, status in (("--version", Status.OK), ("status --node 127.0.0.1:1", Status.UNREACHABLE)):

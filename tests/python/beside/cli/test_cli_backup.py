@@ -49,6 +49,7 @@ async def token_of(calls: aioraft.Calls[Any]) -> int:
         return grant.token
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_lost_cluster_is_restored_from_a_backup_taken_under_load(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
@@ -104,6 +105,7 @@ async def test_a_lost_cluster_is_restored_from_a_backup_taken_under_load(
             assert second.total == total + 2
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_stale_backup_needs_no_majority(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
@@ -184,6 +186,7 @@ async def piped(folder: pathlib.Path, *arguments: str, given: bytes = b"") -> su
     )
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_backup_goes_through_pipes_and_is_checked(
     raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str], tmp_path: pathlib.Path

@@ -34,6 +34,7 @@ async def wait_for_growth(done: list[int]) -> None:
     await until(lambda: len(done) > before, "more to be done")
 
 
+@pytest.mark.slow
 async def test_all_groups_are_restored_and_replicated_to_new_members(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
@@ -89,6 +90,7 @@ async def test_all_groups_are_restored_and_replicated_to_new_members(
             assert await (await rooms[1].open("cellar")).state.say("anew", timeout=DEADLINE_S) == 1
 
 
+@pytest.mark.slow
 async def test_a_backup_fetches_groups_from_the_members_that_have_them(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:
@@ -150,6 +152,7 @@ async def test_a_backup_is_restorable_when_groups_are_created_removed_and_writte
         await asyncio.wait(working)
 
 
+@pytest.mark.slow
 async def test_a_group_that_no_program_uses_fails_the_backup_or_is_omitted_with_stale(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
 ) -> None:

@@ -52,6 +52,7 @@ def test_the_text_output_has_a_histogram(tmp_path: pathlib.Path) -> None:
     assert "proposals answered" in done.stderr
 
 
+@pytest.mark.slow
 def test_an_invalid_config_option_is_reported_in_one_line(tmp_path: pathlib.Path) -> None:
     for name in ("configs:MISSING", "nowhere:X", "configs:aioraft"):
         done = bench(tmp_path, "--config", name)
@@ -76,12 +77,14 @@ def test_a_refused_proposal_is_reported(tmp_path: pathlib.Path) -> None:
     assert "max_entry_bytes" in done.stderr
 
 
+@pytest.mark.slow
 def test_an_unwritable_folder_is_reported(tmp_path: pathlib.Path) -> None:
     done = bench(tmp_path, "--dir", str(tmp_path / "none"))
     assert (done.returncode, done.stdout) == (Status.UNREADABLE, "")
     assert "--dir" in done.stderr
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_the_benchmark_and_leaves_no_files(tmp_path: pathlib.Path) -> None:
     command = [sys.executable, "-m", "aioraft", "bench", "--nodes", "1", "--seconds", "60"]
     with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:

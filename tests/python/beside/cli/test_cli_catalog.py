@@ -33,6 +33,7 @@ async def until_unswitched(typed, node, logs):
     assert ("aioraft switch" in await typed("status", "--node", node.address)) == bool(logs)
 
 
+@pytest.mark.slow
 async def test_status_tells_of_the_switch_until_every_group_has_it(typed):
     async with Cluster(1, Stock, groups={"shops": Dict[First], "plain": Stock}) as cluster:
         node, shops = await cluster.leader(), cluster.groups(1, "shops")
@@ -48,6 +49,7 @@ async def test_status_tells_of_the_switch_until_every_group_has_it(typed):
         assert json.loads(await typed("switch", "--json", "--node", node.address)) == {"switched": 0, "refused": []}
 
 
+@pytest.mark.slow
 async def test_jobs_are_exported_with_their_ids_errors_and_order(typed, tmp_path):
     objects = {"jobs": Queue[First](attempts=1)}
     async with Cluster(1, objects=objects) as source, Cluster(1, objects=objects) as target:
@@ -79,6 +81,7 @@ async def test_a_topic_is_exported_and_imported_with_new_positions(typed, tmp_pa
             await anext(new.subscribe(after=await old.position()))
 
 
+@pytest.mark.slow
 async def test_a_new_cluster_never_reports_a_switch():
     async with Cluster(3, objects=catalog_archive.objects, groups={"shops": Counter}) as cluster:
         await cluster.nodes[0].objects["items"].put("a", Last(1))
@@ -88,6 +91,7 @@ async def test_a_new_cluster_never_reports_a_switch():
             assert (await asyncio.to_thread(admin.status, DEADLINE_S))["unswitched_logs"] == 0
 
 
+@pytest.mark.slow
 async def test_a_group_whose_copies_differ_is_switched_after_its_repair(typed, tmp_path):
     async with Cluster(2, Stock, groups={"jobs": Queue[int]}, data_dir=tmp_path) as cluster:
         at = "--node", (await cluster.leader()).address
@@ -101,6 +105,7 @@ async def test_a_group_whose_copies_differ_is_switched_after_its_repair(typed, t
         assert "1 log switched" in await typed("switch", *at)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [[], ["--group", "shops/a"]])
 async def test_a_drop_is_deliberate(typed, tmp_path, group):
     def objects():
@@ -158,6 +163,7 @@ async def imported(typed, file, hint, *options, status=Status.OK):
         return await cluster.nodes[0].objects["items"].items() or said
 
 
+@pytest.mark.slow
 async def test_an_export_after_a_rollback_has_the_newer_field(typed, tmp_path):
     file = await export_after(typed, tmp_path, ("a", Paid(1, paid=True)), ("b", Paid(2)), ("a", First(3)))
     assert await imported(typed, file, Paid) == {"a": Paid(3, paid=True), "b": Paid(2)}
@@ -177,6 +183,7 @@ async def test_an_export_from_before_a_rename_is_imported(typed, tmp_path, is_sw
     assert await imported(typed, file, Renamed) == {"a": Renamed(1)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("values", [[First(1)], [First(1), Paid(1)]])
 async def test_a_cluster_imports_its_own_export_after_a_rename_and_a_migration(typed, tmp_path, values):
     file = (await export_after(typed, tmp_path, *(("a", it) for it in values))).rename(tmp_path / "earlier")
@@ -186,6 +193,7 @@ async def test_a_cluster_imports_its_own_export_after_a_rename_and_a_migration(t
         assert await cluster.nodes[0].objects["items"].get("a") == Last(1000, paid=False)
 
 
+@pytest.mark.slow
 async def test_repair_and_recover_carry_shapes_and_undeclared_objects(typed, tmp_path):
     made = [{"items": Dict[Renamed]()}, {"items": Dict[First](), "hits": Counter()}]
     async with Cluster(2, objects=made.pop, data_dir=tmp_path) as cluster:

@@ -87,6 +87,7 @@ async def test_a_node_is_added_promoted_demoted_and_removed(raft_cluster: RaftCl
         assert "never used again" in refused
 
 
+@pytest.mark.slow
 async def test_a_leader_can_be_asked_to_remove_itself(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
@@ -98,6 +99,7 @@ async def test_a_leader_can_be_asked_to_remove_itself(raft_cluster: RaftCluster)
         assert set(await roles(other)) == {1, 2, 3} - {leader.id}
 
 
+@pytest.mark.slow
 async def test_several_members_are_demoted_at_once(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(5, Adder) as cluster:
         leader = await cluster.leader()
@@ -108,6 +110,7 @@ async def test_several_members_are_demoted_at_once(raft_cluster: RaftCluster) ->
         assert voters == {1, 2, 3, 4, 5} - {one, two}
 
 
+@pytest.mark.slow
 async def test_invalid_changes_are_refused_and_slow_ones_time_out(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
@@ -127,6 +130,7 @@ async def test_invalid_changes_are_refused_and_slow_ones_time_out(raft_cluster: 
         assert await leader.propose(b"2") == 2
 
 
+@pytest.mark.slow
 async def test_add_refuses_the_id_or_address_of_another_member(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster:
         leader = await cluster.leader()
@@ -151,6 +155,7 @@ async def test_add_refuses_the_id_or_address_of_another_member(raft_cluster: Raf
             assert await roles(leader) == {1: True, 2: True, 3: False}
 
 
+@pytest.mark.slow
 async def test_a_removal_that_would_lose_the_quorum_needs_force(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
@@ -169,6 +174,7 @@ async def test_a_removal_that_would_lose_the_quorum_needs_force(raft_cluster: Ra
         assert (await as_json(*arguments, "--force"))["ids"] == [other.id]
 
 
+@pytest.mark.slow
 async def test_members_can_be_given_by_name(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()

@@ -39,6 +39,7 @@ def objects():
     return plain | {"jobs": Queue[Mail](), "events": Topic[Mail](), "drafts": Drafts(), "hits": Counter(), "own": Own()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [[], ["--group", "shops/a"]])
 async def test_a_full_store_is_explained_and_emptied(capsys, monkeypatch, group):
     typed, config = Typed(capsys), dataclasses.replace(TEST_CONFIG, max_state_bytes=300_000)

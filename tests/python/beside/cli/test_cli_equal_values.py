@@ -62,6 +62,7 @@ def typed(capsys):
     return Typed(capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_switched", [True, False])
 @pytest.mark.parametrize("case", CASES, ids=lambda it: str(it[0]))
 async def test_every_kind_of_object_of_a_tenant_comes_back_equal(typed, tmp_path, case, is_switched):
@@ -97,6 +98,7 @@ async def test_every_kind_of_object_of_a_tenant_comes_back_equal(typed, tmp_path
             assert await content((await tenants.open("bob")).objects) == await content(ann)
 
 
+@pytest.mark.slow
 async def test_an_object_that_no_member_declares_comes_back_in_its_last_shape(typed, tmp_path):
     new = renamed(record(name=str, n=int), count="n")
     async with Deployment(tmp_path, it=Map[int, Item]) as cluster:
@@ -108,6 +110,7 @@ async def test_an_object_that_no_member_declares_comes_back_in_its_last_shape(ty
         assert await (await cluster.deploy(it=Map[int, new])).items() == {1: new("bolt", 7)}
 
 
+@pytest.mark.slow
 async def test_a_new_group_learns_the_releases_since_the_export_from_the_others(typed, tmp_path):
     second, third = renamed(record(name=str, n=int), count="n"), record(name=str, n=int, paid=(bool, False))
     async with Deployment(tmp_path) as cluster:

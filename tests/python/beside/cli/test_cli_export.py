@@ -88,6 +88,7 @@ async def content(node: aioraft.Node[Any]) -> list[Any]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_objects_go_from_one_cluster_to_another(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
@@ -131,6 +132,7 @@ async def test_objects_go_from_one_cluster_to_another(
         assert "has 4 items already" in twice or "has 3 items already" in twice
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_an_interrupted_export_leaves_nothing_behind(tmp_path: pathlib.Path, number: signal.Signals) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -145,6 +147,7 @@ def test_an_interrupted_export_leaves_nothing_behind(tmp_path: pathlib.Path, num
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_lines_that_cannot_be_imported_are_reported(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
@@ -192,6 +195,7 @@ async def test_export_reports_that_groups_are_left_out(
         assert "groups are left out (there are 2)" in errors
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_group_is_exported_through_any_node(raft_cluster: RaftCluster, typed: Typed) -> None:
     async with raft_cluster(3, Kept) as cluster:
@@ -245,6 +249,7 @@ async def test_an_import_that_fails_half_way_reports_its_progress(
         assert said in await typed("import", str(file), "--node", node.address, status=status)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_state_of_a_group_is_imported_into_another_group(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path

@@ -42,6 +42,7 @@ async def until_all_count(count, *nodes):
     await until(lambda: all(node.status().failed_jobs == count for node in nodes), f"a count of {count}")
 
 
+@pytest.mark.slow
 async def test_failed_jobs_of_all_queues_are_shown_and_retried(typed):
     async with Cluster(3, objects=objects) as cluster:
         node, at = cluster.nodes[0], ("--node", cluster.nodes[0].address)
@@ -109,6 +110,7 @@ async def test_a_queue_that_refuses_does_not_keep_the_others_waiting(typed):
         assert (await node.objects["mails"].counts()).failed == 0
 
 
+@pytest.mark.slow
 async def test_the_count_outlives_a_restart_and_needs_no_turn_of_the_event_loop(capsys, tmp_path):
     async with Cluster(1, objects=objects, data_dir=tmp_path) as cluster:
         node = await cluster.leader()

@@ -30,6 +30,7 @@ async def wait_for_leaders(groups: Iterable[aioraft.Group[Any]]) -> None:
     await until(lambda: all(copy.status().leader is not None for copy in found), "all groups have leaders")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_groups_are_listed_with_what_a_node_knows_of_them(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
@@ -79,6 +80,7 @@ async def test_groups_are_listed_with_what_a_node_knows_of_them(raft_cluster: Ra
         assert await said("groups", "--node", node.address, "--kind", "x") == "there is no such group\n"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_snapshot_of_a_node_includes_its_groups(raft_cluster: RaftCluster) -> None:
     class Failing(Kept):
@@ -118,6 +120,7 @@ async def test_a_snapshot_of_a_group_counts_in_its_size_and_shortens_its_log(raf
         assert after.size_bytes == (after.log_bytes or 0) + after.snapshot_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_status_counts_the_groups(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
@@ -153,6 +156,7 @@ class Breaking(Kept):
         return super().apply(entry)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_state_that_has_failed_is_reported_with_its_group(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
@@ -210,6 +214,7 @@ async def test_locks_of_a_group_are_listed_and_released(raft_cluster: RaftCluste
         assert 'knows of no group "attic" of "rooms": `aioraft groups` lists all' in refused
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_groups_on_other_nodes_are_shown_with_the_data_of_those_nodes(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
@@ -231,6 +236,7 @@ async def test_groups_on_other_nodes_are_shown_with_the_data_of_those_nodes(raft
             assert await said("locks", "--node", node.address, "--group", f"sums/{name}") == "no lock is held\n"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_leader_of_a_group_is_transferred(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
@@ -323,6 +329,7 @@ def test_an_argument_that_is_not_utf8_is_refused(typed: tuple[str, str], capsys:
     assert "is not UTF-8" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_tools_and_clients_learn_why_a_state_has_failed(raft_cluster: RaftCluster, tmp_path: Any) -> None:
     async with raft_cluster(1, Kept) as cluster, cluster.connect() as client:

@@ -46,6 +46,7 @@ async def assert_trouble(node: aioraft.Node[Any], capsys: Capture, text: str, me
     )
 
 
+@pytest.mark.slow
 async def test_the_weakest_group_decides(raft_cluster: RaftCluster, capsys: Capture) -> None:
     async with raft_cluster(5, Adder) as cluster:
         sums = [node.groups("sums", Kept, replicas=3) for node in cluster.nodes]
@@ -85,6 +86,7 @@ async def test_a_failed_state_shows_on_all_nodes_and_clients(
         await assert_trouble(asked, capsys, r'"sums/a\u{1b}" on node 1', "aioraft_groups_failed")
 
 
+@pytest.mark.slow
 async def test_locks_clients_and_rates_of_groups_are_shown(raft_cluster: RaftCluster, capsys: Capture) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         rooms, *_ = [node.groups("rooms", Room, replicas=2) for node in cluster.nodes]
@@ -107,6 +109,7 @@ async def test_locks_clients_and_rates_of_groups_are_shown(raft_cluster: RaftClu
         assert await lock_holders(asked) == []
 
 
+@pytest.mark.slow
 async def test_clients_without_a_session_in_their_group_are_listed(raft_cluster: RaftCluster, capsys: Capture) -> None:
     async with (
         raft_cluster(1, Adder) as cluster,
@@ -122,6 +125,7 @@ async def test_clients_without_a_session_in_their_group_are_listed(raft_cluster:
         assert ids == [0, 0]
 
 
+@pytest.mark.slow
 async def test_keys_and_locks_of_a_group_from_a_shell(raft_cluster: RaftCluster, capsys: Capture) -> None:
     async with raft_cluster(2, Adder) as cluster:
         carts, _ = [node.groups("carts", Dict[str], replicas=1) for node in cluster.nodes]

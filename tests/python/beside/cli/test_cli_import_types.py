@@ -20,6 +20,7 @@ Size = enum.Enum("Size", "S L")
 Short = record(count=int)
 
 
+@pytest.mark.slow
 async def test_keys_and_values_of_every_kind_are_migrated_once(tmp_path, capsys):
     def objects(hint):
         return lambda: {"d": Dict[hint](), "l": List[hint](), "m": Map[hint, hint](), "q": Queue[hint]()}

@@ -50,6 +50,7 @@ async def data_dir(tmp_path: pathlib.Path, no_timed_checkpoints: None) -> pathli
     return tmp_path / "data"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_inspect_reports_the_contents_of_a_directory(data_dir: pathlib.Path) -> None:
     report = looked(data_dir)
@@ -97,6 +98,7 @@ async def test_inspect_reports_the_contents_of_a_directory(data_dir: pathlib.Pat
         assert re.search(line, said.stdout), (line, said.stdout)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_running_nodes_directory_is_read_and_reported_as_locked(tmp_path: pathlib.Path) -> None:
     data_dir = tmp_path / "data"
@@ -131,6 +133,7 @@ async def work(node: aioraft.Node[int]) -> None:
         await node.snapshot()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_killed_nodes_directory_has_all_acknowledged_entries(tmp_path: pathlib.Path) -> None:
     data_dir = tmp_path / "data"
@@ -183,6 +186,7 @@ DAMAGES: dict[str, Callable[[pathlib.Path], None]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("harm", DAMAGES.values(), ids=DAMAGES)
 @pytest.mark.asyncio
 async def test_inspect_and_the_node_report_damage_in_the_same_words(
@@ -199,6 +203,7 @@ async def test_inspect_and_the_node_report_damage_in_the_same_words(
     assert report["damage"][0] in str(refused.value)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_log_that_lost_its_end_is_shown_as_far_as_it_goes(data_dir: pathlib.Path) -> None:
     whole = looked(data_dir)
@@ -209,6 +214,7 @@ async def test_a_log_that_lost_its_end_is_shown_as_far_as_it_goes(data_dir: path
     assert report["membership"]["committed"] is None
 
 
+@pytest.mark.slow
 def test_a_path_that_is_not_a_data_directory_is_reported_in_one_line(tmp_path: pathlib.Path) -> None:
     (tmp_path / "file").write_text("")
     for path in (
@@ -240,6 +246,7 @@ sys.exit(main(["inspect", "--json", sys.argv[1]]))
     return subprocess.run(arguments, capture_output=True, text=True, timeout=60)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_inspect_needs_no_permission_to_write(data_dir: pathlib.Path) -> None:
     with tempfile.TemporaryDirectory() as home:  # other users cannot enter pytest's directories
@@ -313,6 +320,7 @@ def keys_in(value: Any, prefix: str = "") -> set[str]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_keys_are_the_documented_ones(raft_cluster: Any, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(3, make_archive.Stock, data_dir=tmp_path) as cluster:

@@ -39,6 +39,7 @@ def by_name(report: Any) -> dict[str, Any]:
     return {f"{it['kind']}/{it['name']}": it for it in report["groups"]}
 
 
+@pytest.mark.slow
 async def test_groups_are_listed_and_one_can_be_shown(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(1, Kept, config=aioraft.Config(close_timeout=0), data_dir=tmp_path) as cluster:
         [node] = cluster.nodes
@@ -83,6 +84,7 @@ async def test_groups_are_listed_and_one_can_be_shown(raft_cluster: RaftCluster,
     assert refused.endswith(f" has no group 'x/y': `aioraft inspect --json {data_dir}` lists all\n")
 
 
+@pytest.mark.slow
 async def test_many_groups_are_counted_by_kind(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(1, Kept, data_dir=tmp_path) as cluster:
         [node] = cluster.nodes
@@ -97,6 +99,7 @@ async def test_many_groups_are_counted_by_kind(raft_cluster: RaftCluster, tmp_pa
     assert looked(only_dir(tmp_path), "--group", "sums/29")["log"]["entries"]["application"] == 1
 
 
+@pytest.mark.slow
 async def test_a_killed_nodes_groups_are_listed(tmp_path: pathlib.Path) -> None:
     """After a kill, the commit index on the disk may be below the entry that created a group. The group is listed."""
     program = f"""
@@ -150,6 +153,7 @@ async def test_a_damaged_directory_shows_the_group_names_that_are_readable(
     assert "damage" in shown(data_dir, status=Status.PROBLEM_FOUND)
 
 
+@pytest.mark.slow
 async def test_a_group_on_another_node_is_shown_as_having_no_copy_here(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:

@@ -44,6 +44,7 @@ class Run:
         return complained or printed
 
 
+@pytest.mark.slow
 async def test_keys_are_put_read_and_deleted(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
     async with raft_cluster(2, make) as cluster:
         one, other = (Run(node.address, capsys) for node in cluster.nodes)
@@ -66,6 +67,7 @@ async def test_keys_are_put_read_and_deleted(raft_cluster: RaftCluster, capsys: 
         assert "no object 'nowhere'" in await one.said("get", "nut", "--object", "nowhere", status=refused)
 
 
+@pytest.mark.slow
 async def test_prefixes_and_expected_values(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
     async with raft_cluster(1, make) as cluster:
         run, keys = Run(cluster.nodes[0].address, capsys), Dict[str].on(cluster.nodes[0], "keys")
@@ -81,6 +83,7 @@ async def test_prefixes_and_expected_values(raft_cluster: RaftCluster, capsys: p
         assert (await keys.items(), list(keys._ends)) == ({"apple": "5"}, [])
 
 
+@pytest.mark.slow
 async def test_a_stale_get_needs_no_majority(raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str]) -> None:
     async with raft_cluster(2, make) as cluster:
         node, other = cluster.nodes
@@ -148,6 +151,7 @@ async def test_a_change_is_one_line_whatever_its_value_is() -> None:
     }
 
 
+@pytest.mark.slow
 async def test_watch_prints_a_line_for_each_change_until_ctrl_c(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, make) as cluster:
         keys = Dict[str].on(cluster.nodes[0], "keys")

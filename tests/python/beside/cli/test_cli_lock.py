@@ -64,6 +64,7 @@ def under(node: aioraft.Node[int], *command: str, verb: str = "lock", options: t
     return [verb, "backup", "--node", node.address, *CLUSTER, *options, "--", *command]
 
 
+@pytest.mark.slow
 async def test_a_command_runs_under_the_lock_and_its_exit_status_is_returned(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         one, other, _ = cluster.nodes
@@ -80,6 +81,7 @@ async def test_a_command_runs_under_the_lock_and_its_exit_status_is_returned(raf
         assert (status, complained) == (127, "aioraft: /no/such/program cannot be run: No such file or directory\n")
 
 
+@pytest.mark.slow
 async def test_ctrl_c_shows_no_traceback_while_the_interpreter_ends(raft_cluster: RaftCluster) -> None:
     program = "import atexit, signal; from aioraft._cli import run; atexit.register(signal.raise_signal, 2); run()"
     async with (
@@ -90,6 +92,7 @@ async def test_ctrl_c_shows_no_traceback_while_the_interpreter_ends(raft_cluster
         assert process.returncode == -signal.SIGINT
 
 
+@pytest.mark.slow
 async def test_the_command_does_not_run_if_the_lock_is_taken(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
@@ -99,6 +102,7 @@ async def test_the_command_does_not_run_if_the_lock_is_taken(raft_cluster: RaftC
         assert complained.startswith("aioraft lock: the lock 'backup' was not acquired in 0 s: held by ")
 
 
+@pytest.mark.slow
 async def test_a_signal_ends_the_wait_or_goes_to_the_command(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         (node,) = cluster.nodes
@@ -114,6 +118,7 @@ async def test_a_signal_ends_the_wait_or_goes_to_the_command(raft_cluster: RaftC
             assert await process.wait() == 7
 
 
+@pytest.mark.slow
 async def test_under_nohup_the_command_outlives_its_terminal(raft_cluster: RaftCluster) -> None:
     nohup = "import runpy, signal; signal.signal(signal.SIGHUP, signal.SIG_IGN); runpy.run_module('aioraft', None, '__main__')"
     async with raft_cluster(1, Adder) as cluster:
@@ -127,6 +132,7 @@ async def test_under_nohup_the_command_outlives_its_terminal(raft_cluster: RaftC
             assert await process.wait() == 7
 
 
+@pytest.mark.slow
 async def test_the_command_and_all_that_it_has_started_end_when_the_lock_is_lost(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -150,7 +156,7 @@ WITHOUT_GUARD = "import aioraft._cli._holding._locked_command as m, aioraft; m._
 """Runs `aioraft` without its guard, the helper process that ends the locked command if `aioraft` is killed."""
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "script"),
     [
@@ -181,6 +187,7 @@ async def test_the_command_ends_when_the_lock_holder_is_killed(
             assert await process.wait() == 0  # the lock is free again
 
 
+@pytest.mark.slow
 async def test_the_lock_of_a_killed_holder_lasts_for_its_ttl(raft_cluster: RaftCluster) -> None:
     """The locked command needs that time to end after its holder is killed."""
     async with raft_cluster(1, Adder) as cluster:
@@ -221,6 +228,7 @@ async def test_the_guard_adds_no_second_sigterm_when_the_lock_holder_is_killed()
         assert await process.stdout.read() in (b"SIGTERM\n", b"")
 
 
+@pytest.mark.slow
 async def test_a_stopped_script_keeps_the_lock_until_its_children_have_ended(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -241,6 +249,7 @@ async def test_a_stopped_script_keeps_the_lock_until_its_children_have_ended(
             assert process.returncode == 128 + signal.SIGTERM
 
 
+@pytest.mark.slow
 async def test_the_nodes_see_the_winner_of_elect(raft_cluster: RaftCluster) -> None:
     async def campaign() -> None:
         async with node.election("backup"):
@@ -304,11 +313,13 @@ async def test_an_operator_sees_who_holds_a_lock_and_releases_it(raft_cluster: R
         assert (status, complained) == (Status.REFUSED, "aioraft locks: lock 'import': no node or client holds it\n")
 
 
+@pytest.mark.slow
 async def test_an_invalid_node_address_is_a_usage_error() -> None:
     status, _, complained = await run("lock", "ab", "--node", "nowhere", "--", "true")
     assert (status, "nowhere" in complained) == (Status.USAGE, True)
 
 
+@pytest.mark.slow
 async def test_locks_are_found_by_a_part_of_their_names(
     raft_cluster: RaftCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

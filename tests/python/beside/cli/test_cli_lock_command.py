@@ -42,6 +42,7 @@ print(number.name, flush=True)
 """
 
 
+@pytest.mark.slow
 async def test_arguments_after_the_first_dashes_are_untouched_without_optional_functions(
     raft_cluster: RaftCluster,
 ) -> None:
@@ -54,11 +55,13 @@ async def test_arguments_after_the_first_dashes_are_untouched_without_optional_f
             assert (process.returncode, json.loads(said), complained) == (3, given, b"")
 
 
+@pytest.mark.slow
 async def test_dashes_inside_the_command_alone_are_refused() -> None:
     status, _, complained = await run("lock", "--node", "127.0.0.1:1", "x", "echo", "--", "-rf")
     assert (status, "in front of the command" in complained) == (Status.USAGE, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_terminal", [False, True])
 async def test_each_signal_is_passed_on_once(raft_cluster: RaftCluster, has_terminal: bool) -> None:
     if has_terminal and not hasattr(signal, "sigwaitinfo"):
@@ -92,6 +95,7 @@ async def test_each_signal_is_passed_on_once(raft_cluster: RaftCluster, has_term
             os.close(terminal)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

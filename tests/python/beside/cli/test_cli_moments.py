@@ -38,6 +38,7 @@ async def total_in(typed, file):
         return await node.propose(b"0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data_dir", ["nodes", None])
 async def test_a2_the_state_at_a_time_or_an_index_is_restored(raft_cluster, typed, data_dir, caplog):
     async with raft_cluster(3, Kept, config=RETAINING, data_dir=data_dir) as cluster:
@@ -83,6 +84,7 @@ async def test_a2_the_state_at_a_time_or_an_index_is_restored(raft_cluster, type
         assert (machine.total, machine.applied) == (111, 0)  # only the first start has applied the tail
 
 
+@pytest.mark.slow
 async def test_a3_members_that_join_a_restored_node_have_its_state(raft_cluster, typed):
     async with raft_cluster(1, Kept, config=RETAINING) as cluster:
         node = await cluster.leader()
@@ -100,6 +102,7 @@ async def test_a3_members_that_join_a_restored_node_have_its_state(raft_cluster,
             assert (first.status().difference, second.status().difference) == (None, None)
 
 
+@pytest.mark.slow
 async def test_a1_readers_gain_the_time_and_a_lagging_member_still_gets_a_snapshot(raft_cluster, typed):
     began_ns = time.time_ns()
     async with raft_cluster(3, Counting, config=RETAINING, data_dir="nodes") as cluster:
@@ -133,6 +136,7 @@ async def test_a1_readers_gain_the_time_and_a_lagging_member_still_gets_a_snapsh
     assert await total_in(typed, "moment") == 1 + sum(range(100))
 
 
+@pytest.mark.slow
 async def test_a_moment_that_cannot_be_had_is_refused_with_the_times_that_can(raft_cluster, typed, tmp_path):
     async def refusal(node, base, *moment):
         said = await typed("backup", "new", "--base", base, *moment, "--node", node.address, status=Status.REFUSED)
@@ -202,6 +206,7 @@ async def test_a_retention_that_would_keep_too_many_files_open_is_refused():
         aioraft.Config(log_retention=60, log_retention_bytes=2**40)
 
 
+@pytest.mark.slow
 async def test_groups_are_brought_to_the_same_moment(raft_cluster, typed):
     async with raft_cluster(3, objects=lambda: {"total": Counter()}, config=RETAINING, data_dir="nodes") as cluster:
         hits, at = groups_of(cluster.nodes, "hits", Counter), ("--node", cluster.nodes[0].address)
@@ -239,6 +244,7 @@ async def test_groups_are_brought_to_the_same_moment(raft_cluster, typed):
     assert totals == {"busy": 11, "idle": 1, "new": 10}
 
 
+@pytest.mark.slow
 async def test_a_durable_state_machine_gets_the_state_of_the_moment(typed, tmp_path):
     async with restored_node("live", state_machine=Accounts(tmp_path / "live.db")) as node:
         await node.propose(b'["ann", 1]')

@@ -106,6 +106,7 @@ def followers(cluster: Any, leader: aioraft.Node[Any]) -> list[aioraft.Node[Any]
 # Commands that report
 
 
+@pytest.mark.slow
 async def test_status_reports_on_leader_and_followers(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Stock, config=STEADY) as cluster:
         leader = await cluster.leader()
@@ -143,6 +144,7 @@ async def test_status_reports_on_leader_and_followers(raft_cluster: RaftCluster)
         assert re.search(r"snapshot +none yet\n", table)
 
 
+@pytest.mark.slow
 async def test_members_lists_the_same_members_on_every_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
@@ -160,6 +162,7 @@ async def test_members_lists_the_same_members_on_every_node(raft_cluster: RaftCl
         assert rows == {str(node.id): "leader" if node.id == leader.id else "voter" for node in cluster.nodes}
 
 
+@pytest.mark.slow
 async def test_the_keys_are_the_documented_ones(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster:
         leader = await cluster.leader()
@@ -169,6 +172,7 @@ async def test_the_keys_are_the_documented_ones(raft_cluster: RaftCluster) -> No
             assert keys_in(await as_json(name, "--node", leader.address)) == set(keys_of(kind))
 
 
+@pytest.mark.slow
 async def test_status_without_a_leader_reports_a_problem_and_the_missing_node(tmp_path: pathlib.Path) -> None:
     with refusing_address() as missing, socket.socket() as own:
         own.bind(("127.0.0.1", 0))
@@ -191,6 +195,7 @@ async def test_status_without_a_leader_reports_a_problem_and_the_missing_node(tm
 # Commands that act
 
 
+@pytest.mark.slow
 async def test_transfer_asks_the_leader_whichever_node_is_named(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         leader = await cluster.leader()
@@ -254,6 +259,7 @@ async def test_tables_escape_control_characters() -> None:
     assert _output.sections([("one", ["a\rb"])]) == ["one  a\\rb"]
 
 
+@pytest.mark.slow
 async def test_snapshot_is_taken_on_the_node_that_is_asked(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Stock) as cluster:
         leader = await cluster.leader()
@@ -274,6 +280,7 @@ async def test_snapshot_is_refused_for_a_state_machine_without_snapshots(raft_cl
         assert "no snapshot()" in refused
 
 
+@pytest.mark.slow
 async def test_a_slow_snapshot_times_out_and_continues_on_the_node(raft_cluster: RaftCluster) -> None:
     machine = Stock()
     async with raft_cluster(1, lambda: machine) as cluster:
@@ -310,6 +317,7 @@ async def test_the_outcome_is_unknown_if_the_node_ends_during_the_call(raft_clus
 # Which node is asked
 
 
+@pytest.mark.slow
 async def test_the_first_reachable_node_is_asked(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
@@ -321,6 +329,7 @@ async def test_the_first_reachable_node_is_asked(raft_cluster: RaftCluster) -> N
             assert "does a node run there?" in refused
 
 
+@pytest.mark.slow
 async def test_a_node_of_another_cluster_refuses_commands(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster:
         leader = await cluster.leader()
@@ -353,6 +362,7 @@ async def test_a_server_that_is_not_a_node_is_recognised(answer: bytes | None) -
         assert f"{address}: is it the port of an aioraft node?" in refused
 
 
+@pytest.mark.slow
 async def test_commands_from_any_address_of_this_machine_are_accepted() -> None:
     """A node that listens on a public address accepts commands from its own machine, from any of its addresses."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as route:
@@ -375,6 +385,7 @@ async def test_commands_from_any_address_of_this_machine_are_accepted() -> None:
                 assert json.loads(done.stdout)["id"] == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [
@@ -454,6 +465,7 @@ async def test_the_admin_client_releases_the_gil_and_reports_the_outcome(raft_cl
 # Processes
 
 
+@pytest.mark.slow
 async def test_commands_work_under_load_while_a_process_is_killed(tmp_path: pathlib.Path) -> None:
     random = make_random()
     async with three_processes(tmp_path, random.randrange(10**9)) as processes:
@@ -479,6 +491,7 @@ async def test_commands_work_under_load_while_a_process_is_killed(tmp_path: path
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_the_outcome_is_unknown_if_the_process_is_killed_during_the_call(tmp_path: pathlib.Path) -> None:
     random = make_random()
     async with three_of_kind(Snapshotting, tmp_path, random.randrange(10**9)) as processes:

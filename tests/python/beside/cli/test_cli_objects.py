@@ -52,6 +52,7 @@ def http_of(node, **settings):
     return test_utils.TestClient(server, headers={"Authorization": f"Bearer {TOKEN}"})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", [[], ["--group", "shops/a"]])
 async def test_values_and_failed_jobs(typed, group):
     async with Cluster(1, objects=objects, groups={"shops": lambda: Objects(objects())}) as cluster:
@@ -80,6 +81,7 @@ async def test_values_and_failed_jobs(typed, group):
             await typed("failed", *wrong.split(), *at, status=Status.REFUSED)
 
 
+@pytest.mark.slow
 async def test_groups_on_other_nodes_and_nodes_that_are_down(typed):
     classes = iter([{}, {}, {"added": Counter()}])
     async with Cluster(3, objects=lambda: {"hits": Counter(), **next(classes)}) as cluster:

@@ -19,6 +19,7 @@ def owners(*paths):
     return {(it.stat().st_uid, it.stat().st_gid) for it in paths}
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_restore_and_recover_leave_files_of_the_service(tmp_path, monkeypatch, capsys):
     backup, empty = str(tmp_path / "backup"), tmp_path / "empty"

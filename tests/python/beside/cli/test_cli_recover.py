@@ -49,6 +49,7 @@ def directory(path: pathlib.Path, number: int) -> pathlib.Path:
     return path / f"node-{number}"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("compacted", [False, True])
 async def test_a_recovered_node_continues_alone_with_its_state(
@@ -96,6 +97,7 @@ async def test_a_recovered_node_continues_alone_with_its_state(
                 await old.wait_stopped()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_all_groups_go_on_with_the_state_that_the_directory_has(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
@@ -135,6 +137,7 @@ async def test_all_groups_go_on_with_the_state_that_the_directory_has(
             assert await lobby.state.say("and a new one", timeout=DEADLINE_S) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_group_without_a_copy_starts_empty_and_is_reported(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
@@ -166,6 +169,7 @@ async def test_a_group_without_a_copy_starts_empty_and_is_reported(
         assert await groups["late"].propose(b"1", timeout=DEADLINE_S) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_m4_fencing_tokens_grow_though_a_group_starts_empty(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
@@ -212,6 +216,7 @@ def recover_with_answer(data: pathlib.Path, answer: str, *options: str) -> subpr
     return subprocess.run(arguments, input=answer, capture_output=True, text=True, timeout=60, check=False)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_recover_warns_of_data_loss_and_asks_for_confirmation(raft_cluster: Any, tmp_path: pathlib.Path) -> None:
     await run_three_nodes(raft_cluster, tmp_path)
@@ -244,6 +249,7 @@ def test_recover_refuses_a_path_that_is_not_a_data_directory(tmp_path: pathlib.P
     assert command("recover", "--json", str(tmp_path)).returncode == Status.USAGE
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_directory_in_use_is_left_alone(raft_cluster: Any, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:

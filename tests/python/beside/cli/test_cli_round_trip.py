@@ -35,6 +35,7 @@ def parsed(text: str) -> list[dict[str, Any]]:
     return [json.loads(line) for line in text.splitlines()]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_time_since_the_last_write_counts(raft_cluster: RaftCluster, typed: Typed) -> None:
     quiet_s = 0.3
@@ -55,6 +56,7 @@ async def test_the_time_since_the_last_write_counts(raft_cluster: RaftCluster, t
         assert max(job["delay"], price["ttl"]) <= 600 - 2 * quiet_s
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_failed_items_limits_and_the_deepest_values_come_back(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path
@@ -90,6 +92,7 @@ async def test_failed_items_limits_and_the_deepest_values_come_back(
         assert await jobs.failed() == ["hopeless", "tried"]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_wrong_line_is_named_before_anything_is_written_or_created(
     raft_cluster: RaftCluster, typed: Typed, tmp_path: pathlib.Path

@@ -98,6 +98,7 @@ async def random_call(node, rng):
         await rng.choice(calls)()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.slow), pytest.param(3, marks=pytest.mark.slow)])
 async def test_a2_objects_at_random_moments_of_a_run_with_faults_are_as_a_replica_had_them(raft_cluster, typed, seed):
     rng, indexes = random.Random(seed), []
@@ -144,6 +145,7 @@ async def test_a2_objects_at_random_moments_of_a_run_with_faults_are_as_a_replic
     assert states[0] == states[1]
 
 
+@pytest.mark.slow
 async def test_an_object_that_depends_on_the_applications_code_is_refused(raft_cluster, typed, capsys):
     async with raft_cluster(1, objects=with_stock, config=RETAINING) as cluster:
         node = await cluster.leader()
@@ -223,6 +225,7 @@ async def test_export_says_what_is_wrong_with_a_file(raft_cluster, typed):
     assert "has no keys" in await typed("export", "hits", "--from", "whole", "--prefix", "a", status=Status.USAGE)
 
 
+@pytest.mark.slow
 async def test_import_fills_in_missing_keys_or_says_how_many_it_has_replaced(raft_cluster, typed, capsys):
     async with raft_cluster(1, objects=ready_made) as cluster:
         node = await cluster.leader()
@@ -255,6 +258,7 @@ async def test_import_fills_in_missing_keys_or_says_how_many_it_has_replaced(raf
         assert (await typed("import", "all", *at)).endswith("\n1202 existing keys replaced\n")
 
 
+@pytest.mark.slow
 async def test_keys_with_a_ttl_and_elements_are_imported_and_counted(raft_cluster, typed):
     async with raft_cluster(1, objects=ready_made) as cluster:
         node = await cluster.leader()
@@ -285,6 +289,7 @@ async def test_absent_keeps_a_key_that_is_written_after_it_was_found_missing(raf
         assert await keys.items() == {"a": 2, "b": 1}
 
 
+@pytest.mark.slow
 async def test_the_log_shows_senders_commands_and_keys_but_no_values(raft_cluster, typed, capsys):
     def objects():
         return {**with_stock(), "texts": Dict[str](), "mails": Queue[str](), "logins": Map[Login, str]()}

@@ -55,6 +55,7 @@ def error(answer: tuple[int, Any], status: int) -> str:
 # Requests
 
 
+@pytest.mark.slow
 def test_what_is_written_at_one_node_is_read_at_every_other(served: list[Served]) -> None:
     first, second, third = served
     for value in ("blue", "grün\n", ""):
@@ -170,6 +171,7 @@ def test_a_foreign_host_header_is_refused_against_dns_rebinding(served: list[Ser
         assert served[0].call("GET", path, Host="localhost:8001")[0] == 200
 
 
+@pytest.mark.slow
 def test_requests_without_the_token_are_refused(tmp_path: pathlib.Path) -> None:
     with serving(tmp_path, f'{ALONE}token = "open sesame"\n', (1,)) as [served]:
         served.start()
@@ -183,6 +185,7 @@ def test_requests_without_the_token_are_refused(tmp_path: pathlib.Path) -> None:
 # Starting and stopping
 
 
+@pytest.mark.slow
 def test_the_log_names_the_public_url(tmp_path: pathlib.Path) -> None:
     with serving(tmp_path, f'{ALONE}url = "https://prices.example"\n', (1,)) as [served]:
         served.start()
@@ -191,6 +194,7 @@ def test_the_log_names_the_public_url(tmp_path: pathlib.Path) -> None:
         assert "keys are at https://prices.example/keys/KEY" in served.log.read_text()
 
 
+@pytest.mark.slow
 def test_nodes_end_and_restart_without_losing_keys(tmp_path: pathlib.Path) -> None:
     with three_served(tmp_path) as served:
         served[0].call("PUT", "/keys/kept", "yes")
@@ -218,6 +222,7 @@ def test_nodes_end_and_restart_without_losing_keys(tmp_path: pathlib.Path) -> No
             assert one.call("GET", "/keys/kept") == (200, "yes")
 
 
+@pytest.mark.slow
 def test_a_removed_node_exits_with_the_status_removed(tmp_path: pathlib.Path) -> None:
     with three_served(tmp_path) as served:
         done = command("remove", "3", "--node", ",".join(one.address for one in served[:2]))
@@ -226,6 +231,7 @@ def test_a_removed_node_exits_with_the_status_removed(tmp_path: pathlib.Path) ->
         assert served[2].log.read_text().splitlines()[-1].startswith("aioraft serve: ")
 
 
+@pytest.mark.slow
 @pytest.mark.once_each("how")
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 @pytest.mark.parametrize("by_name", [False, True])
@@ -244,6 +250,7 @@ def test_a_signal_ends_a_node_before_the_cluster_has_formed(
         assert served.end(how) == Status.OK
 
 
+@pytest.mark.slow
 def test_systemd_is_notified_of_readiness_and_of_stopping(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -104,6 +104,7 @@ async def test_deep_json_and_a_wrong_host_get_400(served: Served) -> None:
             assert (await served.call("GET", path, Host=host))[0] in (400, 403), (host, path)
 
 
+@pytest.mark.slow
 async def test_every_key_that_a_client_can_put_is_read_and_deleted_over_http() -> None:
     node = aioraft.Node[Any](
         id=1, members={1: "127.0.0.1:0"}, data_dir=None, objects=make_objects({}), config=TEST_CONFIG
@@ -203,6 +204,7 @@ async def test_invalid_requests_get_errors_in_json(
     assert (answered, said in answer["error"]) == (status, True), answer
 
 
+@pytest.mark.slow
 async def test_the_server_matches_its_openapi_description(served: Served) -> None:
     """Generate requests from `/openapi.json`: the server must accept the valid ones, and refuse the others."""
     status, description = await served.call("GET", "/openapi.json")

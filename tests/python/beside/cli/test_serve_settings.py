@@ -165,6 +165,7 @@ def test_white_space_around_a_token_is_stripped_with_a_warning() -> None:
         assert read_settings(f'{NODE}[http]\ntoken = "open sesame\\n"').http.token == "open sesame"
 
 
+@pytest.mark.slow
 def test_the_command_names_the_file(tmp_path: pathlib.Path) -> None:
     file = tmp_path / "node.toml"
     for text, said in (

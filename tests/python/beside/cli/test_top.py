@@ -268,6 +268,7 @@ def terminal(*arguments: str) -> Iterator[Terminal]:
         os.close(it.slave)
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize(
     ("end", "status"),
@@ -291,6 +292,7 @@ def test_top_refreshes_until_it_is_ended_and_restores_the_terminal(
         assert termios.tcgetattr(it.slave) == it.before
 
 
+@pytest.mark.slow
 def test_top_ends_with_its_terminal(served: list[Served]) -> None:
     with terminal("--node", served[0].address) as it:
         it.until(r"3 of 3 voters run")
@@ -317,6 +319,7 @@ def test_top_shows_a_killed_node_and_a_lost_quorum(served: list[Served]) -> None
         it.until(r"3 of 3 voters run")
 
 
+@pytest.mark.slow
 def test_without_a_terminal_top_prints_once(served: list[Served]) -> None:
     done = command("top", "--node", served[0].address)
     assert (done.returncode, done.stderr) == (Status.OK, "")

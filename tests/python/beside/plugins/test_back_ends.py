@@ -46,6 +46,7 @@ async def test_a_session_expires_is_deleted_and_has_no_cookie_of_the_visitors_ch
         assert await cluster[1].size() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 @pytest.mark.parametrize(
     ("strategy", "later"), [("fixed-window", 5), ("moving-window", 2), ("sliding-window-counter", 1)]
@@ -72,6 +73,7 @@ async def test_a_limit_holds_for_all_nodes_together(strategy, later):
     assert not await storages[0].check()
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 @pytest.mark.parametrize("strategy", ["fixed-window", "moving-window"])
 async def test_a_limit_has_a_timeout_and_fails_at_once_in_an_outage(strategy):

@@ -35,6 +35,7 @@ def scrape(registry: prometheus_client.CollectorRegistry) -> dict[tuple[str, str
     return figures
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_several_nodes_and_clients_of_one_process_from_another_thread() -> None:
     registry = prometheus_client.CollectorRegistry(auto_describe=True)

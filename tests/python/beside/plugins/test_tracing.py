@@ -47,6 +47,7 @@ def path_to(name, spans):
     return [*(path_to(parents[0], spans) if parents else ()), name]
 
 
+@pytest.mark.slow
 async def test_one_trace_leads_from_a_request_through_a_transaction_to_a_job_in_another_process(spans):
     has_read, has_changed = asyncio.Event(), asyncio.Event()
 

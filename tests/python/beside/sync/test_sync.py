@@ -238,6 +238,7 @@ def test_ctrl_c_ends_a_wait_for_a_lock_and_leaves_no_claim(
         pass
 
 
+@pytest.mark.slow
 def test_ctrl_c_at_any_moment_leaves_no_lock_behind(
     monkeypatch: pytest.MonkeyPatch, node: aioraft.sync.Node[int], client: aioraft.sync.Client
 ) -> None:

@@ -59,6 +59,7 @@ def test_on_returns_a_blocking_object(node):
     assert aioraft.sync.Dict[int].on(node, "limits").get("a") == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["from_env", "Node"])
 def test_a_lifespan_runs_the_node_its_tasks_and_its_dashboard_twice(way, request, tmp_path):
     if way == "Node":
@@ -89,6 +90,7 @@ def test_a_lifespan_runs_the_node_its_tasks_and_its_dashboard_twice(way, request
         assert TestClient(app).post("/raft/snapshot", headers=AUTHORIZED, json={}).status_code == 503
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_aiohttp_serves_a_node_that_has_started_before_and_hands_over(node):
     @aioraft.aiohttp.on_leader
@@ -133,6 +135,7 @@ async def test_a_request_starts_the_node_and_its_end_ends_the_events(node):
         await events.read()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_another_worker_shows_a_node_that_ran_before_it_had_a_dashboard(node, tmp_path):
     node.ready()
@@ -142,6 +145,7 @@ async def test_another_worker_shows_a_node_that_ran_before_it_had_a_dashboard(no
         await until(lambda: client.get("/status").json()["role"] == "leader", "the node's worker answers")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_distributed_lock_excludes_and_a_cancelled_waiter_leaves_the_line(node):
     lock = DistributedLock("door", node)

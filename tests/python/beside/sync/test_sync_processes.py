@@ -17,7 +17,7 @@ from aioraft.objects import Counter, List
 from aioraft.testing import TEST_CONFIG
 from processes import DEADLINE_S, reserved_addresses
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.slow]
 
 
 @pytest.fixture

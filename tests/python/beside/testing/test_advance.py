@@ -37,6 +37,7 @@ async def hold(calls: aioraft.Calls[Any], name: str, grants: asyncio.Queue[Grant
             await for_ever()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_objects_groups_and_time_outlast_restarts(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     objects = {"jobs": Queue[tuple[int, int]](maxsize=1)}
@@ -83,6 +84,7 @@ async def test_leases_and_keys_end_when_their_time_has_come(raft_cluster: RaftCl
         assert await adding.propose(b"1", key="once") == 2
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_timers_have_ticked_on_nodes_clients_and_groups(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, groups={"rooms": (Counter, 1)}) as cluster, cluster.connect() as client:
@@ -103,6 +105,7 @@ async def test_timers_have_ticked_on_nodes_clients_and_groups(raft_cluster: Raft
             assert cron.qsize() == 13
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("fault", ["crash", "isolate"])
 async def test_only_the_locks_of_an_absent_node_expire(raft_cluster: RaftCluster, fault: str) -> None:
@@ -161,6 +164,7 @@ async def test_time_stays_after_a_peers_request_and_after_wrong_calls(raft_clust
         assert await Dict[int].on(leader, "keys").get("key") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("from_env", [False, True])
 def test_a_plain_test_moves_the_time_of_an_application(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, *, from_env: bool

@@ -52,7 +52,7 @@ node.close()
 """
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("imported", ["before", "frozen"])
 def test_frozen_times_are_stored_and_timeouts_go_on(imported):
     subprocess.run([sys.executable, "-c", PROGRAM, imported], check=True, timeout=50)

@@ -77,6 +77,7 @@ def failure(factory: Callable[[], aioraft.StateMachine[Any]], *, seed: int = QUI
 # Correct state machines pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("n", [2, 3, *(pytest.param(n, marks=pytest.mark.nightly) for n in (5, 9))])
 def test_a_deterministic_machine_passes_in_clusters_of_any_size(n: int) -> None:
     report = run(Stock, n=n, seconds=61)
@@ -92,6 +93,7 @@ def test_a_deterministic_machine_passes_in_clusters_of_any_size(n: int) -> None:
     assert f"{report.entries} entries" in str(report)
 
 
+@pytest.mark.slow
 def test_the_seed_decides_everything() -> None:
     reports = [dataclasses.replace(run(Stock, seed=seed), took=0) for seed in (5, 5, 6)]
     assert reports[0] == reports[1]
@@ -107,6 +109,7 @@ def test_a_long_run_injects_many_kinds_of_faults() -> None:
     assert report.starts > 30 + report.crashes // 2
 
 
+@pytest.mark.slow
 def test_a_machine_without_a_snapshot_is_simulated_without_that_check() -> None:
     report = Simulation(1, 3, Adder, command=NUMBERS).run()
     assert report.snapshots is None
@@ -150,6 +153,7 @@ def test_results_with_dates_and_mappings_in_any_order_are_equal() -> None:
     assert not any("Expected" in outcome or "Assertion" in outcome for outcome in outcomes)
 
 
+@pytest.mark.slow
 def test_a_machine_that_takes_batches_gets_batches() -> None:
     sizes: list[int] = []
 
@@ -162,6 +166,7 @@ def test_a_machine_that_takes_batches_gets_batches() -> None:
     assert max(sizes) > 1
 
 
+@pytest.mark.slow
 def test_states_are_compared_between_batches() -> None:
     class Kept(BatchAdder):
         def snapshot(self) -> bytes:
@@ -173,6 +178,7 @@ def test_states_are_compared_between_batches() -> None:
     assert Simulation(1, 3, Kept, command=NUMBERS).run().snapshots
 
 
+@pytest.mark.slow
 def test_an_exception_is_a_result() -> None:
     report = Simulation(1, 3, Adder, command=[b"1", b"fail", b"no number"]).run()
     assert report.stops == 0
@@ -217,6 +223,7 @@ def test_snapshots_may_come_in_chunks_or_from_a_callable() -> None:
         assert (run(kind).snapshots or 0) > 1
 
 
+@pytest.mark.slow
 def test_a_machine_with_an_equality_of_its_own_is_compared_by_it() -> None:
     class Pickled(Stock):
         """Its snapshot's bytes depend on its history, but machines that compare equal behave alike."""
@@ -392,6 +399,7 @@ def test_a_failure_can_be_pickled() -> None:
     assert again.transcript == found.transcript != ()
 
 
+@pytest.mark.slow
 def test_a_simulation_restores_the_global_random_state() -> None:
     random.seed(5)
     expected = random.random()
@@ -407,6 +415,7 @@ def test_clocks_are_the_real_ones_again_afterwards() -> None:
     assert abs(time.time() - imported_by_name.now().timestamp()) < 60
 
 
+@pytest.mark.slow
 def test_another_thread_keeps_its_clock_meanwhile() -> None:
     seen: list[float] = []
     done = threading.Event()
@@ -431,6 +440,7 @@ def test_another_thread_keeps_its_clock_meanwhile() -> None:
 # Snapshots
 
 
+@pytest.mark.slow
 def test_a_snapshot_that_observes_later_entries_is_found() -> None:
     class Lazy(Stock):
         def snapshot(self) -> Any:
@@ -523,6 +533,7 @@ def test_a_snapshot_that_is_not_bytes_is_reported() -> None:
 # What stops a node
 
 
+@pytest.mark.slow
 def test_a_system_error_stops_a_node_which_then_restarts() -> None:
     calls = 0
 
@@ -554,6 +565,7 @@ def test_an_entry_that_stops_its_node_each_time_is_a_failure() -> None:
     assert "and stopped again" in str(error)
 
 
+@pytest.mark.slow
 def test_system_errors_that_keep_recurring_are_a_failure() -> None:
     class Flaky(Stock):
         def apply(self, entry: aioraft.Entry) -> Any:
@@ -566,6 +578,7 @@ def test_system_errors_that_keep_recurring_are_a_failure() -> None:
     assert isinstance(error.__cause__, OSError)
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, GeneratorExit])
 def test_interrupts_and_exits_pass_through(kind: type[BaseException]) -> None:
@@ -578,6 +591,7 @@ def test_interrupts_and_exits_pass_through(kind: type[BaseException]) -> None:
     run(Stock)  # the interrupted run has left nothing behind
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_long_run_within_a_second() -> None:
     interrupted_at = 0.0
 

@@ -86,6 +86,7 @@ def test_many_seeds_begin_at_the_given_seed(pytester: pytest.Pytester) -> None:
     result.stdout.fnmatch_lines(["*seed-70] PASSED*", "*seed-71] PASSED*"])
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize(
     ("option", "text", "said"),
@@ -114,6 +115,7 @@ def test_seeds_combine_with_other_parameters(pytester: pytest.Pytester) -> None:
     run(pytester, test, "--raft-seeds", "2", "--raft-once").assert_outcomes(passed=4)
 
 
+@pytest.mark.slow
 def test_a_failure_reports_the_entry_and_a_seed_that_reproduces_it(pytester: pytest.Pytester) -> None:
     first = run(pytester, FAILS)
     first.assert_outcomes(failed=1)
@@ -377,11 +379,13 @@ THREADS_GONE = """
 """
 
 
+@pytest.mark.slow
 def test_a_cluster_that_is_left_open_is_closed_with_its_loop(pytester: pytest.Pytester) -> None:
     test = OPEN.replace("async def opens", "@pytest.mark.asyncio\n    async def test_opens") + THREADS_GONE
     run(pytester, test, "--asyncio-mode=strict").assert_outcomes(passed=2)
 
 
+@pytest.mark.slow
 def test_a_cluster_that_is_left_open_is_closed_without_its_loop(pytester: pytest.Pytester) -> None:
     test = (
         OPEN

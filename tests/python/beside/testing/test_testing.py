@@ -106,6 +106,7 @@ async def test_a_factory_that_gives_one_instance_twice_is_refused() -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_wait_that_times_out_describes_the_nodes() -> None:
     async with Cluster(3, Adder) as cluster:

@@ -51,6 +51,7 @@ async def test_a_leader_that_is_cut_off_is_replaced_and_learns_what_it_missed() 
         assert totals(cluster) in ([2, 2, 2], [3, 3, 3])
 
 
+@pytest.mark.slow
 async def test_only_the_side_with_a_majority_goes_on() -> None:
     async with Cluster(5, Adder) as cluster:
         await cluster.leader()
@@ -101,6 +102,7 @@ async def test_delayed_messages_arrive_later_and_in_order() -> None:
         assert totals(cluster) == [20] * 3
 
 
+@pytest.mark.slow
 async def test_dropped_messages_are_sent_again_and_commands_are_applied_once() -> None:
     async with Cluster(3, Adder, seed=3) as cluster:
         assert cluster.seed == 3
@@ -135,6 +137,7 @@ async def test_a_crashed_node_comes_back_with_what_it_had_acknowledged(tmp_path:
         assert totals(cluster) == [32] * 3
 
 
+@pytest.mark.slow
 async def test_all_crash_at_once_and_come_back(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, Adder, data_dir=tmp_path) as cluster:
         await cluster.leader()
@@ -145,6 +148,7 @@ async def test_all_crash_at_once_and_come_back(tmp_path: pathlib.Path) -> None:
         assert await cluster.nodes[2].propose(b"1", timeout=DEADLINE) == 51
 
 
+@pytest.mark.slow
 async def test_a_leader_stays_leader_while_its_event_loop_is_paused() -> None:
     config = dataclasses.replace(TEST_CONFIG, election_timeout=1.0)  # a busy machine may stall all nodes briefly
     async with Cluster(3, Adder, config=config) as cluster:
@@ -179,6 +183,7 @@ async def test_invalid_faults_are_refused() -> None:
             await cluster.restart(1)
 
 
+@pytest.mark.slow
 async def test_a_crash_of_a_node_that_is_closing_does_not_reach_its_next_start(tmp_path: pathlib.Path) -> None:
     async with Cluster(1, Adder, data_dir=tmp_path) as cluster:
         for count in range(1, 11):

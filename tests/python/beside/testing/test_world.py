@@ -30,6 +30,7 @@ async def idle():
         await node.wait_stopped()
 
 
+@pytest.mark.slow
 def test_the_seed_decides_what_the_application_reads_and_the_real_world_comes_back():
     def run(seed):
         seen = []
@@ -80,6 +81,7 @@ def test_a_failure_tells_its_story_and_its_command_repeats_it(pytester):
     assert run(*shlex.split(first[1]))[0] == first[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("word", "leave"),
     [
@@ -102,6 +104,7 @@ def test_code_that_leaves_the_simulation_fails_even_if_it_catches_the_error(word
         World(1, main=main).run()
 
 
+@pytest.mark.slow
 def test_a_real_data_directory_is_refused(tmp_path):
     async def main(process):
         await aioraft.Node(**process.settings | {"data_dir": tmp_path}).start()
@@ -111,6 +114,7 @@ def test_a_real_data_directory_is_refused(tmp_path):
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_a_round_that_hangs_is_named():
     async def main(process):
         async with aioraft.Node(**process.settings):
@@ -121,6 +125,7 @@ def test_a_round_that_hangs_is_named():
         World(1, processes=1, main=main).run(seconds=1)
 
 
+@pytest.mark.slow
 def test_copies_that_differ_are_found_without_a_further_write():
     class Dice(aioraft.Replicated):
         last: float = 0.0
@@ -138,6 +143,7 @@ def test_copies_that_differ_are_found_without_a_further_write():
         World(1, processes=2, main=main).run(seconds=1, faults=[])
 
 
+@pytest.mark.slow
 def test_only_the_error_of_a_call_restarts_a_process():
     async def main(process):
         raise aioraft.ReadTimeoutError("no leader") if process.pid < 3 else KeyError("a bug")
@@ -147,6 +153,7 @@ def test_only_the_error_of_a_call_restarts_a_process():
     assert isinstance(caught.value.__cause__, KeyError)
 
 
+@pytest.mark.slow
 def test_a_killed_process_runs_no_finally_and_a_stopped_one_gets_sigterm():
     ended = []
 
@@ -169,6 +176,7 @@ def test_a_killed_process_runs_no_finally_and_a_stopped_one_gets_sigterm():
     (world := World(1, main=main)).play(script)
 
 
+@pytest.mark.slow
 def test_builds_are_deployed_and_rolled_back_while_a_spare_joins_and_leaves():
     sizes = set()
 
@@ -190,6 +198,7 @@ def test_builds_are_deployed_and_rolled_back_while_a_spare_joins_and_leaves():
     assert sizes >= {3, 4}
 
 
+@pytest.mark.slow
 def test_the_memory_of_one_machine_limits_all():
     async def main(process):
         async with aioraft.Node(**process.settings, objects={"blobs": Dict[bytes]()}) as node:
@@ -226,7 +235,7 @@ def inside_a_world(function):
     return results[0]
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["timer", "consumer", "task"])
 @pytest.mark.parametrize(
     "error", [AssertionError, pytest.fail.Exception, lambda text: ExceptionGroup("", [AssertionError(text)])]
@@ -248,6 +257,7 @@ def test_an_assertion_fails_the_test_although_the_process_survives_it(place, err
         run_briefly(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_declared", "words"), [(True, "without t.on"), (False, "no node")])
 def test_a_slip_in_the_handler_of_a_job_fails_the_test(is_declared, words):
     async def main():
@@ -264,6 +274,7 @@ def test_a_slip_in_the_handler_of_a_job_fails_the_test(is_declared, words):
         run_briefly(main)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_in_group", [False, True])
 def test_the_check_waits_for_an_abandoned_job_and_for_its_retry(is_in_group):
     attempts = []
@@ -284,6 +295,7 @@ def test_the_check_waits_for_an_abandoned_job_and_for_its_retry(is_in_group):
     run_briefly(main, check=lambda: attempts == [1, 1])
 
 
+@pytest.mark.slow
 def test_an_endless_job_delays_the_check_by_only_two_leases():
     async def main():
         async with aioraft.Node.from_env(objects={"jobs": (jobs := Queue[int]())}):
@@ -293,13 +305,14 @@ def test_an_endless_job_delays_the_check_by_only_two_leases():
     run_briefly(main, check=lambda: 12 <= asyncio.get_running_loop().time() < 15)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", [lambda: False, lambda _: False, lambda: asyncio.sleep(0, False), lambda _: (yield)])
 def test_a_check_that_returns_false_or_does_not_run_fails(check):
     with pytest.raises(SimulationError, match=r"has returned (False|a generator)"):
         run_briefly(idle, check=check)
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("define", [lambda it: it(), inside_a_world], ids=["before", "in an earlier world"])
 def test_functions_that_are_kept_follow_each_world_and_are_real_afterwards(define):
     def module():
@@ -340,6 +353,7 @@ def test_freezegun_sets_the_date_around_a_world_and_inside_it():
     assert around == inside_a_world(freeze) == (1577836800, 1577836800)
 
 
+@pytest.mark.slow
 def test_another_thread_may_call_a_function_while_it_is_redirected():
     def read():
         while not done.is_set():
@@ -356,6 +370,7 @@ def test_another_thread_may_call_a_function_while_it_is_redirected():
         thread.join()
 
 
+@pytest.mark.slow
 def test_a_node_that_all_processes_share_is_named_as_the_mistake(raft_world):
     node = aioraft.Node.from_env()
 

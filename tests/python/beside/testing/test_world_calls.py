@@ -21,7 +21,7 @@ def run(main, fault=None, check=None, seconds=20, **size):
     return world.run(seconds=seconds, faults=[fault] if fault else [], check=check)
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["node", "worker", "client", "group", "task", "transaction"])
 def test_an_applied_write_loses_its_answer_until_the_deadline(way):
     seen = []
@@ -52,6 +52,7 @@ def test_an_applied_write_loses_its_answer_until_the_deadline(way):
     assert Log.send is send
 
 
+@pytest.mark.slow
 def test_a_rare_place_is_struck_like_a_frequent_one_and_a_request_is_lost_too():
     applied, unknown = [], []
 
@@ -75,6 +76,7 @@ def test_a_rare_place_is_struck_like_a_frequent_one_and_a_request_is_lost_too():
     assert len(unknown) < 10
 
 
+@pytest.mark.slow
 def test_a_call_without_a_deadline_is_only_late():
     async def main(process):
         async with aioraft.Node.from_env(objects={"hits": (hits := Counter())}):
@@ -84,6 +86,7 @@ def test_a_call_without_a_deadline_is_only_late():
     assert run(main, "lost answer", seconds=5).faults["lost answer"]
 
 
+@pytest.mark.slow
 def test_a_process_dies_between_two_writes_and_the_story_has_their_lines_without_values():
     line = inspect.currentframe().f_lineno
 
@@ -103,6 +106,7 @@ def test_a_process_dies_between_two_writes_and_the_story_has_their_lines_without
     assert "secret" not in str(caught.value)
 
 
+@pytest.mark.slow
 def test_a_process_dies_after_a_handler_that_makes_no_call_but_not_at_its_next_attempt():
     attempts = set()
 
@@ -126,6 +130,7 @@ def test_a_process_dies_after_a_handler_that_makes_no_call_but_not_at_its_next_a
     assert attempts == {1, 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_fenced", [False, True])
 def test_a_frozen_holder_writes_after_its_successor(is_fenced):
     async def main(process):
@@ -142,6 +147,7 @@ def test_a_frozen_holder_writes_after_its_successor(is_fenced):
     assert run(main, "frozen holder", check, seconds=10, workers=2).faults["frozen holder"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_safe", [False, True])
 def test_a_frozen_handler_writes_after_its_job_has_gone_to_another(is_safe):
     async def main(process):
@@ -159,6 +165,7 @@ def test_a_frozen_handler_writes_after_its_job_has_gone_to_another(is_safe):
     assert any(re.search(r"freezes .*test_world_calls\.py", it) for it in story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fails", ["before its node", "in its first round", "in its second round"])
 def test_a_rollback_that_keeps_failing_fails_the_test_with_its_exception(fails):
     builds = set()
@@ -181,6 +188,7 @@ def test_a_rollback_that_keeps_failing_fails_the_test_with_its_exception(fails):
     assert isinstance(caught.value.__cause__, aioraft.NodeClosedError)
 
 
+@pytest.mark.slow
 def test_a_process_may_fail_for_a_while_after_the_faults():
     async def main(process):
         async with aioraft.Node(**process.settings):

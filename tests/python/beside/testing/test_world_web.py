@@ -148,11 +148,13 @@ def test_a_fastapi_package_is_deployed_and_rolled_back_and_its_seed_repeats_that
     assert "depot" not in sys.modules
 
 
+@pytest.mark.slow
 def test_a_migration_is_deployed_to_several_workers(depot):
     *_, stored = order_through(1, depot(), [depot("v2", MIGRATED)], faults=[], processes=1, workers=2)
     assert stored["1"] == {"count": 1, "cents": 100}
 
 
+@pytest.mark.slow
 def test_each_worker_has_its_own_variables_until_it_restarts(depot):
     async def script():
         async def numbers():
@@ -238,6 +240,7 @@ def visit(app, visitor=lambda client: client.get("/seats"), workers=1, **options
     World(1, app=app, processes=1, workers=workers).run(seconds=1, faults=[], visitor=visitor, **options)
 
 
+@pytest.mark.slow
 @both
 def test_a_request_arrives_whole_and_a_fault_is_a_status(serve):
     seen = []
@@ -267,7 +270,7 @@ def test_a_request_arrives_whole_and_a_fault_is_a_status(serve):
     (world := World(1, app=serve(handle), processes=1)).play(script)
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize(
     ("outcome", "words"),
@@ -321,6 +324,7 @@ def test_a_service_may_take_a_while_to_recover_but_every_worker_must():
         visit(one_never_starts, workers=2)
 
 
+@pytest.mark.slow
 def test_a_request_follows_its_redirect_to_the_leader():
     @aioraft.aiohttp.on_leader
     async def role(request):
@@ -348,6 +352,7 @@ def test_a_background_task_that_has_ended_fails():
 NAME = "service:application"
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(
     ("attempt", "words"),
     [

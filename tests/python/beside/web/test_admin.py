@@ -127,6 +127,7 @@ async def test_events_stream_the_state_and_its_updates_and_end_with_the_applicat
         response.close()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_events_are_in_order_after_the_clock_was_set_back(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     node = alone()
@@ -143,6 +144,7 @@ async def test_events_are_in_order_after_the_clock_was_set_back(server: str, mon
         assert max(times[-1], event["leaderships"][-1]["at"]) <= event["now"] + 1
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_events_report_a_closed_node_and_a_client_that_lost_its_host(server: str) -> None:
     node = alone()

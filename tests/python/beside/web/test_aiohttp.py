@@ -64,6 +64,7 @@ async def test_the_admin_application_can_have_a_port_of_its_own() -> None:
         assert response.status == 200
 
 
+@pytest.mark.slow
 async def test_without_aiohttp_the_import_says_what_to_install() -> None:
     program = """
         import sys

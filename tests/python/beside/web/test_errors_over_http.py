@@ -106,6 +106,7 @@ def of(kind: type[aioraft.RaftError]) -> aioraft.RaftError:
     return kind(sentence)
 
 
+@pytest.mark.slow
 @SERVERS
 async def test_each_error_has_its_status(serve: Any, caplog: pytest.LogCaptureFixture) -> None:
     unknown = aioraft.NodeClosedError(f"closed while {PLACE} was asked", None)

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.processes
 PROGRAM = HERE / "leaving_node.py"
 
 
+@pytest.mark.slow
 @pytest.mark.once_each("server")
 @pytest.mark.asyncio
 @pytest.mark.parametrize("kind", ["asyncio", "uvloop"])
@@ -75,6 +76,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
         assert (503, "leader") in seen, "the node must report 503 while it is still the leader"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_proxied_response_is_aborted_when_the_leader_freezes(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch

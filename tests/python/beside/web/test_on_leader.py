@@ -108,6 +108,7 @@ async def test_a_request_runs_on_the_leader() -> None:
             assert response.headers["Location"] == f"{urls[leader]}/redirected/a%2Fb?c=%20d"
 
 
+@pytest.mark.slow
 @on_every_loop
 async def test_a_proxied_request_and_its_response_are_streamed() -> None:
     async with three_services() as (nodes, urls), ClientSession(timeout=DEADLINE) as session:
@@ -135,6 +136,7 @@ async def test_a_proxied_request_and_its_response_are_streamed() -> None:
             assert (response.status, response.headers["X-Node"]) == (201, str(leader))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_requests_are_proxied_while_hundreds_of_others_stay_open() -> None:
     connector = TCPConnector(limit=0)

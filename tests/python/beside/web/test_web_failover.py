@@ -11,6 +11,7 @@ from web_failover import kill_leaders
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_no_request_fails_when_the_leader_of_a_web_service_is_killed(tmp_path: pathlib.Path) -> None:
     [kill] = await kill_leaders(tmp_path, ["balanced"])

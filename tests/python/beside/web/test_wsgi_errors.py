@@ -55,6 +55,7 @@ def test_flask_names_a_forgotten_object() -> None:
     assert (response.status_code, b"objects=" in response.data) == (500, True)
 
 
+@pytest.mark.slow
 def test_django() -> None:
     conf, test, urls = (importlib.import_module(f"django.{it}") for it in ("conf", "test", "urls"))
     conf.settings.configure(ROOT_URLCONF=__name__, MIDDLEWARE=["aioraft.django.answer_errors"], LOGGING_CONFIG=None)

@@ -141,6 +141,7 @@ async def test_cancelled_waits_for_an_entry_are_freed() -> None:
     await core.close(0)
 
 
+@pytest.mark.slow
 @on_every_loop
 async def test_tasks_that_propose_together_are_all_answered() -> None:
     core = await started()

@@ -155,6 +155,7 @@ async def test_recursion_without_end_stops_the_node() -> None:
     await core.close(0)
 
 
+@pytest.mark.slow
 @on_every_loop
 async def test_an_exception_group_is_inspected_at_any_depth() -> None:
     # Free-threaded CPython 3.14 needs gigabytes for the `repr` of the deeper group.
@@ -264,6 +265,7 @@ async def test_other_tasks_run_between_two_slow_entries() -> None:
     await core.close(0)
 
 
+@pytest.mark.slow
 @on_every_loop
 async def test_a_huge_result_is_handed_over_as_it_is() -> None:
     huge = bytearray(256 << 20)

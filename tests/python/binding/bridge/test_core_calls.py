@@ -316,6 +316,7 @@ async def test_closing_lets_proposals_in_flight_finish() -> None:
     assert len(machine.seen) == 1000
 
 
+@pytest.mark.slow
 @on_every_loop
 async def test_nothing_is_applied_once_it_is_closed() -> None:
     machine = Scripted()

@@ -76,6 +76,7 @@ FORMS: dict[str, tuple[Callable[[], Any], Any]] = {
 }
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("form", FORMS)
 @on_every_loop
 async def test_every_form_of_snapshot_data_is_restored(form: str, tmp_path: pathlib.Path) -> None:

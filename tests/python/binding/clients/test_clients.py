@@ -104,6 +104,7 @@ async def use(cluster: aioraft.Calls[int]) -> list[Any]:
     return seen
 
 
+@pytest.mark.slow
 async def test_a_client_can_do_what_a_node_can(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, QueryableAdder) as cluster, cluster.connect() as client:
         seen = await use(client)
@@ -150,6 +151,7 @@ async def test_query_raises_if_the_state_machine_does_not_implement_it(raft_clus
 # When a node is gone
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("its_end", ["is killed", "closes"])
 async def test_calls_in_flight_continue_on_another_node(raft_cluster: RaftCluster, its_end: str) -> None:
     async def add_ones() -> None:
@@ -171,6 +173,7 @@ async def test_calls_in_flight_continue_on_another_node(raft_cluster: RaftCluste
     assert sorted(results) == list(range(1, len(results) + 1))
 
 
+@pytest.mark.slow
 async def test_commits_go_on_without_a_gap(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         commits = client.commits(after=0)
@@ -207,6 +210,7 @@ async def test_a_node_and_a_client_are_candidates_in_the_same_election(raft_clus
         assert tokens == sorted(tokens)
 
 
+@pytest.mark.slow
 async def test_a_lock_outlives_the_node_that_its_client_used(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         host = await host_of(client)
@@ -218,6 +222,7 @@ async def test_a_lock_outlives_the_node_that_its_client_used(raft_cluster: RaftC
             assert not grant.lost
 
 
+@pytest.mark.slow
 async def test_a_client_that_is_cut_off_is_cancelled_before_another_one_gets_its_lock(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -246,6 +251,7 @@ async def test_a_client_that_is_cut_off_is_cancelled_before_another_one_gets_its
         assert third.token > second.token
 
 
+@pytest.mark.slow
 async def test_an_expired_session_loses_its_locks_and_fails_its_calls(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -313,6 +319,7 @@ async def test_a_unix_socket_is_private_and_replaces_no_other_socket_or_file(tmp
             alone(wrong)
 
 
+@pytest.mark.slow
 async def test_an_oversized_request_or_result_fails_only_its_own_call(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, QueryableAdder) as cluster, cluster.connect() as client:
         session = client.id
@@ -446,6 +453,7 @@ async def test_a_node_forgets_commands_for_which_clients_no_longer_wait(raft_clu
                 await propose_and_time_out()
 
 
+@pytest.mark.slow
 async def test_a_client_acquires_a_free_lock_through_any_node(raft_cluster: RaftCluster) -> None:
     """A client switches from a follower to the leader as soon as it knows the leader."""
     async with raft_cluster(3, Adder) as cluster:

@@ -120,6 +120,7 @@ async def test_proposals_resume_before_the_election_timeout_when_the_leader_is_k
         await processes.stop_load()
 
 
+@pytest.mark.slow
 async def test_a_client_leaves_a_node_that_hangs(tmp_path: pathlib.Path) -> None:
     async with three_processes(tmp_path, 1) as processes, client_of(processes) as proposer:
         async with proposer.proposing():
@@ -150,6 +151,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 async def test_the_lock_of_a_killed_client_is_free_after_its_ttl(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         addresses = [node.address for node in cluster.nodes]

@@ -18,6 +18,7 @@ from test_tls import config, nodes
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
 
+@pytest.mark.slow
 async def test_a_certificate_determines_whether_a_client_may_write(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     async with nodes({number: authority.tls(f"node-{number}") for number in (1, 2, 3)}) as cluster:

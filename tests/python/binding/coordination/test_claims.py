@@ -466,6 +466,7 @@ async def test_fifty_thousand_locks_do_not_block_the_event_loop(clock: Clock, mo
     iterations.check()
 
 
+@pytest.mark.slow
 async def test_claims_that_wait_for_a_renewal_are_woken_in_small_batches(clock: Clock) -> None:
     core = CountingCore()
     claims = Claims(core.as_core(), core.as_table(), None)

@@ -97,6 +97,7 @@ MISBEHAVIOURS = {  # each fails its own call: what an asynchronous handler does,
 }
 
 
+@pytest.mark.slow
 @each_loop
 @both_ways
 async def test_l7_a_handler_harms_only_its_own_call(loop, is_sync):
@@ -131,6 +132,7 @@ async def test_a_task_factory_may_await_after_the_handler():
             loop.set_task_factory(None)
 
 
+@pytest.mark.slow
 @pytest.mark.once_each("loop")
 @each_loop
 @both_ways
@@ -320,5 +322,6 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 async def test_a_lost_database_connection_of_django_fails_no_later_job(tmp_path):
     assert subprocess.check_output([sys.executable, "-c", DJANGO, tmp_path / "db"], timeout=DEADLINE_S).strip() == b"[]"

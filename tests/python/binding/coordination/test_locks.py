@@ -45,6 +45,7 @@ def in_line(*nodes: aioraft.Node[int]) -> int:
     return sum(0 if node._log.route.held is None else len(node._log.route.held._claims) for node in nodes)
 
 
+@pytest.mark.slow
 async def test_a_lock_has_one_holder_at_a_time_and_tokens_grow(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         for _ in range(20):
@@ -75,6 +76,7 @@ async def test_a_holder_sees_the_writes_of_the_previous_holder(raft_cluster: Raf
         await asyncio.gather(*map(work, cluster.nodes))
 
 
+@pytest.mark.slow
 async def test_a_thousand_waiters_get_the_lock_in_order_of_arrival(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         async with node.lock("one") as grant:
@@ -125,6 +127,7 @@ async def test_without_a_majority_no_lock_is_granted(raft_cluster: RaftCluster) 
         await assert_free(cluster.nodes[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_taken", [False, True])
 async def test_a_cancelled_acquire_leaves_no_claim(raft_cluster: RaftCluster, is_taken: bool) -> None:
     async with raft_cluster(3, Adder) as cluster:
@@ -339,6 +342,7 @@ async def test_a_restart_frees_no_lock_that_the_same_process_may_still_use(
 # Semaphores
 
 
+@pytest.mark.slow
 async def test_a_semaphore_has_as_many_holders_as_permits(raft_cluster: RaftCluster) -> None:
     async def work(node: aioraft.Node[int]) -> None:
         for _ in range(10):

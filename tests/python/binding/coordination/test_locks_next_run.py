@@ -14,7 +14,7 @@ import aioraft
 from core_help import DEADLINE
 from test_locks_on_exit import holder, is_held, nodes_of, take
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes, pytest.mark.slow]
 
 ALONE = {3: "127.0.0.1:0"}
 

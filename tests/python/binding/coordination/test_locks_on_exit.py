@@ -113,6 +113,7 @@ async def test_the_locks_of_a_killed_node_are_free_at_once(tmp_path: pathlib.Pat
         await take(places, "a")
 
 
+@pytest.mark.slow
 async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path: pathlib.Path) -> None:
     async with cluster_with_holder_node(tmp_path, release_locks_on_exit=False) as (places, process):
         process.kill()
@@ -123,6 +124,7 @@ async def test_a_node_that_has_opted_out_keeps_its_locks(tmp_path: pathlib.Path)
         assert await is_held(places, "a")
 
 
+@pytest.mark.slow
 async def test_a_node_that_has_opted_out_keeps_its_locks_after_a_restart(tmp_path: pathlib.Path) -> None:
     alone = {3: "127.0.0.1:0"}
     async with holder("a", alone, tmp_path / "3", release_locks_on_exit=False):
@@ -134,7 +136,7 @@ async def test_a_node_that_has_opted_out_keeps_its_locks_after_a_restart(tmp_pat
         assert await is_held(places, "a")
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "unix"])
 async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted_out(
     tmp_path_factory: pytest.TempPathFactory, transport: str
@@ -150,6 +152,7 @@ async def test_the_locks_of_a_killed_client_are_free_at_once_unless_it_has_opted
             assert await is_held(places, "kept")
 
 
+@pytest.mark.slow
 async def test_a_client_that_has_only_lost_its_connections_keeps_its_locks(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:

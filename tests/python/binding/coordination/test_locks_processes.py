@@ -26,7 +26,7 @@ from processes import HERE, Processes, make_random, three_of_kind
 from thorough import rounds
 from waiting import until
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
+pytestmark = [pytest.mark.asyncio, pytest.mark.processes, pytest.mark.slow]
 
 TTL_S = 1.0
 

@@ -73,6 +73,7 @@ async def test_loops_outlive_exceptions(error: BaseException, caplog: pytest.Log
             await until(lambda: node.metrics().tasks.failures >= 7, "it stands again")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_loops_outlive_an_outage(tmp_path: pathlib.Path) -> None:
     hasty = dataclasses.replace(TEST_CONFIG, propose_timeout=0.2, read_timeout=0.2)

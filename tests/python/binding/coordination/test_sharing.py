@@ -48,6 +48,7 @@ class Work:
         assert not self.overlaps
 
 
+@pytest.mark.slow
 async def test_l6_only_the_part_of_a_process_that_comes_or_goes_moves() -> None:
     async with asyncio.TaskGroup() as tasks, Cluster(3, Adder) as cluster, cluster.connect() as client:
         work = Work(tasks)
@@ -72,6 +73,7 @@ async def test_l6_only_the_part_of_a_process_that_comes_or_goes_moves() -> None:
         assert await cluster.nodes[0].owner("other", key) is None
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_cut_off_loses_its_shards_and_its_presence_and_returns() -> None:
     async with asyncio.TaskGroup() as tasks, Cluster(3, Adder) as cluster:
         work, leader = Work(tasks), await cluster.leader()
@@ -102,6 +104,7 @@ async def test_another_count_waits_for_the_processes_with_the_former_one() -> No
         await work.until(8)
 
 
+@pytest.mark.slow
 async def test_a_copy_can_leave_and_its_node_goes_on_taking_part() -> None:
     async with asyncio.TaskGroup() as tasks, Cluster(3, Adder) as cluster:
         work, kinds = Work(tasks), [node.groups("g", Adder, replicas=3) for node in cluster.nodes]

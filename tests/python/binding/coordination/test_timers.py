@@ -270,6 +270,7 @@ class Date:
         return self.true_ns() + round(self.ahead_s * 1e9)
 
 
+@pytest.mark.slow
 async def test_cron_continues_after_a_fast_clock_is_corrected_and_runs_nothing_twice(
     raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

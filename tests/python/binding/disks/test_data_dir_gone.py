@@ -30,6 +30,7 @@ async def test_an_idle_node_stops_when_its_directory_is_deleted(
         assert await cluster.nodes[1].propose(b"1") == 2
 
 
+@pytest.mark.slow
 async def test_a_busy_node_stops_when_its_directory_is_replaced_by_a_copy(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:

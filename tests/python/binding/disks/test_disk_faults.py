@@ -48,7 +48,7 @@ FAULTS = {
 }
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.once_each("fault")
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("fault", FAULTS)
@@ -89,6 +89,7 @@ async def test_a_node_stops_at_its_first_disk_error_and_the_others_continue(
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_a_log_read_error_stops_the_node_and_is_reported_as_a_disk_failure(
     tmp_path: pathlib.Path, disks: Disks
 ) -> None:
@@ -126,6 +127,7 @@ async def assert_refused(process: Process, question: str, sentence: str) -> None
     assert sentence in str(caught.value)
 
 
+@pytest.mark.slow
 async def test_nothing_acknowledged_is_lost_when_all_disks_fail_at_once(tmp_path: pathlib.Path, disks: Disks) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
@@ -141,6 +143,7 @@ async def test_nothing_acknowledged_is_lost_when_all_disks_fail_at_once(tmp_path
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("kind", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("server", ["aiohttp", "uvicorn"])
@@ -168,6 +171,7 @@ async def test_a_web_server_ends_when_its_node_needs_a_new_process(
                 await process.wait()
 
 
+@pytest.mark.slow
 async def test_a_failed_preallocation_is_harmless(tmp_path: pathlib.Path, disks: Disks) -> None:
     for number in (1, 2, 3):
         disks.fail(f"node-{number}", f"allocate {errno.ENOSPC} 0 *")
@@ -181,6 +185,7 @@ async def test_a_failed_preallocation_is_harmless(tmp_path: pathlib.Path, disks:
 # A disk that is slow
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("role", ["leader", "follower"])
 async def test_a_hanging_fsync_on_one_node_does_not_block_the_others(
@@ -259,6 +264,7 @@ async def open_in_a_process(data_dir: pathlib.Path) -> dict[str, object]:
     return said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "sentence"),
     [
@@ -283,6 +289,7 @@ async def test_a_start_on_a_bad_disk_is_refused_and_harms_nothing(disks: Disks, 
     assert await open_in_a_process(data_dir) == {"total": 2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [f"open {errno.EACCES} 0 *", f"write {errno.ENOSPC} 0 *", f"write {errno.ENOSPC} 200 *", f"sync {errno.EIO} 0 *"],
@@ -439,7 +446,7 @@ def deleted(stopped: Stopped) -> Iterator[tuple[str, dict[pathlib.Path, bytes | 
     yield "the log deleted", {path: None for path in stopped.files if path.parts[0] == "log"}
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", [cuts, flips, zeroed, deleted], ids=lambda damage: str(damage.__name__))
 @pytest.mark.parametrize("stop", [closed_in_good_order, killed_at_work], ids=lambda stop: str(stop.__name__))
 async def test_a_damaged_directory_opens_without_data_loss_or_is_refused(
@@ -470,6 +477,7 @@ async def test_a_damaged_directory_opens_without_data_loss_or_is_refused(
     assert outcomes[False]
 
 
+@pytest.mark.slow
 async def test_an_older_copy_of_the_directory_is_refused_by_the_others(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:

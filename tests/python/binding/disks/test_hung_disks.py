@@ -45,6 +45,7 @@ def hang_disk(machine):
     machine._scheduler.machines.slow_disk(machine.number, HOUR_NS, machine._scheduler.after_ns(3600))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hung_role", ["leader", "follower"])
 def test_new_groups_take_writes_beside_a_hung_disk(hung_role):
     async def script(write, leader, follower, sound):
@@ -59,6 +60,7 @@ def test_new_groups_take_writes_beside_a_hung_disk(hung_role):
     play(script)
 
 
+@pytest.mark.slow
 def test_a_hung_leader_hands_over_although_it_cannot_admit_a_follower_that_restarts():
     async def script(write, leader, restarted, sound):
         hang_disk(leader)

@@ -272,6 +272,7 @@ async def test_without_a_majority_open_and_remove_end_with_their_deadline(raft_c
         assert await (await here.open("cellar")).state.say("hello") == 1
 
 
+@pytest.mark.slow
 async def test_a_removal_has_an_unknown_outcome_if_its_node_closes_before_applying_it(
     raft_cluster: RaftCluster,
 ) -> None:

@@ -96,6 +96,7 @@ async def test_a_client_opens_a_group_when_the_only_node_that_it_was_given_is_do
             assert await lobby.state.say("hello") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["increment", "delete_prefix"])
 async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down(
     raft_cluster: RaftCluster, monkeypatch: pytest.MonkeyPatch, command: str
@@ -132,6 +133,7 @@ async def test_a_client_learns_that_a_group_was_removed(raft_cluster: RaftCluste
         assert await (await rooms.open("lobby")).state.read() == []
 
 
+@pytest.mark.slow
 async def test_a_client_that_has_removed_a_group_opens_a_new_one(raft_cluster: RaftCluster) -> None:
     """The client's old connection to the group may not have noticed the removal yet."""
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
@@ -143,6 +145,7 @@ async def test_a_client_that_has_removed_a_group_opens_a_new_one(raft_cluster: R
             await rooms.remove("lobby")
 
 
+@pytest.mark.slow
 async def test_connections_to_removed_groups_are_not_kept(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster, cluster.connect() as client:
         rooms, there = cluster.nodes[0].groups("rooms", Room), client.groups("rooms", Room)
@@ -234,6 +237,7 @@ async def test_closing_a_client_ends_its_groups(raft_cluster: RaftCluster) -> No
 # Copies on some nodes
 
 
+@pytest.mark.slow
 async def test_a_group_has_the_configured_number_of_copies_and_all_nodes_can_use_it(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(5, Adder) as cluster, cluster.connect() as client:
         carts = [node.groups("carts", Dict[int], replicas=3) for node in cluster.nodes]
@@ -254,6 +258,7 @@ async def test_a_group_has_the_configured_number_of_copies_and_all_nodes_can_use
         assert len(copies(carts, "new")) == 3
 
 
+@pytest.mark.slow
 async def test_copies_move_from_a_lost_node_and_nothing_is_lost(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -278,6 +283,7 @@ async def test_copies_move_from_a_lost_node_and_nothing_is_lost(
         assert {await (await back.open(name)).state.get("bolt") for name in NAMES} == {-1}
 
 
+@pytest.mark.slow
 async def test_a_restarted_node_uses_groups_where_they_have_moved(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -294,6 +300,7 @@ async def test_a_restarted_node_uses_groups_where_they_have_moved(
             assert await asyncio.gather(*(cart.state.get("bolt") for cart in opened)) == list(map(int, NAMES))
 
 
+@pytest.mark.slow
 async def test_a_group_whose_copy_has_moved_away_is_opened_again(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder, config=SHORT_ABSENCE) as cluster:
         carts = [node.groups("carts", Dict[int], replicas=1) for node in cluster.nodes]
@@ -310,6 +317,7 @@ async def test_a_group_whose_copy_has_moved_away_is_opened_again(raft_cluster: R
         assert await third[moved].state.get("bolt") == int(moved)
 
 
+@pytest.mark.slow
 async def test_a_group_is_used_while_its_only_copy_waits_for_its_next_host(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -414,6 +422,7 @@ async def test_a_task_that_closes_under_the_lock_of_a_group_is_not_cancelled(
             await user.aclose()
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("who", ["node", "client"])
 async def test_groups_without_a_majority_do_not_prolong_the_closing(raft_cluster: RaftCluster, who: str) -> None:

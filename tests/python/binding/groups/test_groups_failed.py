@@ -118,6 +118,7 @@ async def test_a_rebuilt_copy_makes_new_claims_and_releases_those_of_the_failed_
             pass
 
 
+@pytest.mark.slow
 async def test_small_failed_copies_count_for_the_budget_of_their_node(raft_cluster: RaftCluster) -> None:
     """Rule P5. The second batch shows that the budget has caused the snapshots, not the pause after the failure."""
 

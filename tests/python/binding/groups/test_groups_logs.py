@@ -65,6 +65,7 @@ def entries(groups: list[aioraft.Group[Saved]]) -> int:
     return sum(group.status().last_index - group.status().first_index for group in groups)
 
 
+@pytest.mark.slow
 async def test_p5_small_groups_keep_the_budget_and_a_node_that_was_down_catches_up(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -92,6 +93,7 @@ class SlowlySaved(Unsaved):
         self.count = int(data)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.nightly)])
 async def test_p5_commands_that_outrun_the_snapshots_wait(raft_cluster: RaftCluster, size: int) -> None:
     config = aioraft.Config(log_bytes=LOG_BYTES, election_timeout=5)
@@ -105,6 +107,7 @@ async def test_p5_commands_that_outrun_the_snapshots_wait(raft_cluster: RaftClus
             assert slow.status().log_bytes < 1.5 * LOG_BYTES
 
 
+@pytest.mark.slow
 async def test_p5_resting_groups_count_also_after_a_restart(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(1, Adder, config=SMALL_LOG, data_dir=tmp_path) as cluster:
         groups = await open_groups(cluster.nodes[0], 40)
@@ -118,6 +121,7 @@ async def test_p5_resting_groups_count_also_after_a_restart(raft_cluster: RaftCl
         assert [group.state.count for group in groups] == [22] * 10 + [6] * 30
 
 
+@pytest.mark.slow
 async def test_p5_small_entries_count_by_their_number(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder, config=aioraft.Config(snapshot_entries=1000, snapshot_trail=0)) as cluster:
         groups = await open_groups(cluster.nodes[0], 10)
@@ -125,6 +129,7 @@ async def test_p5_small_entries_count_by_their_number(raft_cluster: RaftCluster)
         await until(lambda: entries(groups) <= 2 * 1000 + 10 * 128, "the logs are short")
 
 
+@pytest.mark.slow
 async def test_p5_a_group_without_snapshots_does_not_use_up_the_budget(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder, config=SMALL_LOG) as cluster:
         await write([await cluster.nodes[0].groups("unsaved", Unsaved).open("large")], 2 * BUDGET)
@@ -144,6 +149,7 @@ async def test_a_resting_group_tries_a_failed_snapshot_again(raft_cluster: RaftC
         await until(lambda: entries([group]) <= 0, "the log is compacted")
 
 
+@pytest.mark.slow
 async def test_removed_groups_do_not_wait_in_memory_for_their_checkpoints(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

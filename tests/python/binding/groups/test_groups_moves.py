@@ -60,6 +60,7 @@ async def moving(make: Callable[[], Any]) -> AsyncIterator[Moving]:
         yield it
 
 
+@pytest.mark.slow
 async def test_each_command_in_flight_gets_its_result() -> None:
     async with moving(Counter) as it:
         counter, totals, is_over = it.handle.state, list[int](), False
@@ -115,6 +116,7 @@ async def test_a_candidate_and_an_observer_of_an_election_go_on() -> None:
         standing.cancel()
 
 
+@pytest.mark.slow
 async def test_a_timer_runs_each_tick_once() -> None:
     async with moving(Counter) as it:
         times = list[float]()
@@ -135,6 +137,7 @@ async def test_a_timer_runs_each_tick_once() -> None:
         assert [round((at - times[0]) / 0.05) for at in times] == list(range(len(times)))
 
 
+@pytest.mark.slow
 async def test_a_watch_misses_no_change() -> None:
     async with moving(Dict[int]) as it:
         watch, mirror = it.handle.state.watch(), dict[str, int]()
@@ -151,6 +154,7 @@ async def test_a_watch_misses_no_change() -> None:
         assert mirror == dict.fromkeys("abc", 1)
 
 
+@pytest.mark.slow
 async def test_a_consumer_gets_the_next_item() -> None:
     async with moving(Queue[str]) as it:
         queue = it.handle.state
@@ -202,6 +206,7 @@ async def test_the_state_of_a_former_copy_cannot_be_read_and_is_freed(make: Any,
         await until(lambda: gc.collect() >= 0 and state() is None, "the state is freed")
 
 
+@pytest.mark.slow
 async def test_calls_go_on_after_the_copy_of_an_unreachable_node_has_moved() -> None:
     async with moving(Counter) as it:
         counter = it.handle.state

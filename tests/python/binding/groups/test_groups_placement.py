@@ -18,6 +18,7 @@ from waiting import until
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
 
+@pytest.mark.slow
 async def test_new_groups_avoid_nodes_that_are_down(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     async with raft_cluster(5, Adder, data_dir=tmp_path) as cluster:
         sums = [node.groups("sums", Kept, replicas=3) for node in cluster.nodes]
@@ -36,6 +37,7 @@ async def test_new_groups_avoid_nodes_that_are_down(raft_cluster: RaftCluster, t
         assert [it.members for it in await returned.list_groups()] == [(1, 2, 3)] * 3
 
 
+@pytest.mark.slow
 async def test_an_absent_node_keeps_the_votes_that_no_other_can_take(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(4, Adder, config=dataclasses.replace(TEST_CONFIG, absence_timeout=1)) as cluster:
         three, *_ = [node.groups("three", Kept, replicas=3) for node in cluster.nodes]

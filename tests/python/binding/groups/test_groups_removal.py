@@ -105,6 +105,7 @@ async def test_a_lock_of_the_removed_group_says_why_it_is_taken(raft_cluster):
                     pass
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_a_blocking_client_removes_groups_with_and_without_force(raft_cluster):
     def remove(address, name):

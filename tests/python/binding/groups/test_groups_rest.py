@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 MORE_THAN_TURNS = 140
 
 
+@pytest.mark.slow
 async def test_g3_groups_that_nobody_calls_elect_leaders_and_inform_a_node_that_returns(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:

@@ -100,6 +100,7 @@ async def revive(node, *options):
     return await asyncio.to_thread(_cli.main, ["revive", "tenants/acme", "--node", node.address, *CLUSTER, *options])
 
 
+@pytest.mark.slow
 async def test_v3_a_node_that_leaves_waits_while_its_copy_moves(site):
     await site.start(1, 2, 3, voters=3, close_timeout=0.2)
     group = await site.fill(move_s=5)  # longer than a hand-over waits without progress
@@ -110,6 +111,7 @@ async def test_v3_a_node_that_leaves_waits_while_its_copy_moves(site):
     await until(lambda: 1 not in site.nodes[3].members(), "it is removed")
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_v3_a_drain_says_whether_it_has_finished(site, capsys):
     await site.start(1, 2, 3, voters=3)
@@ -159,6 +161,7 @@ async def test_a_new_member_is_ready_once_it_has_its_copies(site):
     assert await why_not_ready(site.nodes[3]) is None
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_a_worker_is_ready_once_its_node_has_its_copies(site, monkeypatch):
     await site.start(1, 2, 3, replicas=None)
@@ -175,6 +178,7 @@ async def test_a_worker_is_ready_once_its_node_has_its_copies(site, monkeypatch)
         assert voters(group) == {1, 2, 3, 4}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [3, pytest.param(None, marks=pytest.mark.nightly)])
 @pytest.mark.real_time
 async def test_a_group_that_dies_in_a_move_is_reported_holds_up_no_node_and_is_revived(site, replicas):
@@ -187,6 +191,7 @@ async def test_a_group_that_dies_in_a_move_is_reported_holds_up_no_node_and_is_r
     assert await group.state.size() == 2
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_g10_a_revived_group_continues_with_higher_numbers(raft_cluster, capsys, tmp_path):
     async with raft_cluster(5, data_dir=tmp_path) as cluster:
@@ -229,6 +234,7 @@ async def test_g10_a_revived_group_continues_with_higher_numbers(raft_cluster, c
             assert later.token > grant.token
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_g10_the_best_of_several_copies_continues(raft_cluster, capsys):
     async with raft_cluster(5) as cluster, cluster.connect() as client:
@@ -251,6 +257,7 @@ async def test_g10_the_best_of_several_copies_continues(raft_cluster, capsys):
         await remote.state.put("new", 2)
 
 
+@pytest.mark.slow
 async def test_g11_a_hung_node_holds_up_no_other_and_gets_no_new_copy(raft_cluster):
     async with raft_cluster(4) as cluster:
         everywhere = [node.groups("carts", Dict[int]) for node in cluster.nodes]

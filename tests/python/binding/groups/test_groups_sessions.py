@@ -41,6 +41,7 @@ async def next_data(commits: Any) -> bytes:
     return entry.data
 
 
+@pytest.mark.slow
 async def test_a_client_or_node_has_one_connection_to_each_node(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(2, Adder) as cluster, cluster.connect() as client:
         sums, _ = (node.groups("sums", Kept, replicas=1) for node in cluster.nodes)
@@ -50,6 +51,7 @@ async def test_a_client_or_node_has_one_connection_to_each_node(raft_cluster: Ra
         await until(lambda: [node.metrics().clients.connected for node in cluster.nodes] == [1, 2], "one of each")
 
 
+@pytest.mark.slow
 async def test_g3_open_and_watched_groups_cost_no_entries_and_no_heartbeats(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -97,6 +99,7 @@ async def test_l1_only_an_unused_session_ends_and_its_group_stays_usable(raft_cl
             await asyncio.wait_for(removed.wait_stopped(), DEADLINE_S)
 
 
+@pytest.mark.slow
 async def test_calls_locks_and_watches_go_on_when_the_copy_moves(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(1, Adder) as cluster, cluster.connect(session_ttl=SESSION_TTL_S) as client:
         [first] = cluster.nodes

@@ -82,6 +82,7 @@ async def test_a_transfer_of_leadership_affects_only_one_group(raft_cluster: Raf
         assert (await leader_of(two), (await cluster.leader()).id) == (other, first)
 
 
+@pytest.mark.slow
 async def test_the_leaders_of_many_groups_are_on_all_nodes(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=STEADY) as cluster:
         sums = groups_of(cluster.nodes, "sums", Kept)
@@ -112,6 +113,7 @@ async def test_a_removed_group_does_not_return_while_the_log_is_replayed(
         assert 'has a replica of sums "removed"' not in caplog.text
 
 
+@pytest.mark.slow
 async def test_all_groups_survive_restarts_of_the_cluster(raft_cluster: RaftCluster, tmp_path: pathlib.Path) -> None:
     for start in range(3):
         async with raft_cluster(3, Adder, data_dir=tmp_path) as cluster:
@@ -142,6 +144,7 @@ async def test_a_copy_starts_from_its_last_snapshot(raft_cluster: RaftCluster, t
         assert (state.restored, state.applied) == ([100], 4)
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_away_catches_up_in_every_group(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -204,6 +207,7 @@ async def test_a_copy_that_has_stopped_goes_on_after_a_restart(
         assert await (await again.open("one")).propose(b"1") == 3
 
 
+@pytest.mark.slow
 async def test_a_node_that_starts_with_many_groups_has_them_at_once(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -246,6 +250,7 @@ async def test_the_log_of_a_group_is_compacted_by_itself(raft_cluster: RaftClust
 # Failures and members
 
 
+@pytest.mark.slow
 async def test_groups_go_on_without_a_node_that_closes(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         sums = groups_of(cluster.nodes, "sums", Kept)
@@ -267,6 +272,7 @@ async def test_a_group_applies_its_entries_after_a_pause_of_the_event_loop(raft_
         await until(lambda: here.state.total == 3, "the entries of the group are applied, without another call")
 
 
+@pytest.mark.slow
 async def test_a_new_member_gets_a_copy_of_every_group(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Kept, config=COMPACTING) as cluster:
         rooms, sums = groups_of(cluster.nodes, "rooms", Room), groups_of(cluster.nodes, "sums", Kept)
@@ -299,6 +305,7 @@ async def test_a_new_member_gets_the_log_of_a_group_whose_leader_has_a_stopped_c
         await until(lambda: late.state.total == 5, "the new copy has the state")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", ["the one that stays", "the one that leaves"])
 async def test_groups_stay_available_when_a_member_closes_right_after_its_removal(
     raft_cluster: RaftCluster, asked: str

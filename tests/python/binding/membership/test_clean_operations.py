@@ -59,7 +59,7 @@ async def become(witness, expected):
             await asyncio.sleep(0.1)
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize(("wanted", "leave"), [(3, False), (3, True), (None, True)])
 def test_v5_a_drain_outlasts_takeovers_until_it_is_cancelled(wanted, leave):
     async def script(one, two, *_):
@@ -79,6 +79,7 @@ def test_v5_a_drain_outlasts_takeovers_until_it_is_cancelled(wanted, leave):
     play(script, voters=wanted)
 
 
+@pytest.mark.slow
 def test_v5_a_drain_ends_with_the_last_process():
     async def script(one, two, *_):
         assert await drain(one) is None
@@ -111,6 +112,7 @@ def test_v5_a_drain_succeeds_only_once_it_is_recorded():
     play(script, voters=3)
 
 
+@pytest.mark.slow
 def test_v6_a_drain_fails_while_another_voter_is_drained_or_down():
     async def script(one, two, _):
         assert await drain(two) is None
@@ -127,6 +129,7 @@ def test_v6_a_drain_fails_while_another_voter_is_drained_or_down():
     play(script, spares=0)
 
 
+@pytest.mark.slow
 def test_v6_a_drain_fails_if_a_group_needs_the_vote():
     async def script(one, *_):
         assert "a group" in await drain(one)
@@ -134,7 +137,7 @@ def test_v6_a_drain_fails_if_a_group_needs_the_vote():
     play(script, spares=0, replicas=2)
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [None, 3])
 def test_v7_new_members_lend_their_votes_once(replicas):
     async def script(one, _, __, *new):
@@ -160,6 +163,7 @@ def test_v7_three_jobs_leave_a_cluster_that_tolerates_a_failure():
     play(script, spares=3, replicas=3)
 
 
+@pytest.mark.slow
 def test_v7_a_job_whose_loop_ends_without_aclose_lends_its_vote():
     async def main(_):
         await aioraft.Node.from_env().start()
@@ -210,6 +214,7 @@ def test_v7_as_many_voters_remain_as_founded_the_cluster_and_at_least_three(foun
     play(script, founders=founders, spares=spares)
 
 
+@pytest.mark.slow
 def test_v7_a_vote_that_the_majority_needs_stays_without_a_wait():
     async def script(one, two, three, new, _):
         await asyncio.gather(two.stop(), three.stop())

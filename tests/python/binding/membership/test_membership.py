@@ -139,6 +139,7 @@ async def assert_removed(node: aioraft.Node[int]) -> None:
 # Joining, voting, leaving
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("asked", ["leader", "follower"])
 async def test_membership_changes_under_load_neither_lose_nor_duplicate_commands(
     raft_cluster: RaftCluster, asked: str
@@ -191,6 +192,7 @@ async def test_a_leader_or_follower_can_be_removed_through_itself_or_another_nod
         assert await other.propose(b"0", timeout=DEADLINE) == total(other)
 
 
+@pytest.mark.slow
 async def test_a_cluster_grows_from_three_to_five_and_shrinks_to_one(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         async with under_load(cluster) as load:
@@ -332,6 +334,7 @@ async def test_without_a_majority_members_do_not_change_and_the_error_says_why(
         assert votes(leader) == {1: True, 2: True, 3: True}
 
 
+@pytest.mark.slow
 async def test_a_learner_that_does_not_run_or_cannot_be_reached_is_not_promoted(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
@@ -384,6 +387,7 @@ async def test_repeating_a_change_has_no_effect(raft_cluster: RaftCluster) -> No
                 await node.promote(4)
 
 
+@pytest.mark.slow
 async def test_a_lost_answer_and_a_retry_never_add_or_remove_twice(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -429,6 +433,7 @@ async def test_cancelling_stops_the_waiting_and_not_the_change(raft_cluster: Raf
 # Joint changes and crashes
 
 
+@pytest.mark.slow
 async def test_a_joint_change_completes_although_the_leader_crashes(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -506,6 +511,7 @@ async def test_the_only_voter_is_replaced(raft_cluster: RaftCluster) -> None:
         assert await second.propose(b"3", timeout=DEADLINE) == 5
 
 
+@pytest.mark.slow
 async def test_calling_replace_again_completes_a_replacement_whose_caller_crashed(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -560,6 +566,7 @@ async def test_a_replacement_that_times_out_reports_its_progress(raft_cluster: R
 # Directories, and lists of members
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_m1_a_wiped_disk_is_refused_and_comes_back_under_a_new_id(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
@@ -586,6 +593,7 @@ async def test_m1_a_wiped_disk_is_refused_and_comes_back_under_a_new_id(
         assert await fresh.propose(b"2") == 7
 
 
+@pytest.mark.slow
 async def test_a_restarted_node_takes_the_membership_from_its_log_not_from_members(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path
 ) -> None:
@@ -617,6 +625,7 @@ async def test_a_restarted_node_takes_the_membership_from_its_log_not_from_membe
         await wait_for_membership(cluster, dict.fromkeys(kept, True))
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_a_node_that_was_not_added_waits_and_does_not_form_a_cluster(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path

@@ -86,6 +86,7 @@ async def running(work):
 # Restart
 
 
+@pytest.mark.slow
 async def test_after_a_restart_all_numbers_keep_their_meaning(start):
     with reserved_addresses(1) as members:
         async with start(members) as started:
@@ -115,6 +116,7 @@ async def test_after_a_restart_all_numbers_keep_their_meaning(start):
 # Move
 
 
+@pytest.mark.slow
 async def test_a_copy_that_has_moved_away_and_back_makes_new_claims(start):
     async def hold(room, entered):
         with contextlib.suppress(aioraft.RaftError):
@@ -151,6 +153,7 @@ async def test_a_copy_that_has_moved_away_and_back_makes_new_claims(start):
 # Removal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True], ids=["sealed", "forced"])
 @pytest.mark.parametrize("who", ["node", "client"])
 async def test_a_group_that_is_created_again_uses_no_number_of_the_removed_one(start, who, force):
@@ -188,6 +191,7 @@ async def test_a_group_that_is_created_again_uses_no_number_of_the_removed_one(s
             assert (await first(total.commits(after=0))).data == b"2"
 
 
+@pytest.mark.slow
 async def test_what_is_known_of_removed_groups_survives_a_snapshot_and_a_restart(start):
     with reserved_addresses(1) as members:
         async with start(members) as started:
@@ -214,6 +218,7 @@ def restore(folder: pathlib.Path):
     _core.restore(str(folder / "backup"), str(folder / "3"), id=3, cluster="default")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("disaster", [recover, restore])
 async def test_no_number_of_lost_entries_is_used_again(start, tmp_path, disaster):
     with reserved_addresses(3) as members:
@@ -296,6 +301,7 @@ async def test_no_number_of_lost_entries_is_used_again(start, tmp_path, disaster
                     await three.node.propose(b"1", key="kept")
 
 
+@pytest.mark.slow
 async def test_a_client_does_not_renew_a_lock_whose_release_a_recovery_has_lost(start, tmp_path):
     with reserved_addresses(3) as members:
         async with contextlib.AsyncExitStack() as stack:
@@ -309,6 +315,7 @@ async def test_a_client_does_not_renew_a_lock_whose_release_a_recovery_has_lost(
                 await token_of(started[3].node, "released")
 
 
+@pytest.mark.slow
 async def test_a_node_that_joins_a_recovered_cluster_sees_the_same_indexes(start, tmp_path):
     with reserved_addresses(4) as addresses:
         members = {number: addresses[number] for number in (1, 2, 3)}
@@ -329,6 +336,7 @@ async def test_a_node_that_joins_a_recovered_cluster_sees_the_same_indexes(start
                 assert await first(readers[0]) == await first(readers[1])
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize(
     "disasters",
@@ -372,6 +380,7 @@ async def test_fencing_tokens_grow_through_any_sequence_of_restores_and_recoveri
         assert granted[-1] < 2**53, "JavaScript and Lua compare them exactly"
 
 
+@pytest.mark.slow
 async def test_numbers_from_before_the_restore_of_an_older_backup_count_as_lost(start, tmp_path):
     """Tuesday's backup is restored, and then Monday's, whose cluster has lower indexes."""
 

@@ -34,6 +34,7 @@ async def run_alone(site: Site, number: int) -> None:
         await node.propose(b"100")
 
 
+@pytest.mark.slow
 async def test_m5_founders_on_empty_disks_join_the_cluster_that_dials_them(site: Site) -> None:
     seeds = await site.start(0, 1, 2, voters=1)
     (other,) = await site.start(3, voters=1, seeds=site.addresses[:1])  # it knows no founders, so only its core dials
@@ -44,6 +45,7 @@ async def test_m5_founders_on_empty_disks_join_the_cluster_that_dials_them(site:
         assert await seeds[0].propose(b"0") == total
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("founders", [1, pytest.param(3, marks=pytest.mark.nightly)])
 async def test_m5_founders_join_the_cluster_that_has_removed_them(site: Site, founders: int) -> None:
     *seeds, other = await site.start(*range(founders), 3, voters=1, bootstrap_expect=founders)
@@ -83,6 +85,7 @@ async def test_m6_of_directories_that_ran_alone_only_the_first_serves(site: Site
     assert await joined.propose(b"1") == 101
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "config"), [(0, JOIN_ONLY), (2, CONFIG)])
 async def test_m6_one_node_grows_to_three_with_its_data(site: Site, number: int, config: aioraft.Config) -> None:
     await run_alone(site, number)

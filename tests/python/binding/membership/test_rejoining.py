@@ -44,6 +44,7 @@ async def pair(tmp_path: pathlib.Path) -> AsyncIterator[Pair]:
         yield Pair(addresses, tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["node", "copy", "session"])
 async def test_loops_watches_and_groups_go_on(pair: Pair, where: str) -> None:
     first, node = pair.node(1), pair.node(2)
@@ -174,6 +175,7 @@ async def test_a_node_closes_while_it_asks_for_a_new_place(pair: Pair, monkeypat
         assert again.id == 3
 
 
+@pytest.mark.slow
 async def test_a_node_learns_of_its_removal_while_it_starts(pair: Pair) -> None:
     async with pair.node(1) as first:
         async with pair.node(2):

@@ -199,6 +199,7 @@ async def test_a_file_as_data_directory_and_a_newer_format_are_refused(
         assert is_free(addresses[0])
 
 
+@pytest.mark.slow
 async def test_a_node_whose_log_is_damaged_does_not_join_as_a_new_member(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
@@ -231,6 +232,7 @@ async def test_a_node_starts_again_without_a_temporary_directory(
 # Founding, joining and restarting
 
 
+@pytest.mark.slow
 async def test_nodes_found_a_cluster_join_it_and_resume(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -274,6 +276,7 @@ async def test_one_node_founds_a_cluster_and_others_join(tmp_path: pathlib.Path,
         await wait_for_voters(first, 1, 2, 3)
 
 
+@pytest.mark.slow
 async def test_nodes_in_memory_come_back_as_new_members(tmp_path: pathlib.Path, addresses: list[str]) -> None:
     async with clusters(tmp_path, addresses) as cluster:
         nodes = await cluster.start(0, 1, 2, data_dir=None)
@@ -285,6 +288,7 @@ async def test_nodes_in_memory_come_back_as_new_members(tmp_path: pathlib.Path, 
         assert await again.propose(b"1") == 2
 
 
+@pytest.mark.slow
 async def test_an_unused_id_is_removed_once_a_member_with_the_same_name_votes(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
@@ -319,6 +323,7 @@ async def test_a_member_without_a_name_is_known_by_its_address(tmp_path: pathlib
 # Misconfiguration
 
 
+@pytest.mark.slow
 async def test_two_live_nodes_of_one_name(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -337,6 +342,7 @@ async def test_two_live_nodes_of_one_name(
         await wait_for_voters(nodes[0], 1, 2, 3, second.id)
 
 
+@pytest.mark.slow
 async def test_a_seed_that_does_not_resolve_does_not_prevent_joining(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
@@ -346,6 +352,7 @@ async def test_a_seed_that_does_not_resolve_does_not_prevent_joining(
         await wait_for_voters(nodes[0], 1, 2, 3, later.id)
 
 
+@pytest.mark.slow
 async def test_no_cluster_forms_until_all_founders_list_the_seeds_in_the_same_order(
     tmp_path: pathlib.Path, addresses: list[str], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -402,6 +409,7 @@ async def test_a_node_that_cannot_join_logs_which_seeds_it_waits_for(
 # Interrupted starts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [0, 3])  # a founder that waits for the others, and a node that joins
 @pytest.mark.parametrize("way", ["cancelled", "closed"])
 async def test_a_start_that_ends_early_leaves_nothing_open(
@@ -437,6 +445,7 @@ async def test_a_start_that_ends_early_leaves_nothing_open(
             assert node.id == 4
 
 
+@pytest.mark.slow
 async def test_starts_that_are_cancelled_at_any_moment(tmp_path: pathlib.Path, addresses: list[str]) -> None:
     random = make_random()
     async with clusters(tmp_path, addresses) as cluster:
@@ -520,6 +529,7 @@ async def test_founders_that_lose_power_at_any_moment_found_one_cluster(
     assert len({tuple(sorted(founders(cluster.directory(number)).items())) for number in range(3)}) == 1
 
 
+@pytest.mark.slow
 async def test_a_disk_that_is_lost_during_formation_never_makes_two_clusters(
     tmp_path: pathlib.Path, addresses: list[str]
 ) -> None:
@@ -550,6 +560,7 @@ async def test_a_disk_that_is_lost_during_formation_never_makes_two_clusters(
         assert formed[0] == formed[1] == formed[2]
 
 
+@pytest.mark.slow
 async def test_a_joiner_that_is_killed_at_any_moment_joins_once(tmp_path: pathlib.Path, addresses: list[str]) -> None:
     random = make_random()
     async with clusters(tmp_path, addresses) as cluster:

@@ -31,6 +31,7 @@ async def site(tmp_path: pathlib.Path) -> AsyncIterator[Site]:
         yield site
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.real_time
 async def test_voters_that_close_together_hand_over_also_in_groups(site: Site) -> None:
@@ -48,6 +49,7 @@ async def test_voters_that_close_together_hand_over_also_in_groups(site: Site) -
     assert (await new[0].propose(b"1"), voters(new[0])) == (3, "345"), "without a replacement, a voter stays"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_new_zone_gets_a_vote_and_the_highest_priority_leads(site: Site) -> None:
     first, *_ = await site.start(0, 1, 2, voters=3, zone="a", priority=0)
@@ -59,6 +61,7 @@ async def test_a_new_zone_gets_a_vote_and_the_highest_priority_leads(site: Site)
     assert len(voters(new)) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.real_time
 async def test_a_forgotten_node_joins_anew_and_keeps_its_files(site: Site, caplog: pytest.LogCaptureFixture) -> None:
@@ -92,6 +95,7 @@ async def test_v1_a_voter_without_a_replacement_is_not_forgotten(site: Site, cou
     await site.start(1, voters=count)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_votes_return_to_seeds_and_to_higher_priorities(site: Site) -> None:
     first, _, seed, extra = await site.start(0, 1, 2, 3, voters=3)
@@ -104,6 +108,7 @@ async def test_votes_return_to_seeds_and_to_higher_priorities(site: Site) -> Non
     await until(lambda: first.status().leader == extra.id, "the highest priority leads")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_v4_the_seeds_alone_start_again_after_a_stop_of_everything(site: Site) -> None:
     config = dataclasses.replace(CONFIG, election_timeout=0.5)
@@ -118,6 +123,7 @@ async def test_v4_the_seeds_alone_start_again_after_a_stop_of_everything(site: S
     assert (await (await kinds[0].open("a")).state.add(), await seeds[0].propose(b"1")) == (2, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_closed_member_makes_room_for_a_new_one(site: Site) -> None:
     first, closed = await site.start(0, 3, bootstrap_expect=1, voters=1)
@@ -149,6 +155,7 @@ def test_setting_aside_continues_after_a_crash(tmp_path: pathlib.Path) -> None:
     assert (tmp_path / "own.db").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.real_time
 async def test_without_a_policy_nothing_is_stored_and_nodes_can_leave(site: Site) -> None:

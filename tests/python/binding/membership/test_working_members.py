@@ -67,6 +67,7 @@ async def test_a_voter_that_catches_up_does_not_count_and_a_drain_waits_for_it(t
         assert json.loads(await typed("status", "--json", *asked))["voters_working"] == 3
 
 
+@pytest.mark.slow
 async def test_a_voter_that_lacks_much_of_a_group_does_not_count(tmp_path):
     groups = {"books": Dict[bytes]}
     async with Cluster(3, objects=dict, groups=groups, config=THROTTLED, data_dir=tmp_path) as cluster:
@@ -86,6 +87,7 @@ async def test_a_voter_that_lacks_much_of_a_group_does_not_count(tmp_path):
         assert (first.status().failures_tolerated, first.status().group_health.failures_tolerated) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_a_build_that_is_going_to_be_refused_never_counts(tmp_path):
     old, new = (dataclasses.make_dataclass("Item", [("count", kind)]) for kind in (str, int))
     aioraft.migration(new, version=2)(lambda item: {"count": int(item["count"])})
@@ -115,6 +117,7 @@ async def test_a_build_that_is_going_to_be_refused_never_counts(tmp_path):
         await until_all_count(cluster)
 
 
+@pytest.mark.slow
 async def test_a_build_that_a_group_refuses_does_not_count_until_the_group_is_gone(tmp_path, caplog):
     old, new = (dataclasses.make_dataclass("Item", [("count", kind)]) for kind in (str, int))
     aioraft.migration(new, version=2)(lambda item: {"count": int(item["count"])})

@@ -75,6 +75,7 @@ def run_documented(program: str) -> list[str]:
     return done.stderr.splitlines()
 
 
+@pytest.mark.slow
 def test_the_documented_configuration_for_a_terminal() -> None:
     lines = run_documented(TERMINAL)
     assert any(re.fullmatch(r"\S+ \S+ INFO aioraft\.node: node 1 of .* listens on .*", line) for line in lines), lines
@@ -83,6 +84,7 @@ def test_the_documented_configuration_for_a_terminal() -> None:
     assert any("ERROR aioraft.apply: apply raised for the entry" in line for line in lines), lines
 
 
+@pytest.mark.slow
 def test_the_documented_configuration_for_json() -> None:
     records = [json.loads(line) for line in run_documented(JSON)]
     assert all(isinstance(record["time"], float) for record in records)
@@ -116,6 +118,7 @@ def test_every_logger_is_documented() -> None:
     assert says(ROOT / "python", "*.py", r'getLogger\("aioraft\.locks"\)')
 
 
+@pytest.mark.slow
 def test_log_messages_that_the_document_quotes_exist_in_the_source() -> None:
     section = text_of("docs/operations/monitoring.md#what-happened-last-night")
     sources = "".join(path.read_text() for path in [*(ROOT / "src").rglob("*.rs"), *(ROOT / "python").rglob("*.py")])

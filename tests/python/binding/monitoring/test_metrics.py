@@ -151,6 +151,7 @@ async def test_elections_leaders_and_peers() -> None:
             await until(lambda node=node: node.metrics().leader_changes > changes[node.id], "the change to be counted")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_snapshots_taken_sent_and_installed(tmp_path: pathlib.Path) -> None:
     settings = dataclasses.replace(STEADY, snapshot_trail=0, snapshot_entries=None, snapshot_rate=4096)
@@ -292,6 +293,7 @@ async def test_handshake_timeouts_and_refused_clients_are_counted() -> None:
             await asyncio.wait([connecting])
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_any_thread_can_read_metrics_even_after_the_node_has_closed() -> None:
     async with Cluster(1, Adder) as cluster:

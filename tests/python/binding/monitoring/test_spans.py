@@ -108,6 +108,7 @@ asyncio.run(main(pathlib.Path(sys.argv[1])))
 """
 
 
+@pytest.mark.slow
 def test_only_slow_fsyncs_are_logged(disks):
     printed = subprocess.check_output([sys.executable, "-c", SLOW_DISK, disks.folder / "node"], timeout=DEADLINE_S)
     durations_ms = [it["duration_ms"] for it in map(json.loads, printed.splitlines()) if it["span"] == "fsync"]

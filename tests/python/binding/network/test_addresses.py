@@ -92,6 +92,7 @@ def has_peer_address(node: aioraft.Node[int], number: int, address: str) -> bool
     return any((peer.id, peer.address) == (number, address) for peer in node.status().peers)
 
 
+@pytest.mark.slow
 async def test_members_may_be_host_names(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(3) as numbered:
         members = {number: address.replace("127.0.0.1", "localhost") for number, address in numbered.items()}
@@ -144,6 +145,7 @@ async def test_a_node_that_has_moved_advertises_its_new_address(tmp_path: pathli
                 await until(lambda: all(peer.connected for peer in again.status().peers), "all to be connected")
 
 
+@pytest.mark.slow
 async def test_a_cluster_works_after_a_restart_with_all_addresses_changed(tmp_path: pathlib.Path) -> None:
     # Publishing metadata also writes the addresses to the log, so after a restart the log has outdated addresses.
     for _ in range(3):
@@ -165,6 +167,7 @@ async def test_a_cluster_works_after_a_restart_with_all_addresses_changed(tmp_pa
                 await until(functools.partial(all_have_metadata, nodes, members), "the log knows all addresses")
 
 
+@pytest.mark.slow
 async def test_a_node_that_peers_cannot_dial_gets_snapshots_and_reports_being_unreachable(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:

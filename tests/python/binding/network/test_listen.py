@@ -33,6 +33,7 @@ async def test_an_address_that_other_machines_can_reach_needs_insecure() -> None
         assert bound.getsockname()[0] == "0.0.0.0"
 
 
+@pytest.mark.slow
 async def test_a_taken_port_is_a_config_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         listen = f"127.0.0.1:{taken.getsockname()[1]}"

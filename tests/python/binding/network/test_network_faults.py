@@ -72,6 +72,7 @@ def resource_usage(process: Process) -> dict[str, int]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")
 async def test_foreign_connections_are_refused_with_a_reason_and_use_few_resources(tmp_path: pathlib.Path) -> None:
     chance = make_random()
@@ -116,6 +117,7 @@ def read_until_closed(stranger: socket.socket) -> bytes:
     return received
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")
 async def test_a_thousand_idle_connections_use_few_resources_and_do_not_block_peers(tmp_path: pathlib.Path) -> None:
     chance = make_random()
@@ -270,6 +272,7 @@ async def test_a_wiped_disk_is_refused_by_all(nodes: Nodes) -> None:
         await wiped.ready(timeout=0.1)
 
 
+@pytest.mark.slow
 async def test_a_node_on_a_cloned_directory_is_refused_while_the_original_continues(nodes: Nodes) -> None:
     *others, three = await nodes.start_all()
     await nodes.close(three)
@@ -287,6 +290,7 @@ async def test_a_node_on_a_cloned_directory_is_refused_while_the_original_contin
             await clone.read_barrier(timeout=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("copied", ["while it was down", "while it ran"])
 async def test_a_rolled_back_directory_is_refused_even_after_the_peers_restart(nodes: Nodes, copied: str) -> None:
     *others, three = await nodes.start_all()
@@ -321,6 +325,7 @@ async def test_a_rolled_back_directory_is_refused_even_after_the_peers_restart(n
 # Connections that go silent, break or carry invalid data
 
 
+@pytest.mark.slow
 async def test_connections_that_silently_drop_all_data_are_replaced(nodes: Nodes) -> None:
     listening = nodes.members
     tunnels = {number: Tunnel(address) for number, address in listening.items()}
@@ -347,6 +352,7 @@ async def test_connections_that_silently_drop_all_data_are_replaced(nodes: Nodes
         await nodes.close()
 
 
+@pytest.mark.slow
 async def test_a_leader_keeps_leading_when_its_connections_break(tmp_path: pathlib.Path) -> None:
     seed = make_random().randrange(10**9)
     async with three_behind_tunnels(Processes, tmp_path, seed, election_timeout=20.0) as (processes, tunnels):
@@ -363,6 +369,7 @@ async def test_a_leader_keeps_leading_when_its_connections_break(tmp_path: pathl
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_a_peer_that_breaks_the_protocol_is_disconnected(tmp_path: pathlib.Path) -> None:
     async with three_behind_tunnels(Processes, tmp_path, make_random().randrange(10**9)) as (processes, tunnels):
         await processes.ask(processes.all, "propose", count=10)
@@ -378,6 +385,7 @@ async def status_of_peer(node: Process, peer: int) -> dict[str, Any]:
     return status
 
 
+@pytest.mark.slow
 async def test_a_suspended_process_is_reported_as_silent_and_disconnected(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
@@ -403,6 +411,7 @@ async def test_a_suspended_process_is_reported_as_silent_and_disconnected(tmp_pa
 # Addresses
 
 
+@pytest.mark.slow
 async def test_a_node_that_moves_is_reached_at_its_advertised_address(nodes: Nodes) -> None:
     *_, three = await nodes.start_all()
     await nodes.close(three)
@@ -468,6 +477,7 @@ async def test_each_connection_is_logged_once_and_a_clean_shutdown_is_not_a_warn
     assert not nodes.said(1, "lost"), "nothing was"
 
 
+@pytest.mark.slow
 async def test_the_lost_connection_to_a_killed_peer_is_a_warning(tmp_path: pathlib.Path) -> None:
     async with three_processes(tmp_path, make_random().randrange(10**9)) as processes:
         one, two, _ = processes.all

@@ -111,6 +111,7 @@ def options(tls: aioraft.TLS) -> list[str]:
     return [f"--tls-{field}={getattr(tls, field)}" for field in ("cert", "key", "ca")]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_files_are_read_however_they_were_pasted(
     tmp_path: pathlib.Path, all_logs: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
@@ -153,6 +154,7 @@ async def test_key_and_certificates_may_share_one_file(tmp_path: pathlib.Path) -
         assert await running.propose(b"1", timeout=DEADLINE) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_an_unreadable_key_is_refused_with_the_cause_and_does_not_leak(
     listener: str, tmp_path: pathlib.Path, all_logs: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
@@ -213,6 +215,7 @@ async def run_failing_serve(folder: pathlib.Path, tls: aioraft.TLS) -> str:
     return done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_key_given_instead_of_its_path_does_not_leak(
     listener: str, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

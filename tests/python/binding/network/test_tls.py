@@ -55,6 +55,7 @@ async def ask(node: aioraft.Node[Any], tls: aioraft.TLS | None, *arguments: str)
     )
 
 
+@pytest.mark.slow
 async def test_three_nodes_form_a_cluster_and_propose(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     async with nodes({number: authority.tls(f"node-{number}") for number in (1, 2, 3)}) as cluster:
@@ -62,6 +63,7 @@ async def test_three_nodes_form_a_cluster_and_propose(tmp_path: pathlib.Path) ->
         assert sorted(results) == list(range(1, 151))
 
 
+@pytest.mark.slow
 async def test_nodes_with_names_find_each_other(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     with reserved_addresses(3) as members:
@@ -126,6 +128,7 @@ async def test_a_peer_without_a_valid_certificate_is_refused_and_both_sides_repo
             await until(is_reported, f"node {node.id} to say {reason!r}: {node.status().peers[0].trouble}")
 
 
+@pytest.mark.slow
 async def test_a_node_that_moves_is_let_in_again_when_its_new_address_is_known(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
 
@@ -150,6 +153,7 @@ async def test_a_node_that_moves_is_let_in_again_when_its_new_address_is_known(t
                 assert await three.propose(b"1", timeout=DEADLINE_S) == 2
 
 
+@pytest.mark.slow
 async def test_a_command_needs_an_admin_certificate(tmp_path: pathlib.Path) -> None:
     authority = Authority(tmp_path)
     own = authority.tls("node")
@@ -170,6 +174,7 @@ async def test_a_command_needs_an_admin_certificate(tmp_path: pathlib.Path) -> N
         assert "--tls-cert is missing" in done.stderr
 
 
+@pytest.mark.slow
 async def test_all_certificates_and_their_ca_are_renewed_under_load(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -222,6 +227,7 @@ async def test_all_certificates_and_their_ca_are_renewed_under_load(
     assert ended(), "closing the nodes must log ended connections, or the check above proves nothing"
 
 
+@pytest.mark.slow
 async def test_a_certificate_that_is_about_to_expire_is_warned_of_until_it_is_renewed(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -248,6 +254,7 @@ async def test_a_certificate_that_is_about_to_expire_is_warned_of_until_it_is_re
         assert (await ask(node, operator)).returncode == Status.OK
 
 
+@pytest.mark.slow
 async def test_a_missing_intermediate_is_named_on_both_sides(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -321,6 +328,7 @@ async def test_fields_are_checked() -> None:
         aioraft.Config(tls=aioraft.TLS(ca="ca", cert="cert", key="key"), insecure=True)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="the documentation makes certificates with openssl")
 async def test_the_documented_commands_make_certificates_that_work(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch

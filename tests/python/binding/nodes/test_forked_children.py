@@ -91,6 +91,7 @@ async def test_a_closed_node_restarts_while_its_forked_child_still_runs(how: str
             os.kill(child, 0)
 
 
+@pytest.mark.slow
 async def test_the_error_names_the_process_that_keeps_address_and_directory(tmp_path: pathlib.Path) -> None:
     with reserved_addresses(2) as members:
         async with node_with_forked_child(members[1], tmp_path, "beside Python", "wait") as (process, child):

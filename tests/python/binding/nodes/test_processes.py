@@ -50,6 +50,7 @@ async def test_no_command_is_lost_or_applied_twice_when_the_leader_is_killed(tmp
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_nothing_acknowledged_is_lost_when_all_are_killed_at_once(tmp_path: pathlib.Path) -> None:
     chance = make_random()
     async with three_processes(tmp_path, chance.randrange(10**9)) as processes:
@@ -63,7 +64,7 @@ async def test_nothing_acknowledged_is_lost_when_all_are_killed_at_once(tmp_path
             await processes.assert_counted_once()
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.once_each("how")
 @pytest.mark.parametrize("how", ["closed", "killed"])
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -112,6 +113,7 @@ async def test_a_node_that_was_down_catches_up_and_reads_the_same_commits(tmp_pa
 # Stalled
 
 
+@pytest.mark.slow
 async def test_a_leader_keeps_leading_while_the_application_blocks_its_event_loop(tmp_path: pathlib.Path) -> None:
     seconds = 5.0
     async with three_processes(tmp_path, make_random().randrange(10**9), **PRODUCTION) as processes:
@@ -230,6 +232,7 @@ async def test_a_signal_ends_the_process_within_the_close_timeout(
         assert set(ends) == {"closed: not committed"}
 
 
+@pytest.mark.slow
 @pytest.mark.once_each("way")
 @pytest.mark.parametrize("keep", ["", "kept"], ids=["node-dropped", "node-kept"])
 @pytest.mark.parametrize(

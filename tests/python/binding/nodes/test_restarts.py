@@ -3,11 +3,14 @@
 import asyncio
 import time
 
+import pytest
+
 import aioraft
 from aioraft.objects import Counter
 from aioraft.testing import World
 
 
+@pytest.mark.slow
 def test_a_rolling_restart_delays_no_call_by_an_election_timeout():
     durations = []
 

@@ -40,6 +40,7 @@ async def test_proposals_beyond_what_the_cluster_commits_are_not_sent(raft_clust
         assert sum(isinstance(error, aioraft.ProposalTimeoutError) for error in errors) >= 95
 
 
+@pytest.mark.slow
 async def test_a_slow_follower_adds_no_duplicates_to_the_log(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder) as cluster:
         leader = await cluster.leader()
@@ -50,6 +51,7 @@ async def test_a_slow_follower_adds_no_duplicates_to_the_log(raft_cluster: RaftC
         assert follower.status().duplicates_skipped == 0 or follower.status().term > term
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", ["put", "get"])
 async def test_a_burst_of_a_client_does_not_clog_a_slow_link(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, call: str
@@ -79,6 +81,7 @@ async def client_of_follower(cluster):
             yield client
 
 
+@pytest.mark.slow
 async def test_a_node_drops_what_a_client_has_given_up_while_it_waits_for_a_lock(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, Adder, config=KEEPS_LEADER) as cluster, client_of_follower(cluster) as client:
 
@@ -114,6 +117,7 @@ async def test_a_node_drops_the_commands_of_a_client_that_is_gone(raft_cluster: 
         assert [await node.propose(b"0") for node in cluster.nodes] == [0, 0, 0]
 
 
+@pytest.mark.slow
 async def test_a_client_of_a_quiet_cluster_leaves_a_leader_whose_event_loop_hangs(raft_cluster: RaftCluster) -> None:
     async with raft_cluster(3, lambda: Objects({"flags": Dict[int]()})) as cluster:
         leader = await cluster.leader()

@@ -78,6 +78,7 @@ async def _read_all(commits: aioraft.Commits) -> list[bytes]:
     return [entry.data async for entry in commits]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 @pytest.mark.real_time
 async def test_a_stalled_commits_reader_does_not_buffer_entries_in_memory(tmp_path: pathlib.Path) -> None:
@@ -144,6 +145,7 @@ async def test_a_position_of_another_cluster_is_refused_although_this_one_passes
         assert raised.value.restart == 0
 
 
+@pytest.mark.slow
 async def test_a_position_that_a_restarted_node_has_yet_to_replay_needs_no_leader(tmp_path: pathlib.Path) -> None:
     config = aioraft.Config(max_unapplied_bytes=1 << 16)
     async with Cluster(3, Adder, data_dir=tmp_path, config=config) as cluster:

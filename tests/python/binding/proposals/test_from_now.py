@@ -97,6 +97,7 @@ def slow_reads(monkeypatch):
     return positions
 
 
+@pytest.mark.slow
 @each(Entries, Many, Messages, Transacted)
 def test_c7_a_quiet_worker_gets_nothing_old_and_its_own_write(kind, slow_reads):
     async def check(worker):
@@ -113,6 +114,7 @@ def test_c7_a_quiet_worker_gets_nothing_old_and_its_own_write(kind, slow_reads):
     assert len(slow_reads) == 2, "iterations that begin together share a read"
 
 
+@pytest.mark.slow
 @each(Entries, Messages)
 def test_c7_a_read_that_is_under_way_serves_no_later_iteration(kind, slow_reads):
     async def check(worker):
@@ -265,6 +267,7 @@ def test_c7_a_thread_does_not_overtake_the_start(slow_reads):
             assert next(entries).data == b"1"
 
 
+@pytest.mark.slow
 @each(Entries, Messages)
 @pytest.mark.asyncio
 async def test_iterations_that_begin_leave_concurrent_writes_in_their_order(kind, tmp_path):

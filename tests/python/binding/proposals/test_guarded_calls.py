@@ -31,6 +31,7 @@ def writes(shop: Shop, holding: aioraft.Holding, key: str) -> list[Awaitable[obj
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 async def test_l5_a_call_is_not_applied_after_its_grant_has_ended_unnoticed(place: str) -> None:
     async with shops(place) as it:
@@ -111,6 +112,7 @@ async def test_a_key_serves_only_repeats_of_its_first_call(place: str) -> None:
         assert (await shop.hits.value(), await shop.stock.items()) == (1, {"ann": 5})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["client", "client's group"])
 async def test_a_key_lasts_as_long_as_the_node_says(place: str) -> None:
     async with (
@@ -127,6 +129,7 @@ async def test_a_key_lasts_as_long_as_the_node_says(place: str) -> None:
             await it.cluster.advance(seconds)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES[:2])
 async def test_a_repeat_gets_its_outcome_after_its_lock_has_ended_and_at_the_memory_limit(place: str) -> None:
     async with shops(place, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=20_000)) as it:
@@ -208,6 +211,7 @@ async def test_a_lambda_matches_the_name_that_format_6_gives_it() -> None:
         assert first == repeat
 
 
+@pytest.mark.slow
 async def test_expired_keys_leave_an_idle_cluster() -> None:
     async with shops(config=dataclasses.replace(TEST_CONFIG, key_lifetime=1)) as it:
         node: Any = it.own.calls

@@ -44,6 +44,7 @@ def test_keys_are_kept_for_exactly_their_lifetime(way):
     assert receipts.size() == (0, 0, 0)
 
 
+@pytest.mark.slow
 def test_a_key_is_small():
     receipts = Receipts()
     for number in range(30_000):

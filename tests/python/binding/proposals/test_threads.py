@@ -83,6 +83,7 @@ def test_no_module_switches_the_gil_on() -> None:
     assert not vars(sys)["_is_gil_enabled"](), "a dependency of the tests has, so they would find no race"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_client", [False, True])
 def test_every_call_is_applied_once_beside_scrapes_and_collections(is_client: bool) -> None:
     def work(number: int) -> list[tuple[int, int, int]]:
@@ -180,6 +181,7 @@ def test_commands_do_not_run_in_the_context_of_the_first_caller() -> None:
     assert seats.taken[0] == "none"
 
 
+@pytest.mark.slow
 def test_threads_run_nodes_of_their_own_with_the_same_classes() -> None:
     def work(number: int) -> object:
         with node_with(lists=Dict[list[tuple[int, str]]]()) as node:

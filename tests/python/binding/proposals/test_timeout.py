@@ -128,6 +128,7 @@ async def test_wait_for_leader_returns_a_known_leader_with_a_timeout_of_zero() -
         assert (await leader.wait_for_leader(timeout=0)).leader == leader.id
 
 
+@pytest.mark.slow
 async def test_a_barrier_does_not_wait_beyond_its_deadline_for_a_state_machine_that_lags() -> None:
     async with Cluster(1, Lagging, config=dataclasses.replace(TEST_CONFIG, max_unapplied_bytes=1024)) as cluster:
         (node,) = cluster.nodes

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.stateful import run_state_machine_as_test
 
 from raw_calls import CALLS, AnyCalls, call_over_lies
 
 
+@pytest.mark.slow
 def test_any_calls_with_any_arguments_are_answered_or_refused() -> None:
     assert len(CALLS) > 150
     checks = [HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much]
@@ -15,5 +17,6 @@ def test_any_calls_with_any_arguments_are_answered_or_refused() -> None:
     run_state_machine_as_test(AnyCalls, settings=limits)
 
 
+@pytest.mark.slow
 def test_calls_are_answered_or_refused_whatever_the_storage_returns() -> None:
     assert call_over_lies(seed=5, nodes=1000) > 10_000

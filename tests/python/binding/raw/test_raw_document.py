@@ -33,6 +33,7 @@ def test_the_program(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == "[b'', b'hello']\n"
 
 
+@pytest.mark.slow
 def test_the_guide_has_every_name_of_rraft_py() -> None:
     known = [pattern for old, _ in rows() for pattern in spans(old)]
     names = []
@@ -79,10 +80,12 @@ def example(name: str, *arguments: str) -> list[str]:
     return done.stdout.splitlines()
 
 
+@pytest.mark.slow
 def test_one_node_in_a_coroutine() -> None:
     assert example("raw_one_node.py") == ["one is entry 2", "two is entry 3", "three is entry 4"]
 
 
+@pytest.mark.slow
 def test_three_nodes_on_sqlite_resume_after_a_restart(tmp_path: pathlib.Path) -> None:
     for commands in (3, 6):
         printed = example("raw_sqlite.py", str(tmp_path))

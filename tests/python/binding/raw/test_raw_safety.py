@@ -51,6 +51,7 @@ def test_an_earlier_terms_entry_is_committed_only_with_one_of_the_leaders_own() 
     assert acknowledge(3) == 3
 
 
+@pytest.mark.slow
 def test_what_is_committed_is_in_every_later_leaders_log() -> None:
     """Leader completeness holds whichever node leads next, as long as it reaches a majority."""
     cluster = Cluster(5)

@@ -62,6 +62,7 @@ hard_states = st.builds(raw.HardState, term=ids, vote=ids, commit=ids)
 change = st.builds(raw.ConfChange, change_type=st.sampled_from(ConfChangeType), node_id=ids, context=data, id=ids)
 
 
+@pytest.mark.slow
 @given(st.one_of(entries, conf_states, metadata, snapshots, messages, singles, changes, hard_states, change))
 def test_values_survive_encoding_pickling_and_copying(value: Any) -> None:
     for other in (type(value).decode(value.encode()), pickle.loads(pickle.dumps(value)), copy.deepcopy(value)):
@@ -165,6 +166,7 @@ def test_a_ready_can_be_compared_pickled_and_constructed() -> None:
     assert kept.entries == (raw.Entry(term=1, index=1),)
 
 
+@pytest.mark.slow
 @given(
     st.one_of(
         st.builds(raw.SoftState, leader_id=ids, raft_state=st.sampled_from(raw.StateRole)),

@@ -77,6 +77,7 @@ def test_config_has_seconds_and_tells_type_checkers_all_its_arguments():
     assert declared == {it.name: it.type.replace("float", "Duration") for it in fields}
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_worker_takes_them(tmp_path):
     seats, jobs, config = Dict[str](), Queue[str](), aioraft.Config(key_lifetime=LONG, propose_timeout=LONG)

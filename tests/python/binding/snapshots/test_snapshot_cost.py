@@ -29,7 +29,7 @@ class Growing(aioraft.StateMachine[None]):
         self.values = list(data)
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("is_group", [False, True])
 @pytest.mark.asyncio
 async def test_snapshots_write_a_growing_state_at_most_twice(tmp_path: pathlib.Path, is_group: bool) -> None:

@@ -60,6 +60,7 @@ class Large(Scripted):
             self.next += 1
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("in_thread", [False, True], ids=["on the loop", "in a thread"])
 def test_a_large_state_stalls_nothing_and_takes_little_memory(in_thread: bool, tmp_path: pathlib.Path) -> None:

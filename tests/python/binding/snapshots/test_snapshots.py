@@ -86,6 +86,7 @@ def is_compacted(running: aioraft.Node[int]) -> bool:
     return status.first_index > status.last_index - 500
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", [{"snapshot_entries": 100}, {"snapshot_bytes": 2048}], ids=["entries", "bytes"])
 @pytest.mark.asyncio
 async def test_the_log_is_compacted_by_itself(
@@ -183,6 +184,7 @@ async def test_every_node_takes_its_own_snapshots(tmp_path: pathlib.Path) -> Non
         assert restored.restored == [100]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Counting, InChunks, InThread])
 @pytest.mark.asyncio
 async def test_a_follower_that_was_away_too_long_is_sent_the_state(kind: type[Counting]) -> None:
@@ -237,6 +239,7 @@ async def test_a_proposal_that_arrives_in_a_snapshot_is_applied_without_a_result
         assert await follower.propose(b"1") == 3
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_new_node_does_not_need_the_commands_from_before_the_last_snapshot(tmp_path: pathlib.Path) -> None:
     """Simulates a new release of an application, whose `apply` ignores a command that older entries contain."""
@@ -270,6 +273,7 @@ MOST_MIB = LOG_MIB + 2 * LOG_MIB // 4
 adds a margin of two files, of `LOG_MIB / 4` each."""
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_data_directory_stays_bounded(tmp_path: pathlib.Path, members: dict[int, str]) -> None:
     """Set `AIORAFT_LOAD_ENTRIES=300000` for a long run. The entries always add up to about 150 MiB or more."""

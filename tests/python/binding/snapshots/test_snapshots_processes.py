@@ -121,6 +121,7 @@ async def kill_and_compact(processes: Snapshotting, late: Process) -> int:
 # Catching up and restarting
 
 
+@pytest.mark.slow
 async def test_a_node_that_was_down_gets_the_snapshot_and_later_entries(
     tmp_path: pathlib.Path, chance: random.Random
 ) -> None:
@@ -140,6 +141,7 @@ async def test_a_node_that_was_down_gets_the_snapshot_and_later_entries(
         await processes.assert_all_is_well()
 
 
+@pytest.mark.slow
 async def test_a_restart_applies_only_the_entries_after_the_snapshot(
     tmp_path: pathlib.Path, chance: random.Random
 ) -> None:
@@ -221,6 +223,7 @@ async def test_a_node_killed_while_taking_a_snapshot_recovers(
         await processes.assert_all_is_well()
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("victim", ["sender", "receiver", "both"])
 async def test_sender_or_receiver_is_killed_during_a_transfer(
@@ -247,6 +250,7 @@ async def test_sender_or_receiver_is_killed_during_a_transfer(
         await processes.assert_all_is_well()
 
 
+@pytest.mark.slow
 async def test_a_node_killed_while_installing_a_snapshot_recovers(
     tmp_path: pathlib.Path, chance: random.Random
 ) -> None:
@@ -346,6 +350,7 @@ async def test_the_numbers_of_log_entries_and_snapshot_files_stay_bounded(
 # Disks and connections that fail
 
 
+@pytest.mark.slow
 async def test_a_volume_that_runs_short_of_space_has_its_log_truncated(
     tmp_path: pathlib.Path, chance: random.Random, disks: Disks
 ) -> None:
@@ -362,6 +367,7 @@ async def test_a_volume_that_runs_short_of_space_has_its_log_truncated(
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one(
     tmp_path: pathlib.Path, chance: random.Random, disks: Disks
 ) -> None:
@@ -381,6 +387,7 @@ async def test_a_snapshot_that_fills_the_disk_leaves_the_earlier_one(
         await processes.assert_counted_once()
 
 
+@pytest.mark.slow
 async def test_a_snapshot_that_does_not_fit_is_written_once_and_the_node_continues(
     tmp_path: pathlib.Path, chance: random.Random, disks: Disks
 ) -> None:
@@ -398,6 +405,7 @@ async def test_a_snapshot_that_does_not_fit_is_written_once_and_the_node_continu
         await until(lambda: short.said("took a snapshot"), "the next attempt")
 
 
+@pytest.mark.slow
 async def test_a_follower_refuses_a_snapshot_that_does_not_fit(
     tmp_path: pathlib.Path, chance: random.Random, disks: Disks
 ) -> None:
@@ -417,6 +425,7 @@ async def test_a_follower_refuses_a_snapshot_that_does_not_fit(
         await processes.assert_all_is_well()
 
 
+@pytest.mark.slow
 async def test_a_damaged_snapshot_is_not_restored(tmp_path: pathlib.Path, chance: random.Random) -> None:
     async with three_of_kind(Snapshotting, tmp_path, chance.randrange(10**9)) as processes:
         one = chance.choice(processes.all)
@@ -437,6 +446,7 @@ async def test_a_damaged_snapshot_is_not_restored(tmp_path: pathlib.Path, chance
         one.log.write_text(re.sub(expected, "", one.log.read_text()))
 
 
+@pytest.mark.slow
 async def test_a_snapshot_arrives_although_its_connection_breaks(tmp_path: pathlib.Path, chance: random.Random) -> None:
     seed = chance.randrange(10**9)
     async with three_behind_tunnels(Snapshotting, tmp_path, seed, **OFTEN, **SLOW) as (processes, tunnels):

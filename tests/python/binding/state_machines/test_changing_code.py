@@ -63,6 +63,7 @@ async def banks(tmp_path: pathlib.Path) -> AsyncIterator[Banks]:
         yield banks
 
 
+@pytest.mark.slow
 @pytest.mark.once_each("edit")
 @pytest.mark.parametrize("edit", EDITS)
 async def test_e1_after_a_clean_shutdown_of_all_nodes_the_state_is_what_it_was(banks: Banks, edit: str) -> None:
@@ -81,6 +82,7 @@ async def test_e1_after_a_rolling_restart_the_state_is_what_it_was(banks: Banks,
     assert await banks.ask(banks.all, "totals") == [BEFORE] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.once_each()
 @pytest.mark.parametrize("edit", EDITS)
 async def test_e2_after_a_kill_nodes_refuse_until_the_former_code_has_run_once(banks: Banks, edit: str) -> None:
@@ -98,12 +100,14 @@ async def test_e2_after_a_kill_nodes_refuse_until_the_former_code_has_run_once(b
     assert await banks.ask(banks.all, "totals") == [BEFORE] * 3
 
 
+@pytest.mark.slow
 async def test_e2_an_edit_that_changes_no_result_passes(banks: Banks) -> None:
     await banks.kill()
     assert await banks.run(HARMLESS, banks.all) == [None] * 3
     assert await banks.ask(banks.all, "totals") == [BEFORE] * 3
 
 
+@pytest.mark.slow
 async def test_e3_a_node_that_refuses_takes_the_state_of_a_peer(banks: Banks) -> None:
     first, _, third = banks.all
     await third.ask("settle")
@@ -121,6 +125,7 @@ async def test_e3_a_node_that_refuses_takes_the_state_of_a_peer(banks: Banks) ->
     assert await banks.ask(banks.all, "totals") == [BEFORE] * 3
 
 
+@pytest.mark.slow
 async def test_e2_an_operator_accepts_the_new_result(banks: Banks) -> None:
     await banks.kill()
     assert None not in await banks.run("command", banks.all)
@@ -131,6 +136,7 @@ async def test_e2_an_operator_accepts_the_new_result(banks: Banks) -> None:
     assert await banks.ask(banks.all, "total") == [REPLAYED["command"]] * 3
 
 
+@pytest.mark.slow
 async def test_e3_a_deployment_under_load_is_reported_and_one_command_repairs_it(banks: Banks) -> None:
     first, second, third = banks.all
     await first.close()
@@ -155,6 +161,7 @@ async def test_e3_a_deployment_under_load_is_reported_and_one_command_repairs_it
     assert await banks.ask(banks.all, "totals") == [[110, 110]] * 3
 
 
+@pytest.mark.slow
 async def test_e4_every_node_passes_over_a_command_that_stops_them_all(banks: Banks) -> None:
     await banks.all[0].ask("deposit", amounts=[POISON])
     await banks.close()

@@ -130,6 +130,7 @@ async def test_all_nodes_report_a_replica_whose_state_differs(
     assert len(said) <= 6, "each node must log a difference at most once per peer"
 
 
+@pytest.mark.slow
 async def test_a_difference_in_a_group_is_in_the_status_with_the_name_of_the_group(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -162,6 +163,7 @@ class Odd(Kept):
         raise ValueError("not now")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make", [Odd, lambda: Objects({"it": Counter()}, Odd())])
 async def test_a_state_that_cannot_be_compared_is_only_logged(
     make: Callable[[], Any], caplog: pytest.LogCaptureFixture
@@ -282,6 +284,7 @@ async def test_a_differing_row_is_named_only_if_it_is_the_only_one() -> None:
     assert name() == "it.prices"
 
 
+@pytest.mark.slow
 async def test_equal_copies_are_never_reported_as_different(
     tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -92,6 +92,7 @@ def test_a_snapshot_has_the_state_at_the_time_of_the_call(opened, tmp_path: path
     assert (other.durable_applied(), balances(tmp_path / "other")) == ((99, 1), {"alice": 99})
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_program_goes_on_where_it_was_killed(tmp_path: pathlib.Path) -> None:
     said: list[str] = []
@@ -143,7 +144,7 @@ async def run_and_kill(
     return [json.loads(line) for line in said if line.endswith(b"\n")]
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.timeout(300 + 5 * ROUNDS)
 @pytest.mark.parametrize("loses_its_database", [False, True], ids=["", "its database lost at times"])
 @pytest.mark.asyncio

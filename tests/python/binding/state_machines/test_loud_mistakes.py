@@ -55,6 +55,7 @@ class WithAnotherDigest(Forgetful):
         return len(self.notes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("objects", [None, {"hits": Counter()}])
 def test_a_simulation_names_a_snapshot_that_forgets_a_field(objects):
     with pytest.raises(SimulationError, match="the snapshot leaves out"):
@@ -214,6 +215,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_client_needs_only_the_class_of_a_refusal(tmp_path, monkeypatch):
     (tmp_path / "shop_errors.py").write_text("class SoldOut(Exception):\n    pass\n")

@@ -100,6 +100,7 @@ async def test_the_log_stays_until_the_state_is_durable(site: Site) -> None:
         await until(lambda: node.status().first_index > begin, "the compaction")
 
 
+@pytest.mark.slow
 async def test_a_lost_or_older_state_is_refused_until_a_peer_supplies_it(site: Site) -> None:
     first, second = await site.fill_two()
     for machine in (Kept([]), Kept(second[:-1]), Whole([])):
@@ -113,6 +114,7 @@ async def test_a_lost_or_older_state_is_refused_until_a_peer_supplies_it(site: S
         assert mended == second
 
 
+@pytest.mark.slow
 async def test_recover_and_a_backup_keep_the_state(site: Site) -> None:
     first, _ = await site.fill_two()
     await site.tool("recover", "1", "--yes")

@@ -71,6 +71,7 @@ async def compare(cluster):
     await cluster.wait_agreement()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", [lambda kind: kind, in_batches, beside_objects])
 async def test_a_command_that_only_one_build_applies_is_reported_also_if_none_follows(form, caplog):
     async with Cluster(3, builds(form(New), form(Old))) as cluster:
@@ -86,6 +87,7 @@ async def test_a_command_that_only_one_build_applies_is_reported_also_if_none_fo
     assert [it.levelno for it in caplog.records if it.name == "aioraft.copies"] == [logging.ERROR] * 4
 
 
+@pytest.mark.slow
 async def test_it_is_found_among_many_refusals():
     async with Cluster(3, builds(New, Old)) as cluster:
         await cluster.nodes[0].propose(b"double")
@@ -103,6 +105,7 @@ async def test_it_is_reported_in_a_quiet_group():
         assert "in group 'mixed/ann'" in differences(cluster)[0]
 
 
+@pytest.mark.slow
 async def test_it_is_found_after_clean_restarts_and_shown_until_a_repair(tmp_path, monkeypatch):
     async with Cluster(3, builds(New, Old, Old, New), data_dir=tmp_path) as cluster:
         with monkeypatch.context() as patch:
@@ -131,6 +134,7 @@ async def test_it_is_found_after_clean_restarts_and_shown_until_a_repair(tmp_pat
         assert [node.state_machine.total for node in cluster.nodes] == [2] * 3
 
 
+@pytest.mark.slow
 async def test_it_outlasts_snapshots_that_the_equal_nodes_send_each_other(tmp_path):
     config = aioraft.Config(snapshot_trail=0)
     async with Cluster(3, builds(New, Old, Old, Old), data_dir=tmp_path, config=config) as cluster:
@@ -151,6 +155,7 @@ async def test_it_outlasts_snapshots_that_the_equal_nodes_send_each_other(tmp_pa
         assert differences(cluster) == [None] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("total", [0, 1])
 async def test_a_build_with_a_digest_ends_it_if_the_states_are_equal(total, tmp_path):
     async with Cluster(3, builds(New, Old, Old, with_digest(New)), data_dir=tmp_path) as cluster:
@@ -163,6 +168,7 @@ async def test_a_build_with_a_digest_ends_it_if_the_states_are_equal(total, tmp_
         assert [bool(it) for it in differences(cluster)] == [total != 0] * 3
 
 
+@pytest.mark.slow
 async def test_a_state_that_is_durable_by_itself_remembers_it_too(tmp_path, monkeypatch):
     databases = {number: {} for number in (1, 2, 3)}
 
@@ -189,6 +195,7 @@ async def test_a_state_that_is_durable_by_itself_remembers_it_too(tmp_path, monk
         await until(lambda: all(differences(cluster)), "all nodes show the difference")
 
 
+@pytest.mark.slow
 async def test_equal_builds_never_differ_through_crashes_snapshots_and_new_members(tmp_path, caplog):
     config = aioraft.Config(election_timeout=0.3, heartbeat_interval=0.03, snapshot_entries=60, snapshot_trail=5)
     async with Cluster(3, Old, data_dir=tmp_path, config=config) as cluster:

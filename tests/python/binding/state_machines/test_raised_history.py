@@ -63,6 +63,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS, st.integers(1, 5))
 def test_nodes_that_raise_alike_never_differ(steps, every):
     def applied(found, after, through):

@@ -235,6 +235,7 @@ async def test_no_stale_read_of_a_group_shows_a_refused_replay(tmp_path: pathlib
         assert await (await idle.open("one")).state.total() == 0
 
 
+@pytest.mark.slow
 async def test_all_groups_get_a_snapshot_when_their_node_closes(tmp_path: pathlib.Path) -> None:
     names = [str(number) for number in range(100)]
     for build in (FORMER, "function"):

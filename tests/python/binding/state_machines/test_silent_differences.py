@@ -49,7 +49,7 @@ async def differing(machines):
     return [bool(await it.call(lambda node: node.status().difference)) for it in machines]
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["objects", "state machine", "leader of a former release", "restart"])
 def test_a_difference_after_the_last_command_is_reported(case, monkeypatch):
     has_objects, ask = case != "state machine", StateComparison._ask_when_quiet
@@ -94,6 +94,7 @@ def defects(caplog):
     return [it for it in caplog.records if "a defect of aioraft" in it.getMessage()]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -127,6 +128,7 @@ class Own(List[Touchy]):
         raise TypeError("the application's mistake")
 
 
+@pytest.mark.slow
 def test_refusals_and_the_applications_exceptions_are_no_defects(caplog):
     async def fail(worker):
         own, keys = worker.objects["own"], worker.objects["keys"]
@@ -141,6 +143,7 @@ def test_refusals_and_the_applications_exceptions_are_no_defects(caplog):
     assert not defects(caplog)
 
 
+@pytest.mark.slow
 def test_an_element_that_no_set_can_hold_is_no_defect(caplog):
     async def fail(worker):
         tags = worker.objects["tags"]

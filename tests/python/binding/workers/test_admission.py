@@ -85,7 +85,7 @@ async def test_the_worker_of_an_admitted_member_is_served_while_its_node_loads(l
         assert await script.objects["orders"].size(timeout=DEADLINE_S) == 1
 
 
-@pytest.mark.mostly_slow("loads")
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["loads", "is refused"])
 @pytest.mark.asyncio
 async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, node, load_for_ever, caplog):

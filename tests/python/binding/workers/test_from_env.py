@@ -62,6 +62,7 @@ def test_a_wrong_variable_is_named(variables: dict[str, str], named: str, monkey
         aioraft.Node.from_env()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_each_start_follows_the_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AIORAFT_CLUSTER", "of the command line")
@@ -99,6 +100,7 @@ async def test_a_start_raises_the_error_of_its_node(monkeypatch: pytest.MonkeyPa
         await worker.start()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_member_has_the_policy_of_its_variables_and_joins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     with reserved_addresses(2) as addresses:
@@ -137,6 +139,7 @@ async def test_a_worker_reports_that_its_node_has_stopped(monkeypatch: pytest.Mo
         call.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_calls_locks_groups_watches_and_transactions_continue_across_takeovers() -> None:
     workers = [aioraft.Node.from_env(objects={"hits": Counter(), "keys": Dict[int]()}) for _ in range(5)]
@@ -210,6 +213,7 @@ def test_the_node_gets_objects_with_the_same_arguments_and_later_kinds_of_groups
         assert worker.groups("rooms", aioraft.sync.Counter, replicas=1).open("lobby").state.add() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["from_env", "on disk", "in memory"])
 def test_two_tests_start_the_same_application(kind: str) -> None:
     hits, keys = Counter(), Dict[int]()
@@ -236,6 +240,7 @@ def test_two_tests_start_the_same_application(kind: str) -> None:
             assert client.get("/raft/status").json()["role"] == "leader"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_the_admin_application_of_each_worker_shows_the_node() -> None:
     host, worker, token = aioraft.Node.from_env(), aioraft.Node.from_env(), "sixteen characters"

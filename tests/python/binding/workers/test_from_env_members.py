@@ -12,6 +12,7 @@ from machines import Kept
 from processes import reserved_addresses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [1, 2])
 @pytest.mark.parametrize("leads", [False, True])
 def test_a_machine_removes_its_own_member(workers, leads):

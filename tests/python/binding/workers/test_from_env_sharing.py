@@ -45,6 +45,7 @@ class Tally(aioraft.Replicated):
         return self.total
 
 
+@pytest.mark.slow
 def test_threads_subscribe_to_models_also_after_a_restart():
     event, seen = pydantic.create_model("Event", n=(int, ...)), ""
     for number in range(2):
@@ -71,6 +72,7 @@ async def test_variables_override_defaults_and_a_new_store_is_announced(tmp_path
         from_env(datadir="mine")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_library_brings_its_own_objects():
     orders, hits = Tally(), Tally()
@@ -87,6 +89,7 @@ async def test_a_library_brings_its_own_objects():
     assert os.listdir() == ["data"]
 
 
+@pytest.mark.slow
 def test_blocking_workers_share_the_node_in_any_order():
     for total, order in enumerate(("ab", "ba"), 1):
         workers = {it: aioraft.sync.Worker(objects={it: Tally()}) for it in "ab"}
@@ -96,6 +99,7 @@ def test_blocking_workers_share_the_node_in_any_order():
             assert last.update_member(1, metadata={"order": order}).members[1].metadata == {"order": order}
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_any_worker_operates_the_node():
     with reserved_addresses(2) as at:
@@ -127,6 +131,7 @@ async def test_other_clients_cannot_operate_the_node():
         assert (await worker.add_learner(2, "127.0.0.1:1")).members[1].metadata == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data_dir", ["aioraft-data/app", "data", *["far/away/data"] * (sys.platform == "linux")])
 def test_commands_find_the_node_of_their_folder(data_dir, capsys):
     with aioraft.sync.Node.from_env(objects={"keys": Dict[int]()}, data_dir=data_dir, cluster="shop") as worker:
@@ -217,6 +222,7 @@ with socket.create_server(("127.0.0.1", 0)) as listener:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("handler", ["", "signal.signal(signal.SIGTERM, signal.SIG_DFL)"], ids=["ours", "as uvicorn"])
 def test_sigterm_closes_the_node(handler):
     program = f"{MEMBER}{handler}\nsignal.raise_signal(signal.SIGTERM)"
@@ -234,6 +240,7 @@ with node.lock("export", ttl=600):
 """
 
 
+@pytest.mark.slow
 def test_sigterm_frees_no_lock_whose_work_may_go_on():
     with aioraft.sync.Node.from_env(data_dir="data") as host:
         assert subprocess.run([sys.executable, "-c", HOLDER], timeout=DEADLINE_S).returncode == -signal.SIGTERM
@@ -268,6 +275,7 @@ assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [])
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
 def test_sigterm_ends_a_forked_child_at_once():
     subprocess.run([sys.executable, "-c", PARENT], timeout=DEADLINE_S, check=True)

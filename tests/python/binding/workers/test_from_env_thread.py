@@ -85,6 +85,7 @@ async def test_the_applications_code_runs_on_its_own_loop():
         assert await worker.propose(b"") == threading.get_ident()
 
 
+@pytest.mark.slow
 async def test_kinds_of_groups_that_come_later_move_the_node_only_if_they_bring_code():
     async with from_env(objects={"hits": (hits := Counter())}) as worker, worker.lock("kept") as grant:
         node = worker._node
@@ -100,6 +101,7 @@ async def test_a_library_that_brings_code_later_moves_the_node():
         assert (await where.thread(), await hits.add()) == (threading.get_ident(), 1)
 
 
+@pytest.mark.slow
 async def test_the_admin_application_reaches_the_node_on_its_thread():
     worker, token = from_env(objects={"hits": Counter()}), "a long and secret token"
     admin = aioraft.aiohttp.admin(worker, token=token)
@@ -115,6 +117,7 @@ async def test_the_admin_application_reaches_the_node_on_its_thread():
         assert (await http.post("/snapshot", headers={"Authorization": f"Bearer {token}"})).status == 200
 
 
+@pytest.mark.slow
 async def test_a_node_on_a_busy_loop_gets_more_of_each_turn_while_it_is_behind():
     class Slow(Kept):
         def apply(self, entry):
@@ -130,6 +133,7 @@ async def test_a_node_on_a_busy_loop_gets_more_of_each_turn_while_it_is_behind()
         await applying
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["TLS", "full"])
 async def test_a_members_worker_boots_although_its_node_cannot_start_just_now(trouble, tmp_path, monkeypatch):
     def no_room(**_):

@@ -10,7 +10,11 @@ import pytest
 
 from processes import DEADLINE_S, reserved_addresses
 
-pytestmark = [pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork"), pytest.mark.processes]
+pytestmark = [
+    pytest.mark.skipif(sys.platform == "win32", reason="needs signals and fork"),
+    pytest.mark.processes,
+    pytest.mark.slow,
+]
 
 HEAD = """
 import ctypes, os, signal, socket, sys, threading, time
@@ -65,7 +69,6 @@ def addresses():
         yield [*reserved.values()]
 
 
-@pytest.mark.slow
 def test_an_import_starts_a_server_or_a_member_but_no_script_and_handles_no_signal(addresses):
     own, seed = addresses[:2]
     joining = importing(f"name='job', seeds=[{seed!r}], advertise={own!r}")
@@ -86,7 +89,6 @@ def test_an_import_starts_a_founder_that_listens_on_no_socket(place, is_founder,
     assert os.path.exists("data") == is_founder
 
 
-@pytest.mark.slow
 def test_the_timeout_of_a_first_call_names_start_only_without_a_leader(addresses):
     program = f"""{importing(f"id=1, members={dict(enumerate(addresses, 1))}")}
 try:

@@ -108,7 +108,7 @@ class Scene:
         return waits
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["frozen", "restarts"])
 def test_calls_and_locks_continue_elsewhere_and_return(trouble, monkeypatch):
     async def start_late(node, start=aioraft.Node.start):
@@ -133,6 +133,7 @@ def test_calls_and_locks_continue_elsewhere_and_return(trouble, monkeypatch):
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_a_silent_member_is_left_before_its_connection_times_out():
     async def script():
         await scene.lead(scene.machine)
@@ -145,6 +146,7 @@ def test_a_silent_member_is_left_before_its_connection_times_out():
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_a_worker_that_starts_beside_a_frozen_node_is_served():
     async def script():
         scene.guest.kill()
@@ -157,6 +159,7 @@ def test_a_worker_that_starts_beside_a_frozen_node_is_served():
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("when", ["away", "returned"])
 def test_l3_l4_only_its_own_node_frees_the_locks_of_a_killed_worker(when):
     async def script():
@@ -175,6 +178,7 @@ def test_l3_l4_only_its_own_node_frees_the_locks_of_a_killed_worker(when):
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_w1_in_a_deployment_and_its_rollback_only_members_with_the_same_code_serve():
     async def script():
         await scene.deploy(scene.others[0], edited_room)
@@ -187,6 +191,7 @@ def test_w1_in_a_deployment_and_its_rollback_only_members_with_the_same_code_ser
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_w1_a_group_waits_for_a_starting_node_that_has_not_offered_its_kind(monkeypatch):
     async def script():
         for machine in scene.others:
@@ -213,6 +218,7 @@ def test_a_group_without_a_copy_here_needs_no_member_with_the_same_code():
     (scene := Scene(replicas=1)).play(script)
 
 
+@pytest.mark.slow
 def test_w1_members_of_another_cluster_do_not_serve():
     async def script():
         notice = Notice.read(scene.machine.data_dir)
@@ -222,6 +228,7 @@ def test_w1_members_of_another_cluster_do_not_serve():
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_w2_stale_reads_never_go_back():
     async def write(tally):
         while not scene.at_home()[0]:
@@ -249,6 +256,7 @@ def test_w2_stale_reads_never_go_back():
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_w3_readiness_and_commands_stay_about_the_own_node(monkeypatch):
     asked, answer = set(), Operations.answer
     monkeypatch.setattr(Operations, "answer", lambda self, it: asked.add(self._node.id) or answer(self, it))

@@ -17,6 +17,7 @@ from processes import DEADLINE_S, reserved_addresses
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGSTOP")
 @pytest.mark.asyncio
 async def test_a_worker_uses_another_member_while_its_node_is_suspended(tmp_path):

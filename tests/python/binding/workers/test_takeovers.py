@@ -19,6 +19,7 @@ def host_of(machine):
     return next(it for it in machine.processes if it.node is not None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", ["killed", "work outlives it", "marks of another log"])
 def test_l4_only_the_locks_of_a_killed_worker_are_freed(case, monkeypatch):
     monkeypatch.setattr(_session_marks, "_SPARE_MARKS", 1)
@@ -52,6 +53,7 @@ def test_l4_only_the_locks_of_a_killed_worker_are_freed(case, monkeypatch):
     (world := World(1, processes=1, workers=3, main=main)).play(script)
 
 
+@pytest.mark.slow
 def test_a_server_that_hangs_does_not_keep_the_node_from_a_script():
     async def main(process):
         worker = aioraft.Node.from_env(state_machine=Kept)  # so the node needs the loop
@@ -76,6 +78,7 @@ def test_a_server_that_hangs_does_not_keep_the_node_from_a_script():
     (world := World(1, processes=1, workers=3, main=main)).play(script)
 
 
+@pytest.mark.slow
 def test_a_script_that_cannot_run_the_node_gives_it_back_and_uses_it():
     attempts, totals = [], []
 
@@ -118,6 +121,7 @@ def test_a_server_that_lacks_code_uses_the_node_of_a_job_process(monkeypatch):
     assert (attempts, totals) == ([2, 1, 2], [1, 2])
 
 
+@pytest.mark.slow
 def test_all_workers_open_groups_with_their_own_code_right_after_their_start(monkeypatch):
     totals, close = [], aioraft.Node.aclose
 

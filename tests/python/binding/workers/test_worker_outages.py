@@ -11,6 +11,7 @@ from aioraft.testing import World
 from test_roaming import Scene
 
 
+@pytest.mark.slow
 def test_s4_a_write_that_was_held_back_is_not_committed_and_one_that_was_sent_is_unknown():
     async def add_all(seconds):
         adding = (scene.guest.call(lambda it=it: it.add(timeout=seconds)) for it in scene.app.tallies)
@@ -29,6 +30,7 @@ def test_s4_a_write_that_was_held_back_is_not_committed_and_one_that_was_sent_is
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_held_writes_go_out_in_order_when_there_is_a_leader():
     async def add_in_order(tally):
         return await asyncio.gather(*(tally.add(timeout=60) for _ in range(20)))
@@ -44,6 +46,7 @@ def test_held_writes_go_out_in_order_when_there_is_a_leader():
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("outage_s", [10, 150])
 def test_stale_reads_go_on_after_a_takeover_in_an_outage(outage_s):
     async def read():
@@ -65,6 +68,7 @@ def test_stale_reads_go_on_after_a_takeover_in_an_outage(outage_s):
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", ["guest", "host"])
 def test_w2_a_node_that_was_taken_over_answers_no_stale_read_from_before_what_the_worker_has_seen(reader):
     """A restarted node may not know that its last entries are committed. The host has read its copy directly."""
@@ -84,6 +88,7 @@ def test_w2_a_node_that_was_taken_over_answers_no_stale_read_from_before_what_th
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 def test_w2_stale_reads_wait_for_the_index_of_a_direct_read():
     async def script():
         host = scene.apps[scene.host]
@@ -100,6 +105,7 @@ def test_w2_stale_reads_wait_for_the_index_of_a_direct_read():
     (scene := Scene()).play(script)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["worker", "group", "node"])
 def test_check_leader_waits_through_an_election_and_raises_in_an_outage(way):
     async def is_down_within(seconds):
@@ -145,6 +151,7 @@ def test_check_leader_waits_through_a_first_start():
     (world := World(1, main=main)).play(script)
 
 
+@pytest.mark.slow
 def test_w4_a_worker_leaves_the_other_members_when_its_record_is_deleted():
     async def script():
         scene.host.block(30)

@@ -52,6 +52,7 @@ def get_in_transaction(worker):
     return worker.transact(lambda t: t.on(worker.objects["stock"]).get("bolt"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [get, get_in_transaction])
 def test_c6_a_direct_read_asks_no_question_but_needs_a_majority(read, monkeypatch):
     async def script(world, workers):
@@ -69,6 +70,7 @@ def test_c6_a_direct_read_asks_no_question_but_needs_a_majority(read, monkeypatc
     play(script, processes=3, workers=1)
 
 
+@pytest.mark.slow
 def test_all_workers_get_copies_and_the_same_errors():
     async def check(worker):
         notes = worker.objects["notes"]

@@ -45,6 +45,7 @@ async def cluster() -> AsyncIterator[Cluster[Any]]:
         yield cluster
 
 
+@pytest.mark.slow
 async def test_commands_and_queries_have_their_types(cluster: Cluster[Any]) -> None:
     prices = Dict[Price]()
     async with connect(cluster, prices=prices) as client:
@@ -89,6 +90,7 @@ async def test_a_command_needs_no_query(cluster: Cluster[Any]) -> None:
         assert client.metrics().reads.answered == before
 
 
+@pytest.mark.slow
 async def test_concurrent_commands_keep_their_order_whatever_their_size_and_timeout(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
@@ -98,6 +100,7 @@ async def test_concurrent_commands_keep_their_order_whatever_their_size_and_time
         assert [(await jobs.get()).item[0] for _ in range(4)] == ["a", "b", "c", "d"]
 
 
+@pytest.mark.slow
 async def test_an_invalid_command_does_not_fail_concurrent_ones(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         prices, nothing = Dict[Any].on(client, "prices"), Counter.on(client, "nothing")
@@ -109,6 +112,7 @@ async def test_an_invalid_command_does_not_fail_concurrent_ones(cluster: Cluster
         assert await prices.keys() == ["a", "b", "nut"]
 
 
+@pytest.mark.slow
 async def test_long_commands_and_cancelled_ones_hold_up_no_others(cluster: Cluster[Any]) -> None:
     async with connect(cluster) as client:
         jobs = Queue[str].on(client, "jobs")
@@ -135,6 +139,7 @@ async def test_an_older_node_gets_one_admission_query_per_command(
         assert sorted(await asyncio.gather(hits.add(), hits.add())) == [1, 2]
 
 
+@pytest.mark.slow
 async def test_a_watch_goes_on_without_a_gap_at_another_node(cluster: Cluster[Any]) -> None:
     async def read() -> None:
         async for update in prices.watch("a/"):
@@ -153,6 +158,7 @@ async def test_a_watch_goes_on_without_a_gap_at_another_node(cluster: Cluster[An
     assert all(later > one for one, later in itertools.pairwise(indexes))
 
 
+@pytest.mark.slow
 async def test_consumers_at_nodes_and_clients_share_a_queue(cluster: Cluster[Any]) -> None:
     async def consume(jobs: Queue[str]) -> None:
         while True:
@@ -216,6 +222,7 @@ async def test_a_new_client_can_reuse_the_objects_of_a_closed_one() -> None:
             cluster.connect(objects={"": objects["hits"]})
 
 
+@pytest.mark.slow
 async def test_clients_through_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, builds(new, old, old, new), data_dir=tmp_path) as cluster:
         short_timeout = dataclasses.replace(TEST_CONFIG, propose_timeout=0.5)
@@ -259,6 +266,7 @@ class Notes(aioraft.Replicated):
         return self.size
 
 
+@pytest.mark.slow
 async def test_a_long_command_of_several_versions_is_sent_and_one_that_is_too_long_is_not() -> None:
     async with Cluster(1, lambda: Objects({"notes": Notes(), "names": Dict[str]()})) as cluster:
         notes, names = Notes(), Dict[str]()

@@ -134,6 +134,7 @@ class Jobs(aioraft.Replicated):
         return sum(limit >= timeout for limit in self.limits.values())
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_timeout_limits_a_call_unless_the_method_has_such_a_parameter() -> None:
     async with Cluster(3, lambda: Objects({"jobs": Jobs(), "hits": Counter()})) as cluster, cluster.connect() as client:

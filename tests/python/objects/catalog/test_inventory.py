@@ -71,6 +71,7 @@ async def test_pages_of_every_kind():
         assert entries == {"Counter": 1, "Dict": 5, "List": 3, "Map": 3, "Set": 3, "Topic": 1, "Vault": 4}
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_secrets_stay_hidden_before_their_migration_and_without_their_class(tmp_path):
     old, new = create_model("Login", name=(str, ...)), create_model("Login", name=(str, ...), pin=(SecretStr, ...))
@@ -84,6 +85,7 @@ async def test_secrets_stay_hidden_before_their_migration_and_without_their_clas
         assert await all_rows(cluster.nodes[0], "it") == expected
 
 
+@pytest.mark.slow
 async def test_groups_count_once_and_share_their_series():
     async with Cluster(3, objects=lambda: {"hits": Counter()}, groups={"shops": Queue[int]}) as cluster:
         for name in "abcd":
@@ -107,6 +109,7 @@ async def test_many_objects_have_bounded_labels_and_are_listed_rarely(monkeypatc
     assert (len(entries), sum(entries)) == (101, 130)
 
 
+@pytest.mark.slow
 async def test_every_node_sees_a_timer_stop_also_in_a_resting_group():
     async with Cluster(3, objects=lambda: {"hits": Counter()}, groups={"shops": Counter}) as cluster:
         timer, other = (await cluster.groups(1, "shops").open("a")).every(2, name="sweep"), cluster.nodes[1]
@@ -172,6 +175,7 @@ def shop(*fields, can_refund=False):
     return Shop, order
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", ["node", "client"])
 @pytest.mark.parametrize("command", ["refund", "sell"])
 async def test_builds_and_whom_a_command_waits_for(caller, command):

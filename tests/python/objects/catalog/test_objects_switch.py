@@ -45,6 +45,7 @@ def switch(calls):
     return calls._log.route.backend.order("switch", "")
 
 
+@pytest.mark.slow
 async def test_expiries_leases_and_watches_come_through_and_a_later_build_joins(founded_before, tmp_path):
     async with Cluster(3, objects=(builds := Builds()), data_dir=tmp_path) as cluster, cluster.connect() as client:
         items, jobs = Dict[Item].on(client, "items"), Queue[Item].on(client, "jobs")
@@ -73,6 +74,7 @@ async def test_expiries_leases_and_watches_come_through_and_a_later_build_joins(
         assert (await later.get("a"), await later.get("busy")) == (Renamed("bolt", 7), Renamed("nut", count))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["copy", "type", "object", "down"])
 async def test_a_switch_is_refused_unless_all_members_have_the_same(founded_before, tmp_path, fault):
     async with Cluster(3, objects=(builds := Builds()), data_dir=tmp_path) as cluster:
@@ -95,6 +97,7 @@ async def test_a_switch_is_refused_unless_all_members_have_the_same(founded_befo
         assert "items" in await switch(first)
 
 
+@pytest.mark.slow
 async def test_first_calls_of_a_client_keep_their_order_before_the_switch(founded_before):
     async with Cluster(3, objects=Builds()) as cluster, cluster.connect() as client:
         await cluster.nodes[0].objects["hits"].add()
@@ -120,6 +123,7 @@ async def test_a_client_names_its_shape_after_the_switch(founded_before, monkeyp
         assert (await items.get("a")).paid
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("first", "later"), [(Item, Paid), (Item, Renamed), (Paid, Paid), (Renamed, Renamed)])
 async def test_a_former_client_erases_no_field(former_clients, first, later):
     async def add_one(transaction):
@@ -148,6 +152,7 @@ async def test_a_former_client_erases_no_field(former_clients, first, later):
         assert await new["items"].get("a") == later("nut", 10, paid=True)
 
 
+@pytest.mark.slow
 async def test_the_host_migrates_values_for_a_former_client(former_clients, tmp_path):
     async with Cluster(1, objects=(builds := Builds()), data_dir=tmp_path) as cluster:
         await cluster.nodes[0].objects["items"].update({"a": BOLT, "b": BOLT})
@@ -164,6 +169,7 @@ async def test_the_host_migrates_values_for_a_former_client(former_clients, tmp_
             assert await items.compare_and_set("a", taken, taken | {"amount": 1})
 
 
+@pytest.mark.slow
 async def test_a_former_client_uses_a_former_name_inside_of_other_types(former_clients):
     old, new = (dict[str, list[record("Box", item=it | None)]] for it in (Item, Renamed))
     async with Cluster(1, objects=Builds(new)) as cluster, cluster.connect() as client:

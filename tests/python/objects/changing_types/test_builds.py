@@ -38,6 +38,7 @@ def ways_to_put(calls, items, value, timeout):
     ]
 
 
+@pytest.mark.slow
 async def test_a_new_field_waits_for_the_last_member_on_every_way_to_the_log(tmp_path):
     async with Cluster(3, builds(new, new, old, new), data_dir=tmp_path) as cluster, cluster.connect() as client:
         agreements = [(it, OwnDict[Paid].on(it, "items")) for it in (cluster.nodes[0], client)]
@@ -92,6 +93,7 @@ async def test_a_learner_counts_while_it_is_there(tmp_path):
         assert await learner.objects["items"].get("a") == PAID
 
 
+@pytest.mark.slow
 async def test_a_learner_counts_again_when_it_returns(tmp_path):
     async with Cluster(1, builds(new, old), data_dir=tmp_path) as cluster:
         voter, learner = cluster.nodes[0], await cluster.add()

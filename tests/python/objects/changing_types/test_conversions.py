@@ -87,6 +87,7 @@ def shop(kind, value):
     }, keep
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "value", "new", "other", "expected"),
     [
@@ -124,6 +125,7 @@ def test_a_queue_with_the_shapes_of_results_can_be_dropped_and_added_again():
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_e8_a_migration_is_tried_on_every_stored_value():
     site, items = Site(3, it=Dict[Item]), {f"{n}": Item("secret" if n == 7 else "1", n) for n in range(10)}
 
@@ -144,6 +146,7 @@ Mail = record("Mail", size=More, to=str | None)
 WithId = record("Mail", size=More, to=str | None, id=(uuid.UUID, uuid.uuid4))
 
 
+@pytest.mark.slow
 def test_e8_a_new_shape_must_read_what_the_other_members_write():
     site, narrow = Site(3, it=Queue[Mail], items=Dict[Mail]), record("Mail", size=Few, to=str | None)
 
@@ -159,6 +162,7 @@ def test_e8_a_new_shape_must_read_what_the_other_members_write():
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_e8_a_group_refuses_a_new_shape_only_while_another_member_writes_the_former():
     site, shops = Site(2, it=Dict[int]), {}
 
@@ -182,6 +186,7 @@ def test_e8_a_group_refuses_a_new_shape_only_while_another_member_writes_the_for
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_e8_the_members_builds_are_not_judged_by_an_outdated_copy():
     site = Site(2, it=Queue[Mail])
 

@@ -29,6 +29,7 @@ Noted, Gone = user(note=(str, "")), removed(user(), "note")
 Again = added(removed(user(note=(str, "")), "note"), note="")
 
 
+@pytest.mark.slow
 @played(3)
 async def test_e13_a_wrong_default_ends_with_its_rollback_and_a_written_one_stays(service):
     await (await service.deploy(Dict[Plain])).put("old", Plain("a"))
@@ -54,6 +55,7 @@ async def test_e13_a_canary_is_not_corrected_by_its_default_alone(service):
         await service.deploy(Dict[Right], 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("crash", [False, pytest.param(True, marks=pytest.mark.nightly)])
 @played(1)
 async def test_e13_a_changed_default_serves_new_values_and_its_build_always_starts_again(service, crash):
@@ -63,12 +65,14 @@ async def test_e13_a_changed_default_serves_new_values_and_its_build_always_star
     assert await users.get("old") == Right("a", True)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_e13_a_default_may_differ_in_every_process(service):
     for started in None, 1, 2, 3, None, 4:
         await service.deploy(Dict[user(started=(int, started)) if started else Plain])
 
 
+@pytest.mark.slow
 @played(1)
 async def test_e13_the_release_that_corrects_a_default_may_have_a_migration(service):
     fixed = migrated(added(user(is_admin=(bool, False)), is_admin=False), dict)
@@ -77,6 +81,7 @@ async def test_e13_the_release_that_corrects_a_default_may_have_a_migration(serv
     assert await (await service.deploy(Dict[fixed])).get("old") == fixed("a", False)
 
 
+@pytest.mark.slow
 @played(2)
 async def test_e13_a_lone_canary_restarts_with_another_host_name(service, caplog):
     await service.deploy(Dict[Plain])
@@ -85,6 +90,7 @@ async def test_e13_a_lone_canary_restarts_with_another_host_name(service, caplog
     assert "aioraft.added(User, host" in caplog.text
 
 
+@pytest.mark.slow
 @played(1)
 async def test_e13_the_time_of_a_start_neither_makes_a_new_build_nor_hides_one(service):
     def build(day, is_admin):
@@ -98,6 +104,7 @@ async def test_e13_the_time_of_a_start_neither_makes_a_new_build_nor_hides_one(s
         await service.deploy(build(4, False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Dict, OwnDict])
 @played(1)
 async def test_a_factory_needs_the_declaration_that_its_refusal_names(service, kind):
@@ -109,6 +116,7 @@ async def test_a_factory_needs_the_declaration_that_its_refusal_names(service, k
     assert await (await service.deploy(kind[declared])).get("old") == declared("a", [Role.GUEST])
 
 
+@pytest.mark.slow
 @played(3)
 async def test_an_own_class_holds_back_a_default_that_would_read_as_the_declared_value(service):
     new = added(user(is_admin=(bool, False)), is_admin=True)
@@ -131,6 +139,7 @@ def settings(roles):
     return Settings
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_member_of_an_enum_can_go_once_no_field_has_it_as_its_initial_value(service):
     old, new = settings(Role), settings(FewRoles)
@@ -142,6 +151,7 @@ async def test_a_member_of_an_enum_can_go_once_no_field_has_it_as_its_initial_va
         assert await (await service.deploy(build)).swap(role) is role
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_member_of_an_enum_can_go_once_no_value_reads_as_it(service):
     first, last = user(role=(Role, Role.GUEST)), user(role=(FewRoles, FewRoles.USER))
@@ -153,6 +163,7 @@ async def test_a_member_of_an_enum_can_go_once_no_value_reads_as_it(service):
     assert await (await service.deploy(Dict[last])).get("a") == last("a")
 
 
+@pytest.mark.slow
 @played(3)
 async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_removal(service):
     old, new, gift = Dict[list[Noted]], Dict[list[Gone]], [Noted("a", "gift")]
@@ -174,6 +185,7 @@ async def test_e14_writes_drop_a_field_only_while_every_member_declares_its_remo
     await lists.put("d", [Gone("b")])
 
 
+@pytest.mark.slow
 @played(1)
 async def test_e14_a_replay_after_a_snapshot_drops_the_field_too(service):
     await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
@@ -184,6 +196,7 @@ async def test_e14_a_replay_after_a_snapshot_drops_the_field_too(service):
     assert await (await service.deploy(Dict[Noted], crash=True)).get("a") == Noted("b")
 
 
+@pytest.mark.slow
 @played(2)
 async def test_e14_an_entry_that_a_rollback_has_overtaken_drops_nothing(service):
     await (await service.deploy(Dict[Noted])).put("a", Noted("a", "gift"))
@@ -194,6 +207,7 @@ async def test_e14_an_entry_that_a_rollback_has_overtaken_drops_nothing(service)
     assert await service[1].get("a") == Noted("b", "gift")
 
 
+@pytest.mark.slow
 @played(3)
 async def test_e14_a_new_build_takes_back_the_removal_of_a_canary(service):
     fixed = user(note=(str, ""), age=(int, 0))
@@ -202,6 +216,7 @@ async def test_e14_a_new_build_takes_back_the_removal_of_a_canary(service):
     assert await (await service.deploy(Dict[fixed], 2)).get("a") == fixed("b", "gift")
 
 
+@pytest.mark.slow
 @played(1)
 async def test_the_start_warns_only_if_edits_will_be_refused(service, caplog):
     async def warns(item):
@@ -219,6 +234,7 @@ async def test_the_start_warns_only_if_edits_will_be_refused(service, caplog):
     assert not await warns(Plain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Dict, OwnDict])
 @played(1)
 async def test_a_name_never_gets_the_values_of_its_removed_field(service, kind):
@@ -231,6 +247,7 @@ async def test_a_name_never_gets_the_values_of_its_removed_field(service, kind):
     assert [it.note for it in (await (await service.deploy(kind[again])).items()).values()] == ["", "new", ""]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.virtual
 async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_beside_the_former_build(tmp_path):
@@ -241,6 +258,7 @@ async def test_an_own_class_uses_a_name_again_after_a_snapshot_but_not_beside_th
             await cluster[1].put("a", Again("a", "new"))
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_group_follows_the_declarations_and_refuses_its_calls_without_them(service):
     service.in_group = True
@@ -254,6 +272,7 @@ async def test_a_group_follows_the_declarations_and_refuses_its_calls_without_th
     assert await (await service.deploy(Dict[list[Declared]])).get("b") == [Declared("a", False)]
 
 
+@pytest.mark.slow
 @played(1)
 async def test_the_target_of_a_rename_never_gets_the_values_of_its_former_field(service):
     euros, both, cents = user(price=(int, 0)), user(price=(int, 0), cents=(int, 0)), user(cents=(int, 0))
@@ -266,6 +285,7 @@ async def test_the_target_of_a_rename_never_gets_the_values_of_its_former_field(
     assert await (await service.deploy(Dict[both])).get("b") == both("b", 5, 600)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.virtual
 async def test_e13_a_client_never_reads_the_default_of_a_canary_that_was_rolled_back(tmp_path, caplog):

@@ -28,6 +28,7 @@ Shirt, NewShirt = record("Shirt", size=Few), record("Shirt", size=More)
 SMALL, LARGE = NewShirt(More.S), NewShirt(More.L)
 
 
+@pytest.mark.slow
 async def test_e6_no_replica_runs_the_applications_code():
     made = []
 
@@ -46,6 +47,7 @@ async def test_e6_no_replica_runs_the_applications_code():
         assert made == [1, 1, 1]  # the caller has made it, tried its round trip, and read it
 
 
+@pytest.mark.slow
 async def test_e7_no_way_to_the_log_waits_or_erases_a_field(tmp_path):
     new = renamed(record(name=str, amount=int, paid=(bool, False)), count="amount")
     async with Deployment(tmp_path, 3, it=Dict[Item]) as cluster, cluster.connect() as client:
@@ -99,6 +101,7 @@ async def test_e7_a_refused_write_changes_nothing_and_a_deletion_begins_afresh()
         assert await new.get("b") == [Paid("bolt", 7)]
 
 
+@pytest.mark.slow
 @sources
 async def test_a_node_holds_objects_that_it_does_not_declare(tmp_path, snapshot):
     queue = functools.partial(Queue[Item], maxsize=1)
@@ -159,6 +162,7 @@ async def test_an_unreadable_value_fails_only_its_call(reader):
         assert await anext(results) == Shirt(Few.S)
 
 
+@pytest.mark.slow
 async def test_a_text_that_only_a_wider_class_parses_is_not_lost():
     async with side_by_side(*(Dict[record(url=it)] for it in (pydantic.HttpUrl, pydantic.AnyUrl))) as (old, new):
         await new.update({"a": {"url": "http://a/"}, "b": {"url": "ftp://b/"}})
@@ -168,6 +172,7 @@ async def test_a_text_that_only_a_wider_class_parses_is_not_lost():
         assert (unread.value.key, unread.value.field, await new.keys()) == ("b", "url", ["b"])
 
 
+@pytest.mark.slow
 async def test_a_consumer_leaves_unreadable_items_to_another_build():
     async with side_by_side(functools.partial(Queue[Shirt], attempts=1), Queue[NewShirt]) as (old, new):
         for item in LARGE, LARGE, SMALL:
@@ -180,6 +185,7 @@ async def test_a_consumer_leaves_unreadable_items_to_another_build():
         assert [(await new.get()).item for _ in range(2)] == [LARGE, LARGE]
 
 
+@pytest.mark.slow
 async def test_a_wrong_migration_loses_nothing_and_is_rolled_back(tmp_path):
     wrong = migrated(record(name=str, amount=int), lambda old: old["amount"])
     async with Deployment(tmp_path, 2, it=Dict[Item]) as cluster:
@@ -202,6 +208,7 @@ async def test_a_migration_gets_the_fields_of_a_release_that_was_rolled_back(tmp
         assert await (await cluster.deploy(it=Dict[new])).items() == {"a": new("open"), "b": new("paid")}
 
 
+@pytest.mark.slow
 async def test_commands_compare_and_compute_with_migrated_values(tmp_path):
     cents = migrated(Annotated[int, "cents of a deployment"], lambda euros: round(100 * euros))
     async with Deployment(tmp_path, it=Dict[float], list=List[float]) as cluster, cluster.connect() as client:
@@ -254,6 +261,7 @@ async def test_the_caller_compares_and_judges_by_its_own_class():
         assert (await waiting).seen == 3
 
 
+@pytest.mark.slow
 @sources
 async def test_e8_only_a_new_shape_is_refused(tmp_path, snapshot):
     async with Deployment(tmp_path, it=Dict[Shirt]) as cluster:
@@ -266,6 +274,7 @@ async def test_e8_only_a_new_shape_is_refused(tmp_path, snapshot):
             assert await (await cluster.deploy(it=Dict[hint], snapshot=False)).pop("a") in (Shirt(Few.S), None)
 
 
+@pytest.mark.slow
 async def test_e8_a_rollback_serves_the_groups_that_the_later_build_has_created(tmp_path):
     async with Deployment(tmp_path) as cluster:
         for hint, value, names in (Shirt, Shirt(Few.S), "a"), (NewShirt, LARGE, "ab"), (Shirt, Shirt(Few.S), "ab"):
@@ -291,6 +300,7 @@ async def test_a_client_with_an_undeclared_rename_is_refused():
             await clients.get("a")
 
 
+@pytest.mark.slow
 async def test_a_group_learns_the_releases_that_it_has_skipped_from_the_others(tmp_path):
     second, third = renamed(record(name=str, n=int), count="n"), record(name=str, n=int, paid=(bool, False))
     async with Deployment(tmp_path) as cluster:
@@ -309,6 +319,7 @@ async def test_a_group_learns_the_releases_that_it_has_skipped_from_the_others(t
         assert [await it.pop("a") for it in await restart(third, third)] == [third("bolt", 7)] * 2
 
 
+@pytest.mark.slow
 async def test_a_rewrite_erases_a_field_and_loses_no_concurrent_write(tmp_path):
     async with Deployment(tmp_path, 2, it=Dict[Paid]) as cluster:
         keys = [*map(str, range(250, 0, -1))]
@@ -336,6 +347,7 @@ async def test_a_rewrite_runs_no_validator_again(tmp_path):
         assert (await new.rewrite(), await new.get("a")) == (1, "x!")
 
 
+@pytest.mark.slow
 async def test_a_rewrite_retires_a_migration_and_keeps_leases_and_order(tmp_path):
     retired = record(name=str, amount=int, note=(str, ""))
     aioraft.retire_migrations(retired, version=2)
@@ -363,6 +375,7 @@ class Stock(OwnDict[Paid]):
         return sum(it.count for it in self._items.values())
 
 
+@pytest.mark.slow
 @sources
 async def test_an_object_can_get_commands_of_its_own(tmp_path, snapshot):
     async with Deployment(tmp_path, 2, it=Dict[Item]) as cluster, cluster.connect() as client:

@@ -123,6 +123,7 @@ def test_so_does_an_own_class(caplog):
     assert "was run again without" in caplog.text
 
 
+@pytest.mark.slow
 @played(2)
 async def test_the_new_build_is_refused_with_the_key_until_that_value_is_corrected(service):
     await (await service.deploy(Dict[Person])).update({"good": GOOD, "bad": BAD})
@@ -133,6 +134,7 @@ async def test_the_new_build_is_refused_with_the_key_until_that_value_is_correct
     assert (await (await service.deploy(Dict[person(by_prefix)])).get("bad")).phones == [123, 456]
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_group_refuses_its_commands(service):
     service.in_group = True
@@ -156,6 +158,7 @@ async def fill_queue(people):
     return f"job '{await people.submit(BAD)}'"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "fill"),
     [(List.__class_getitem__, fill_list), (lambda it: Map[int, it], fill_map), (Queue.__class_getitem__, fill_queue)],

@@ -30,6 +30,7 @@ async def roll_out(service, line, **changes):
         await edit_everywhere(service, **changes)
 
 
+@pytest.mark.slow
 @played(3)
 async def test_a_field_is_added_one_release_before_it_is_set(service):
     await (await service.deploy(Dict[list[Line]])).put("a", [Line(0)])
@@ -40,6 +41,7 @@ async def test_a_field_is_added_one_release_before_it_is_set(service):
     assert (await service[0].get("a"))[0].note == "gift"
 
 
+@pytest.mark.slow
 @played(3)
 async def test_a_field_is_reset_one_release_before_it_is_removed(service):
     await (await service.deploy(Dict[list[Noted]])).put("a", [Noted(0, "gift")])
@@ -48,6 +50,7 @@ async def test_a_field_is_reset_one_release_before_it_is_removed(service):
         await roll_out(service, line)
 
 
+@pytest.mark.slow
 @played(3)
 async def test_without_the_reset_edits_are_refused_until_the_last_machine_declares_the_removal(service):
     await (await service.deploy(Dict[list[Noted]])).put("a", [Noted(0, "gift")])

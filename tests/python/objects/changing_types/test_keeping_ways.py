@@ -38,6 +38,7 @@ def with_command(kind):
     return Own
 
 
+@pytest.mark.slow
 def test_e15_a_query_ends_no_submit():
     async def script(service):
         for kind, number in (Jobs, 1), (Jobs, 2), (Queue[Item], 2):
@@ -49,6 +50,7 @@ def test_e15_a_query_ends_no_submit():
     play(script, Queue[Item], 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "use", "says"),
     [
@@ -73,6 +75,7 @@ def test_e15_the_first_node_refuses_a_class_that_lacks_what_is_in_use(kind, use,
     play(script, kind, 2)
 
 
+@pytest.mark.slow
 def test_e15_the_rollback_of_a_command_gives_everything_back_and_may_be_undone():
     async def script(service):
         await service(lambda it: it.put(BOLT))
@@ -87,6 +90,7 @@ def test_e15_the_rollback_of_a_command_gives_everything_back_and_may_be_undone()
     play(script, Queue[Item], 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("few", "more"),
     [
@@ -110,6 +114,7 @@ def test_e15_a_map_keeps_fields_and_keys_that_a_build_lacks(few, more):
     play(script, Map[few, Item], 2)
 
 
+@pytest.mark.slow
 def test_e15_a_set_takes_members_and_loses_none_that_a_build_lacks():
     async def script(service):
         await service(lambda it: it.add(Few.EU))
@@ -125,6 +130,7 @@ def test_e15_a_set_takes_members_and_loses_none_that_a_build_lacks():
     play(script, Set[Few], 2)
 
 
+@pytest.mark.slow
 def test_e15_overridden_helpers_take_effect_with_the_last_node():
     class Doubling(Dict[int]):
         def _store(self, key, value):
@@ -175,6 +181,7 @@ def test_e15_the_commands_of_another_object_still_get_decoded_values():
     World(1, processes=1, main=main).play(script, timeout=60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["migration", nightly("command")])
 def test_e15_a_set_takes_members_also_outside_of_the_catalog(change):
     async def use(it):
@@ -193,6 +200,7 @@ def test_e15_a_set_takes_members_also_outside_of_the_catalog(change):
     play(script, Set[old])
 
 
+@pytest.mark.slow
 def test_e15_a_key_that_a_new_class_cannot_read_stops_no_node():
     async def script(service):
         await service(lambda it: it.put(Few.EU, 1))

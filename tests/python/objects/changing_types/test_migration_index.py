@@ -54,6 +54,7 @@ async def test_a_node_that_needs_the_leaders_snapshot_gets_the_leaders_index(tmp
         await until(lambda: [(it.opening, it.total) for it in tills(cluster)] == [(10, 30)] * 3, "one state")
 
 
+@pytest.mark.slow
 async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr("aioraft._binding._replica._checks._doubt._PAUSE_S", 0.01)
     async with half_upgraded(tmp_path) as cluster:
@@ -65,6 +66,7 @@ async def test_an_idle_cluster_repeats_a_repair_that_has_failed(tmp_path, monkey
         await until(lambda: [it.opening for it in tills(cluster)] == [20] * 3, "one state")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", ["requests", "own reports", "the peers' reports"])
 async def test_a_node_shows_its_doubt_and_asks_until_it_knows(tmp_path, monkeypatch, lost):
     monkeypatch.setattr("aioraft._binding._replica._checks._doubt._PAUSE_S", 0.05)

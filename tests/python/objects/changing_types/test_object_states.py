@@ -20,6 +20,7 @@ async def reaches(cluster, number, state):
     await until(lambda: state_on(cluster, number) is state, f"node {number} sees it as {state.name}")
 
 
+@pytest.mark.slow
 async def test_an_object_leaves_the_registry_with_the_last_member_and_returns(tmp_path):
     async with Deployment(tmp_path, 2, it=Dict[int]) as cluster:
         await cluster[1].put("a", 1)

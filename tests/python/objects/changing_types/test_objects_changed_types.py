@@ -146,6 +146,7 @@ INCOMPATIBLE: dict[str, tuple[Any, Any, Any, str]] = {
 }
 
 
+@pytest.mark.mostly_slow
 @sources
 @pytest.mark.parametrize("change", INCOMPATIBLE)
 def test_another_change_is_refused_with_the_type_the_field_and_the_remedy(change: str, source: str) -> None:
@@ -273,6 +274,7 @@ def test_a_migration_reaches_its_type_wherever_that_is(change: str, source: str)
     assert read_as(new, holding(old, value), source) == expected
 
 
+@pytest.mark.slow
 @sources
 def test_the_items_of_a_queue_and_the_keys_of_a_map_are_converted(source: str) -> None:
     new: Any = migrated(record(name=str, amount=int), doubled)

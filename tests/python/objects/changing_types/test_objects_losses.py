@@ -76,6 +76,7 @@ BY_TRAITS = {  # beside a former release, which stores less about its types, fit
 }
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(
     ("edit", "is_former"), [*((it, False) for it in EDITS | BY_TRAITS), *((it, True) for it in EDITS)]
 )

@@ -61,6 +61,7 @@ def new() -> Objects:
     return Objects({"it": New()})
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_rolling_upgrade(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, builds(new, old, old, new), data_dir=tmp_path) as cluster:
@@ -114,6 +115,7 @@ async def test_a_node_stops_at_an_unknown_command() -> None:
                 pass  # the former version is sent until the learner counts as absent
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_rolling_upgrade_adds_objects_to_an_application(tmp_path: pathlib.Path) -> None:
     def with_objects() -> Objects:
@@ -142,6 +144,7 @@ class Begun(Old):
         self.total = total
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_nodes_with_different_initial_values_agree_on_one(tmp_path: pathlib.Path) -> None:
     settings = itertools.count(100, 100)

@@ -77,6 +77,7 @@ async def test_a_command_that_does_not_fit_is_too(has_objects, cause, caplog):
     assert_logged_once(caplog, raised.value)
 
 
+@pytest.mark.slow
 async def test_a_worker_that_is_started_again_logs_a_refused_type_once(caplog):
     old, new = (dataclasses.make_dataclass("Item", [("count", kind)]) for kind in (str, int))
     async with aioraft.Node.from_env(objects={"items": (items := Dict[old]())}):
@@ -90,6 +91,7 @@ async def test_a_worker_that_is_started_again_logs_a_refused_type_once(caplog):
     assert len(errors_in(caplog)) == 1
 
 
+@pytest.mark.slow
 async def test_a_worker_that_keeps_running_logs_the_reason_once(caplog):
     starts = []
 

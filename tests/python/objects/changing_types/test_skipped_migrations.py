@@ -30,6 +30,7 @@ def as_the_last_release():
     return mock.patch.object(SkippedMigrations, "__init__", lambda self, declared: initialize(self, {}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Dict, OwnDict])
 @pytest.mark.parametrize("crash", [False, True])
 @played(2)
@@ -43,6 +44,7 @@ async def test_it_is_refused_although_no_shape_has_changed(service, kind, crash)
     assert await (await service.deploy(kind[last])).get("a") == last(500)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Dict, OwnDict])
 @played(1)
 async def test_a_group_refuses_its_calls(service, kind):
@@ -55,6 +57,7 @@ async def test_a_group_refuses_its_calls(service, kind):
     assert await (await service.deploy(kind[first])).get("a") == first(5)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_program_that_has_run_so_before_goes_on_also_with_a_new_field(service, caplog):
     before, later = order(in_cents=True), order(in_cents=True, note=(str, ""))
@@ -64,6 +67,7 @@ async def test_a_program_that_has_run_so_before_goes_on_also_with_a_new_field(se
     assert await (await service.deploy(Dict[later])).get("a") == later(500)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_after_the_last_release_a_new_shape_shows_that_the_build_is_new(service):
     with as_the_last_release():
@@ -79,6 +83,7 @@ async def test_a_new_cluster_has_no_values_that_could_need_it(service):
     assert await (await service.deploy(Dict[kind])).get("a") == kind(500)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_rollback_from_the_remedy_and_a_renamed_base_are_no_new_skips(service):
     skipping = order(in_cents=True)
@@ -90,6 +95,7 @@ async def test_a_rollback_from_the_remedy_and_a_renamed_base_are_no_new_skips(se
     assert await (await service.deploy(Dict[renamed])).get("a") == renamed(5)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_what_has_run_after_going_back_to_the_last_release_starts_again(service):
     await (await service.deploy(Dict[first := order()])).put("a", first(5))
@@ -99,6 +105,7 @@ async def test_what_has_run_after_going_back_to_the_last_release_starts_again(se
     assert await (await service.deploy(Dict[skipping], crash=True)).get("a") == skipping(500)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_build_that_one_group_refuses_writes_to_no_new_group(service):
     service.in_group, first, skipping = True, order(), order(in_cents=True)

@@ -34,6 +34,7 @@ def slow_trials(monkeypatch):
     monkeypatch.setattr(_trials, "JobQueue", SlowJobs)
 
 
+@pytest.mark.slow
 @played(1)
 async def test_the_event_loop_turns_during_a_trial_which_reads_each_value_once(service):
     events = []
@@ -63,6 +64,7 @@ async def test_the_event_loop_turns_while_keys_are_tried(service, monkeypatch):
     assert events.index("turn") < len(ITEMS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("must_catch_up", [pytest.param(False, marks=pytest.mark.nightly), True])
 @played(3)
 async def test_ready_raises_a_refusal_that_comes_after_the_start(service, slow_trials, must_catch_up):
@@ -78,6 +80,7 @@ async def test_ready_raises_a_refusal_that_comes_after_the_start(service, slow_t
     await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_group_writes_only_after_its_trial(service, slow_trials):
     service.in_group = True
@@ -88,6 +91,7 @@ async def test_a_group_writes_only_after_its_trial(service, slow_trials):
     await (await service.deploy(Dict[Parsed])).put("new", Parsed(2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_group", [False, True])
 @played(1)
 async def test_a_node_is_not_ready_before_the_trial_that_follows_its_note(service, monkeypatch, in_group):
@@ -102,6 +106,7 @@ async def test_a_node_is_not_ready_before_the_trial_that_follows_its_note(servic
     assert noted
 
 
+@pytest.mark.slow
 @played(2)
 async def test_a_class_leaves_the_union_of_a_queue_with_a_warning_while_others_have_it(service, caplog):
     mail, fax = record("Mail", to=str), record("Fax", number=int)
@@ -113,6 +118,7 @@ async def test_a_class_leaves_the_union_of_a_queue_with_a_warning_while_others_h
     assert "Fax" not in caplog.text
 
 
+@pytest.mark.slow
 @played(1)
 async def test_a_command_that_times_out_during_the_trial_names_it(service, slow_trials):
     error, machine = asyncio.get_running_loop().create_future(), service.world.machines[0]

@@ -39,6 +39,7 @@ def ways_to_overwrite(node, orders, key):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.virtual
 @pytest.mark.parametrize("caller", ["node", "client"])
@@ -77,6 +78,7 @@ async def test_a_transaction_may_delete_the_value_first(service):
     assert await orders.get("older") == EDIT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_group", [False, True])
 @played(2)
 async def test_a_declared_removal_ends_the_refusal_with_the_last_member(service, in_group):
@@ -89,6 +91,7 @@ async def test_a_declared_removal_ends_the_refusal_with_the_last_member(service,
     await orders.put("older", Gone("2"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rewriter", "note"), [(Noted, "fragile"), (Lacking, "")])
 @played(1)
 async def test_a_rewrite_ends_it_and_keeps_what_its_build_has(service, rewriter, note):
@@ -98,6 +101,7 @@ async def test_a_rewrite_ends_it_and_keeps_what_its_build_has(service, rewriter,
     assert await (await service.deploy(Dict[Noted])).get("older") == Noted("2", note)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "add", "write"),
     [(List.__class_getitem__, "insert", "set"), (lambda it: Map[int, it], "put", "put")],
@@ -136,6 +140,7 @@ CHAINS["an inner record has lost it"] = ([_A, _B, _C], _A(_a("x", "1")), _C(_c("
 CHAINS["the migration has taken it from an inner record"] = ([_A, _C], _A(_a("x", "1")), _C(_c("y")), False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chain", CHAINS)
 @played(1)
 async def test_only_a_write_that_may_lose_a_field_is_refused(service, chain):
@@ -151,6 +156,7 @@ async def test_only_a_write_that_may_lose_a_field_is_refused(service, chain):
         assert await values.get("a") == written
 
 
+@pytest.mark.slow
 @played(1)
 async def test_none_replaces_an_older_value_as_it_does_a_newer_one(service):
     await (await service.deploy(Dict[First | None])).put("older", OLDER)

@@ -31,6 +31,7 @@ def test_methods_are_coroutine_functions_that_show_their_options():
     }
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_patches_of_objects_and_classes_are_awaited_and_undone(tmp_path):
     sold = Dict[str]()
@@ -48,6 +49,7 @@ async def test_patches_of_objects_and_classes_are_awaited_and_undone(tmp_path):
                 await fake.put("A7")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.parametrize("autospec", [None, True])
 async def test_a_class_that_is_first_used_under_a_patch_keeps_its_method(tmp_path, autospec):

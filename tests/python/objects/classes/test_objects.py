@@ -148,6 +148,7 @@ async def test_an_os_error_in_a_command_stops_the_nodes() -> None:
             await Ledger.on(cluster.nodes[0], "it").blame_the_system()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_objects_live_beside_a_state_machine(tmp_path: pathlib.Path) -> None:
     def make() -> Objects:
@@ -229,6 +230,7 @@ async def test_objects_of_a_closed_node_answer_only_stale_reads() -> None:
         assert await ledger.read(stale=True) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_many_calls_at_once() -> None:
     async with ledgers() as cluster:

@@ -98,6 +98,7 @@ def test_what_a_caller_does_with_a_result_changes_no_state() -> None:
     assert replicas.machines[0].targets["it"].by_name["bolt"].places == []
 
 
+@pytest.mark.slow
 def test_a_snapshot_does_not_see_later_commands() -> None:
     replicas = alone(Store)
     for number in range(3000):  # several chunks

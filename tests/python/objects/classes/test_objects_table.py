@@ -36,6 +36,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, derandomize=True, max_examples=rounds(200, nightly=2000))
 @given(STEPS)
 def test_a_table_behaves_like_a_dict_and_snapshots_ignore_later_changes(steps: list[tuple[str, int]]) -> None:
@@ -80,6 +81,7 @@ def test_deleting_a_key_during_iteration_raises_with_or_without_a_snapshot(is_re
     assert (reader is not None) == is_read
 
 
+@pytest.mark.slow
 def test_a_large_table_behaves_like_a_dict_while_it_grows_and_shrinks() -> None:
     table, expected, rng = Table[str, bytes](), dict[str, bytes](), random.Random(1)
     letters = ("a", "b", "\0", "ß", "\ud800", "\uffff", "\U0001f600", "a" * 14, "b" * 45)
@@ -112,6 +114,7 @@ def test_ranges_of_keys_are_those_of_a_sorted_list() -> None:
                 assert rows.sorted_keys(prefix, high, limit, low, reverse=True) == expected[::-1][:limit]
 
 
+@pytest.mark.slow
 def test_counts_and_places_stay_right_while_keys_come_and_go() -> None:
     rows, expected, rng = Rows(), dict[str, None](), random.Random(1)
     for added, kept in ((2000, 1), (9000, 0.9), (0, 0.15), (4000, 0.5), (0, 0), (3000, 1)):

@@ -98,6 +98,7 @@ async def test_a_client_adds_no_key_that_would_be_misread():
                     await call
 
 
+@pytest.mark.slow
 async def test_e8_new_keys_are_judged_by_those_that_the_nodes_read(tmp_path):
     async with Deployment(tmp_path, it=Map[Few, Item]) as cluster:
         await cluster[1].put(Few.S, BOLT)
@@ -137,6 +138,7 @@ async def test_a_group_keeps_what_is_in_use_and_refuses_the_new_command(tmp_path
         await jobs.submit(1)
 
 
+@pytest.mark.slow
 async def test_an_object_returns_only_with_all_its_fields_and_new_members_follow(tmp_path, caplog):
     async with Deployment(tmp_path, it=OwnDict[Paid]) as cluster:
         await cluster[1].put("a", paid := Paid("bolt", 7, True))
@@ -161,6 +163,7 @@ async def test_an_object_does_not_return_while_its_copies_differ(tmp_path):
         vars(cluster[1])["_maxsize"] = 0
 
 
+@pytest.mark.slow
 async def test_an_object_returns_once_a_member_is_in_touch_again(tmp_path):
     async with Deployment(tmp_path, 3, it=OwnQueue) as cluster:
         await cluster[1].put(1)

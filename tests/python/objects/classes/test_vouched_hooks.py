@@ -43,6 +43,7 @@ def shop(mark, *, extends=False):
     return Shop
 
 
+@pytest.mark.slow
 def test_the_warning_names_the_remedy_which_also_corrects_the_stored_rows(caplog):
     async def script(service):
         for key in "ab":
@@ -64,6 +65,7 @@ def test_only_a_hook_can_be_vouched_for():
         aioraft.deterministic(shop)
 
 
+@pytest.mark.slow
 def test_the_warning_names_the_remedy_for_a_hook_that_only_calls_a_vouched_one(caplog):
     async def script(service):
         await service(lambda it: it.add("a", 10))

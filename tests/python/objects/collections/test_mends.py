@@ -58,6 +58,7 @@ CALLS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_r2_a_command_fails_everywhere_until_the_mends_begin_and_then_works_at_once(name, monkeypatch):
     site, (call, expected) = Site(monkeypatch), CALLS[name]
@@ -75,6 +76,7 @@ def test_r2_a_command_fails_everywhere_until_the_mends_begin_and_then_works_at_o
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_r2_the_mends_begin_beside_a_member_that_is_down_and_a_learner_that_has_never_run(monkeypatch):
     site = Site(monkeypatch)
 
@@ -90,6 +92,7 @@ def test_r2_the_mends_begin_beside_a_member_that_is_down_and_a_learner_that_has_
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_r2_the_way_back_stays_until_a_command_needs_the_mends(monkeypatch):
     site = Site(monkeypatch)
 
@@ -111,6 +114,7 @@ def test_r2_the_way_back_stays_until_a_command_needs_the_mends(monkeypatch):
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_a_subclass_of_list_keeps_the_arguments_of_its_constructor(monkeypatch):
     site = Site(monkeypatch, lambda: Steps("to do"))
 
@@ -122,6 +126,7 @@ def test_a_subclass_of_list_keeps_the_arguments_of_its_constructor(monkeypatch):
     site.world.play(script)
 
 
+@pytest.mark.slow
 def test_a_class_with_its_own_new_draws_a_warning(monkeypatch, caplog):
     class Odd(List[int]):
         def __new__(cls):

@@ -42,6 +42,7 @@ def filled(size: int) -> Replicas:
     return replicas
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["items", "keys"])
 def test_the_first_query_of_a_prefix_visits_no_other_keys(name: str) -> None:
     keys = filled(2000).target("keys")
@@ -58,17 +59,20 @@ COMMANDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_visits_no_other_rows(name: str) -> None:
     filled(2000).apply(COMMANDS[name])  # a process examines each class once
     assert lines_of(functools.partial(filled(2000).apply, COMMANDS[name])) < 1000
 
 
+@pytest.mark.slow
 def test_no_renewal_rebuilds_the_schedule() -> None:
     renew = functools.partial(filled(500).apply, Dict[int].put.encode("keys", "77/", 1, ttl=60), after=0.001)
     assert max(lines_of(renew) for _ in range(1100)) < 1000
 
 
+@pytest.mark.slow
 def test_no_step_of_a_restore_grows_with_the_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_staged_snapshot, "_STEP_S", 0)
 
@@ -90,12 +94,14 @@ def test_a_stored_value_takes_little_more_than_its_size() -> None:
     assert 1 < kept_bytes(lambda: table.update((str(n), bytes(4096)) for n in range(2000))) / (2000 * 4096) < 1.15
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [1, -1, 7919])
 def test_a_short_row_takes_little_more_than_its_value_and_twice_its_key(order):
     table, rows = Table[str, bytes](), ((f"{n * order % 20_000:015}", bytes(64)) for n in range(20_000))
     assert 96 < kept_bytes(lambda: table.update(rows)) / 20_000 < 140
 
 
+@pytest.mark.slow
 def test_scattered_deletions_free_their_memory() -> None:
     table = Table[int, int]()
     full_bytes = kept_bytes(lambda: table.update((n, n) for n in range(20_000)))
@@ -124,11 +130,13 @@ except MemoryError:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces the limit")
 def test_a_table_without_memory_raises_instead_of_aborting() -> None:
     subprocess.run([sys.executable, "-c", FILLS_ITS_MEMORY], check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_a_long_list_has_the_positions_and_the_digest_of_former_releases() -> None:
     """They keep the items in an ordinary table, and move those on the shorter side."""
     replicas, expected, first, rng = alone(List[bytes]), list[bytes](), 0, random.Random(2)

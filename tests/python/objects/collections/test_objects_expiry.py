@@ -36,6 +36,7 @@ async def until_gone(target, key):
             return
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 async def test_an_expiry_is_read_changed_and_kept(place):
     async def check(stock):
@@ -60,6 +61,7 @@ async def test_the_time_left_falls_in_an_idle_log():
         assert await cluster[1].ttl("a") < 599.75
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["node", "client's group"])
 async def test_e10_a_date_ends_a_key_in_an_idle_log_and_no_later_value(place):
     async with shops(place) as it:
@@ -88,6 +90,7 @@ async def test_e10_downtime_counts_for_a_date_and_not_for_seconds(tmp_path, snap
         assert await cluster[1].keys() == ["lease"]
 
 
+@pytest.mark.slow
 async def test_e10_after_an_outage_no_read_shows_an_overdue_key_before_the_log_has_the_time(monkeypatch):
     async def look(it):
         return await it.get("a"), await it.get_many(["a"]), await it.keys(), await it.count(), await it.size()
@@ -132,6 +135,7 @@ async def test_mistakes_say_what_to_do_and_change_nothing():
         Dict[int](maxsize=-1)
 
 
+@pytest.mark.slow
 async def test_e11_a_cache_drops_what_was_written_longest_ago_also_after_a_restore(tmp_path):
     async def overfill(t):
         await t.on(cluster[1]).update(dict.fromkeys("xy", ""))
@@ -152,6 +156,7 @@ async def test_e11_a_cache_drops_what_was_written_longest_ago_also_after_a_resto
         assert not cluster[2]._ends
 
 
+@pytest.mark.slow
 async def test_e11_a_limit_holds_once_all_members_have_it_and_ends_with_the_first_rollback(tmp_path):
     async with Deployment(tmp_path, 3, it=cache()) as cluster:
         for number in (1, 2, 3):
@@ -218,6 +223,7 @@ async def test_a_full_store_lets_a_cache_add_as_much_as_it_evicts(limits, ttl):
             await pages.put("h", bytes(10_000), ttl)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", ["node", "client"])
 @pytest.mark.parametrize("page_bytes", [3000, 40_000])
 async def test_puts_into_a_full_store_do_not_all_count_on_the_same_eviction(caller, page_bytes):
@@ -258,6 +264,7 @@ async def test_in_a_quiet_log_a_transaction_sees_the_same_ttl_before_and_after_i
         assert await cluster.nodes[0].transact(hit) == pytest.approx((52, 52, 60), abs=0.5)
 
 
+@pytest.mark.slow
 async def test_e11_a_cache_that_a_rewrite_has_overfilled_is_the_same_after_a_restore(tmp_path):
     old = dataclasses.make_dataclass("Page", [("number", int)])
     new = dataclasses.make_dataclass("Page", [("number", int), ("text", str, "x" * 100)])
@@ -273,6 +280,7 @@ async def test_e11_a_cache_that_a_rewrite_has_overfilled_is_the_same_after_a_res
         assert await cluster[1].keys() == await cluster[2].keys()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["node", "client's group"])
 async def test_advance_brings_dates_nearer(place):
     async with shops(place) as it:

@@ -15,7 +15,7 @@ from aioraft.objects import Dict, List, Objects
 from aioraft.objects._replica import _staged_snapshot
 from aioraft.testing import TEST_CONFIG, Cluster
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
 
 KEYS = 20_000
 CONFIG = dataclasses.replace(TEST_CONFIG, snapshot_trail=0)

@@ -23,6 +23,7 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(_scan, "PAGE_ROWS", 2)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.virtual
 @pytest.mark.parametrize("place", PLACES)
@@ -54,6 +55,7 @@ async def test_pages_scans_and_counts_are_parts_of_the_sorted_keys(place):
         await shop.calls.transact(lambda t: check(t.on))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.virtual
 async def test_a_scan_has_each_lasting_key_once_although_keys_change_and_its_node_goes():

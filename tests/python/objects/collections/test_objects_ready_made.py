@@ -111,6 +111,7 @@ def test_update_pop_and_clear_of_a_set() -> None:
 # List and Map
 
 
+@pytest.mark.slow
 def test_a_list_does_what_pythons_does() -> None:
     """Applies the same random operations to a replicated List and to a Python list."""
     rng, expected, replicas = random.Random(5), list[int](), alone(List[int])
@@ -150,6 +151,7 @@ def test_a_list_does_what_pythons_does() -> None:
         assert [held._items[held._first + place] for place in range(len(held._items))] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_map_has_keys_of_any_type() -> None:
     def make() -> Objects:
@@ -204,6 +206,7 @@ def test_the_compound_commands_of_a_dict() -> None:
     replicas.restart()
 
 
+@pytest.mark.slow
 def test_pages_of_keys_stay_correct_while_keys_are_added_and_deleted() -> None:
     replicas, rng, after = alone(Dict[int]), random.Random(5), None
     key = iter(lambda: f"{rng.choice('abc')}/{rng.randrange(9999):04}", None).__next__
@@ -224,6 +227,7 @@ def test_pages_of_keys_stay_correct_while_keys_are_added_and_deleted() -> None:
         after = rng.choice((None, key(), behind[0] if behind else None))
 
 
+@pytest.mark.slow
 def test_the_next_page_of_keys_does_not_scan_all_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     replicas = alone(Dict[int])
     replicas.apply(Dict[int].update.encode("it", {f"{number * 7919 % 20_000:05}": 1 for number in range(20_000)}))
@@ -234,6 +238,7 @@ def test_the_next_page_of_keys_does_not_scan_all_keys(monkeypatch: pytest.Monkey
     assert ask(target, "keys", "", first[-1], 2) == ["00100", "00100 is new"]
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_one_of_many_that_compare_and_set_wins(cluster: Cluster[Any]) -> None:
     wins = await asyncio.gather(*(one.compare_and_set("a", None, n) for n in range(20) for one in dicts(cluster)))
@@ -278,6 +283,7 @@ def test_a_deleted_key_does_not_expire() -> None:
     assert ask(replicas.target("it"), "keys") == []
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_an_entry_that_changes_many_keys_is_one_update(cluster: Cluster[Any]) -> None:
     one, two, _ = dicts(cluster)
@@ -289,6 +295,7 @@ async def test_an_entry_that_changes_many_keys_is_one_update(cluster: Cluster[An
     assert (update.items, update.is_whole) == (many, False)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_watch_misses_nothing(cluster: Cluster[Any]) -> None:
     one, two, _ = dicts(cluster)
@@ -370,6 +377,7 @@ async def test_a_watch_that_is_ahead_of_its_node_gets_no_update_twice(cluster: C
     waiting.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_cancelled_wait_of_a_watch_loses_nothing(cluster: Cluster[Any]) -> None:
     one = dicts(cluster)[0]
@@ -406,6 +414,7 @@ def test_a_watch_that_is_too_far_behind_gets_the_whole_state(monkeypatch: pytest
 # Queue
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_queue_hands_each_item_to_one_consumer(cluster: Cluster[Any]) -> None:
     one, two, three = queues(cluster)
@@ -418,6 +427,7 @@ async def test_a_queue_hands_each_item_to_one_consumer(cluster: Cluster[Any]) ->
     assert await three.size() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_crashed_consumers_item_is_delivered_again(tmp_path: pathlib.Path) -> None:
     async with Cluster(3, make, data_dir=tmp_path) as cluster:
@@ -446,6 +456,7 @@ async def test_a_cancelled_get_takes_nothing(cluster: Cluster[Any]) -> None:
     assert (await two.get(lease=LONG_S)).item == "work"
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_client_that_closes_after_a_cancelled_get_has_given_the_item_back() -> None:
     async with Cluster(1, lambda: Objects({"it": Queue[str]()})) as cluster:
@@ -509,6 +520,7 @@ async def test_a_node_closes_whatever_the_fields_of_its_objects_are_called() -> 
         await cluster.nodes[0].aclose()
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_watch_is_unaffected_by_changes_outside_its_prefix(
     cluster: Cluster[Any], monkeypatch: pytest.MonkeyPatch
@@ -719,6 +731,7 @@ def test_version_1_of_the_queue_commands_behaves_as_before(caplog: pytest.LogCap
     assert not replicas.target("it")._failed
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_node_without_a_leader_does_not_say_that_a_queue_is_empty(cluster: Cluster[Any]) -> None:
     await cluster.leader()

@@ -63,6 +63,7 @@ def random_command(rng: random.Random) -> bytes:
     return rng.choice(commands)()
 
 
+@pytest.mark.slow
 def test_the_ready_made_objects_agree_whatever_happens(raft_simulation: RaftSimulation) -> None:
     report = raft_simulation(3, make, command=random_command).run(seconds=rounds(10, nightly=60))
     assert report.snapshots
@@ -102,6 +103,7 @@ class Shared(aioraft.Replicated):
         return len(self.other)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("target", "commands"),
     [

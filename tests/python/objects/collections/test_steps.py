@@ -64,6 +64,7 @@ async def test_keys_go_in_steps(cause):
         assert await cluster[1].keys() == (["29"] if cause == "cache" else [])
 
 
+@pytest.mark.slow
 async def test_failed_jobs_are_retried_in_steps():
     async with Deployment(None, it=functools.partial(Queue[str], attempts=1)) as cluster:
         for item in ITEMS:
@@ -224,6 +225,7 @@ async def test_a_node_that_ends_within_an_entry_shows_nothing_and_applies_it_aga
         assert (await cluster.nodes[0].objects["it"].size(), errors) == (0, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["node", "client"])
 async def test_a_lock_outlasts_a_long_entry(place, monkeypatch):
     def endless(keys, prefix):

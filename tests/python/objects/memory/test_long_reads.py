@@ -69,6 +69,7 @@ def in_each_way(calls, name, query, args):
     yield anext(watch_query(getattr(target, query), *args))
 
 
+@pytest.mark.slow
 async def test_each_long_read_is_whole_or_refused(leave_free):
     async with Deployment(None, **BUILD) as cluster, cluster.connect() as client:
         node = cluster.nodes[0]
@@ -110,6 +111,7 @@ async def test_a_host_without_memory_adds_no_long_answer_to_its_sockets(leave_fr
         assert await pages.blank(5000) == bytes(5000)
 
 
+@pytest.mark.slow
 async def test_a_read_takes_its_size_once_and_a_refusal_next_to_nothing(monkeypatch):
     async with Deployment(None, it=Dict[str]) as cluster, cluster.connect() as client:
         await cluster[1].update(ROWS)
@@ -128,6 +130,7 @@ async def test_a_read_takes_its_size_once_and_a_refusal_next_to_nothing(monkeypa
             tracemalloc.stop()
 
 
+@pytest.mark.slow
 async def test_a_node_keeps_room_for_the_copies_of_its_workers(leave_free, tmp_path):
     async with aioraft.Node.from_env(objects={"it": (rows := Dict[str]())}, data_dir=tmp_path):
         await rows.update(ROWS)
@@ -159,6 +162,7 @@ async def test_the_head_of_a_result(count):
     assert encoder()(dict.fromkeys(range(count))).startswith(_listing._head(count, is_map=True) + b"\0")
 
 
+@pytest.mark.slow
 async def test_the_routes_send_long_results_in_pieces():
     async with Deployment(None, it=Dict[str]) as cluster:
         await cluster[1].update(ROWS)
@@ -171,6 +175,7 @@ async def test_the_routes_send_long_results_in_pieces():
             assert (response.content_length, await response.text()) == (len(expected), expected)
 
 
+@pytest.mark.slow
 async def test_the_results_of_a_transaction_over_http_count_together(leave_free):
     read = {"object": "it", "call": "get", "with": {"key": "long"}}
     write = {"object": "it", "call": "put", "with": {"key": "done", "value": "yes"}}
@@ -201,6 +206,7 @@ async def test_the_short_results_of_a_transaction_count_together(leave_free):
                 await calls.transact(read, rows, 100)
 
 
+@pytest.mark.slow
 async def test_a_key_makes_no_copy_of_a_long_result_and_keeps_a_short_one():
     async def read(t, summary):
         await t.on(rows).put("done", "yes")

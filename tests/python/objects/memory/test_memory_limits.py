@@ -122,6 +122,7 @@ async def state_bytes(node: aioraft.Node[Any]) -> int:
     return budget._state_bytes
 
 
+@pytest.mark.slow
 async def test_the_smallest_voter_decides_and_a_refused_command_is_not_in_the_log() -> None:
     async with Unequal() as cluster:
         node = cluster.nodes[0]
@@ -148,6 +149,7 @@ async def test_the_smallest_voter_decides_and_a_refused_command_is_not_in_the_lo
         assert refusal.status == 507
 
 
+@pytest.mark.slow
 async def test_at_the_limit_all_that_adds_no_data_goes_on_and_deletions_make_room() -> None:
     async with Unequal() as cluster:
         node = cluster.nodes[0]
@@ -175,6 +177,7 @@ async def test_at_the_limit_all_that_adds_no_data_goes_on_and_deletions_make_roo
         await keys.put("again", VALUE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("callers", ["one node", "a client", "all nodes"])
 async def test_commands_in_flight_count(callers: str) -> None:
     async with Unequal() as cluster, cluster.connect() as client:
@@ -186,6 +189,7 @@ async def test_commands_in_flight_count(callers: str) -> None:
         assert MOST - 5500 < await state_bytes(cluster.nodes[2]) <= MOST + 5000 * (len(homes) - 1)
 
 
+@pytest.mark.slow
 async def test_commands_wait_for_those_in_flight_and_keep_their_order() -> None:
     async with Unequal() as cluster:
         items = List[Any].on(cluster.nodes[0], "list")
@@ -195,6 +199,7 @@ async def test_commands_wait_for_those_in_flight_and_keep_their_order() -> None:
         assert await items.items() == [-1, *values]
 
 
+@pytest.mark.slow
 async def test_a_command_counts_after_its_call_was_cancelled() -> None:
     async with Unequal() as cluster:
         node = await cluster.leader()
@@ -209,6 +214,7 @@ async def test_a_command_counts_after_its_call_was_cancelled() -> None:
         assert await items.size() == 2
 
 
+@pytest.mark.slow
 async def test_a_promise_to_a_client_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_budget, "_PROMISE_S", 0.2)
     async with Unequal() as cluster, cluster.connect() as client:
@@ -220,6 +226,7 @@ async def test_a_promise_to_a_client_expires(monkeypatch: pytest.MonkeyPatch) ->
         assert await items.append(VALUE.upper() * 12) == 2
 
 
+@pytest.mark.slow
 async def test_an_absent_voter_counts_only_until_the_absence_timeout() -> None:
     async with Unequal(absence_timeout=1) as cluster:
         node = cluster.nodes[0]
@@ -233,6 +240,7 @@ async def test_an_absent_voter_counts_only_until_the_absence_timeout() -> None:
         await keys.put("more", VALUE)
 
 
+@pytest.mark.slow
 async def test_a_voter_that_lags_is_judged_by_what_it_has_yet_to_apply() -> None:
     async with Unequal() as cluster:
         await Dict[Any].on(cluster.nodes[0], "dict").put("first", 0)
@@ -241,6 +249,7 @@ async def test_a_voter_that_lags_is_judged_by_what_it_has_yet_to_apply() -> None
         assert MOST - 1000 < await state_bytes(cluster.nodes[2]) <= MOST
 
 
+@pytest.mark.slow
 async def test_a_learner_refuses_nothing_for_the_others() -> None:
     async with Unequal() as cluster:
         node = cluster.nodes[0]
@@ -249,6 +258,7 @@ async def test_a_learner_refuses_nothing_for_the_others() -> None:
         await Dict[Any].on(node, "dict").put("large", "v" * 2 * MOST)
 
 
+@pytest.mark.slow
 async def test_a_restarted_node_counts_its_snapshot_and_its_log(tmp_path: pathlib.Path) -> None:
     async with Unequal(tmp_path) as cluster:
         await List[Any].on(cluster.nodes[2], "list").append(VALUE)
@@ -259,6 +269,7 @@ async def test_a_restarted_node_counts_its_snapshot_and_its_log(tmp_path: pathli
         assert await state_bytes(node) == await state_bytes(cluster.nodes[0])
 
 
+@pytest.mark.slow
 async def test_all_groups_of_a_node_share_its_memory_and_stay_at_rest() -> None:
     async with Unequal() as cluster:
         rooms, *_ = [node.groups("rooms", Dict[Any]) for node in cluster.nodes]
@@ -275,6 +286,7 @@ async def test_all_groups_of_a_node_share_its_memory_and_stay_at_rest() -> None:
         await bob.state.put("a", VALUE)
 
 
+@pytest.mark.slow
 async def test_a_group_on_some_nodes_is_limited_only_by_these() -> None:
     async with Unequal() as cluster:
         shards, *_ = [node.groups("shards", Dict[Any], replicas=2) for node in cluster.nodes]
@@ -287,6 +299,7 @@ async def test_a_group_on_some_nodes_is_limited_only_by_these() -> None:
         await without.state.put("large", "v" * 2 * MOST)
 
 
+@pytest.mark.slow
 async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: pytest.MonkeyPatch) -> None:
     async with Unequal() as cluster, cluster.connect() as client:
         keys = await fill_dict(client)
@@ -305,6 +318,7 @@ async def test_clients_get_the_error_and_older_ones_its_base_class(monkeypatch: 
             await keys.put("a", VALUE)
 
 
+@pytest.mark.slow
 async def test_an_import_stops_at_the_limit_and_says_how_far_it_came(
     tmp_path: pathlib.Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -317,6 +331,7 @@ async def test_an_import_stops_at_the_limit_and_says_how_far_it_came(
         assert "max_state_bytes" in said
 
 
+@pytest.mark.slow
 async def test_status_metrics_and_log_show_it_before_anything_is_refused(
     caplog: pytest.LogCaptureFixture, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -336,6 +351,7 @@ async def test_status_metrics_and_log_show_it_before_anything_is_refused(
         assert [it.levelno for it in caplog.records if "max_state_bytes" in it.message] == [logging.WARNING]
 
 
+@pytest.mark.slow
 async def test_small_commands_that_amplify_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     async with alone_with(monkeypatch, 64) as cluster, cluster.connect() as client:
         for home in (cluster.nodes[0], client):
@@ -348,6 +364,7 @@ async def test_small_commands_that_amplify_are_refused(monkeypatch: pytest.Monke
         assert cluster.nodes[0].metrics().limits["memory"] == 4
 
 
+@pytest.mark.slow
 async def test_a_node_does_not_decode_what_a_larger_client_sends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("aioraft.objects._classes._signature.check_decodable", lambda *_: None)
     async with alone_with(monkeypatch, 64) as cluster, cluster.connect(objects={"map": Map[Any, Any]()}) as client:
@@ -358,6 +375,7 @@ async def test_a_node_does_not_decode_what_a_larger_client_sends(monkeypatch: py
                 await call
 
 
+@pytest.mark.slow
 async def test_large_replacements_at_the_limit_are_sent_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     async with alone_with(monkeypatch, 64) as cluster:
         node, value = cluster.nodes[0], "v" * (MIB // 2)
@@ -372,6 +390,7 @@ async def test_large_replacements_at_the_limit_are_sent_a_few_at_a_time(monkeypa
         await calls
 
 
+@pytest.mark.slow
 async def test_a_deletion_that_returns_too_much_at_once_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     async with alone_with(monkeypatch, 8) as cluster:
         jobs = Queue[Any].on(cluster.nodes[0], "queue")
@@ -383,6 +402,7 @@ async def test_a_deletion_that_returns_too_much_at_once_is_refused(monkeypatch: 
         assert await jobs.retry_failed() == 20
 
 
+@pytest.mark.slow
 async def test_new_data_waits_for_the_memory_of_a_large_deletion(monkeypatch: pytest.MonkeyPatch) -> None:
     async with alone_with(monkeypatch, 128) as cluster:
         node, value = cluster.nodes[0], "v" * 500_000
@@ -400,6 +420,7 @@ async def test_new_data_waits_for_the_memory_of_a_large_deletion(monkeypatch: py
         await put
 
 
+@pytest.mark.slow
 async def test_a_value_that_is_too_large_does_not_wait_for_deleted_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_budget, "_FREEING_S", 3600.0)
     async with alone_with(monkeypatch, 64) as cluster:
@@ -449,6 +470,7 @@ async def test_a_node_that_has_written_nothing_knows_at_once_that_the_store_is_f
             await cluster.nodes[1].objects["rows"].put("more", "x" * 3000)
 
 
+@pytest.mark.slow
 async def test_a_host_keeps_nothing_of_the_commands_that_it_refuses():
     async with Cluster(1, make, config=dataclasses.replace(TEST_CONFIG, max_state_bytes=MOST)) as cluster:
         keys = Dict[Any].on(cluster.nodes[0], "dict")

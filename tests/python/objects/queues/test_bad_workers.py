@@ -55,6 +55,7 @@ async def broken(_):
     raise PermissionError("the password is wrong")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("attempts", "lost_max"), [(3, 8), (1, 40)])
 def test_j3_a_broken_worker_leaves_most_jobs_to_sound_ones(attempts, lost_max):
     async def script(ask, *_):
@@ -66,6 +67,7 @@ def test_j3_a_broken_worker_leaves_most_jobs_to_sound_ones(attempts, lost_max):
     play(script, sound, sound, consuming(broken), queue=lambda: Queue[int](attempts=attempts), items=range(100))
 
 
+@pytest.mark.slow
 def test_j3_all_workers_go_on_after_an_outage_beside_a_long_job():
     done = [0] * 3
 
@@ -84,6 +86,7 @@ def test_j3_all_workers_go_on_after_an_outage_beside_a_long_job():
     play(script, *[consuming(functools.partial(work, it)) for it in range(3)], queue=Queue[int], items=range(41))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("work_s", "bad", "seconds"), [(0, 200, 7), (2, 20, 22)])
 def test_j3_a_run_of_bad_jobs_does_not_stop_sound_workers(work_s, bad, seconds):
     done = []
@@ -99,6 +102,7 @@ def test_j3_a_run_of_bad_jobs_does_not_stop_sound_workers(work_s, bad, seconds):
     play(script, *[consuming(work)] * 3, items=[0] * bad + [1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attempts", [2, 4])
 def test_j3_a_job_that_kills_its_process_is_set_aside_alone(attempts):
     deaths = []
@@ -131,6 +135,7 @@ def test_j3_a_worker_that_keeps_crashing_uses_no_last_attempt():
     play(script, consuming(lambda _: asyncio.sleep(60), lease=3), items=[0])
 
 
+@pytest.mark.slow
 def test_j3_unreadable_items_wait_for_a_build_that_can_read_them():
     done = []
 
@@ -168,6 +173,7 @@ def sharing(running):
     return lambda client: client.share("feeds", shards=12, run=poll)
 
 
+@pytest.mark.slow
 def test_l8_a_worker_in_a_crash_loop_costs_at_most_its_own_part():
     sound, crashing = set(), set()
 
@@ -184,6 +190,7 @@ def test_l8_a_worker_in_a_crash_loop_costs_at_most_its_own_part():
     play(script, sharing(sound), sharing(crashing))
 
 
+@pytest.mark.slow
 def test_a_broken_worker_leaves_its_shards_and_ticks_to_a_sound_one():
     running, ticks = set(), []
 

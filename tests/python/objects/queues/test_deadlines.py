@@ -37,6 +37,7 @@ class Job(aioraft.Replicated):
         self.is_due = True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["transfer", "restart", "crash"])
 async def test_a_delayed_job_becomes_due_although_no_leader_lasts_that_long(
     raft_cluster: RaftCluster, tmp_path: pathlib.Path, change: str

@@ -300,6 +300,7 @@ async def test_a_long_error_fits_into_the_shortest_entry():
         assert job.error.rstrip("漢") == "ValueError: "
 
 
+@pytest.mark.slow
 @virtual
 @pytest.mark.asyncio
 async def test_j3_a_full_batch_of_unreadable_items_uses_no_attempt():

@@ -112,6 +112,7 @@ def no_tracebacks(caplog):
 # Retries
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_j3_a_retry_goes_behind_the_jobs_that_were_ready_before_it(*, endless):
     order = []
@@ -131,7 +132,7 @@ async def test_j3_a_retry_goes_behind_the_jobs_that_were_ready_before_it(*, endl
     assert order == [0, 1, 0, 2, 3, 4, 5, 1, 3, 6, 1]
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["jobs", "own"])
 @in_a_worker()
 async def test_j3_a_good_retry_gets_through_a_run_of_bad_jobs(name, *, worker):
@@ -147,6 +148,7 @@ async def test_j3_a_good_retry_gets_through_a_run_of_bad_jobs(name, *, worker):
         await asyncio.wait_for(done.wait(), 15)
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_retries_spread_within_their_bounds(*, endless):
     times = [[] for _ in range(4)]
@@ -164,6 +166,7 @@ async def test_retries_spread_within_their_bounds(*, endless):
     assert 14.9 < pauses[0] < pauses[-1] - 0.5 < 19.7
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_the_age_of_a_backlog_counts_from_before_its_ordering_key(*, endless):
     for id in "abc":
@@ -179,6 +182,7 @@ async def test_the_age_of_a_backlog_counts_from_before_its_ordering_key(*, endle
 # A lack of room
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["jobs", "own"])
 @in_a_worker(FULL)
 async def test_j4_a_backlog_moves_through_two_queues_of_a_full_store(name, *, worker, later, rows):
@@ -191,7 +195,7 @@ async def test_j4_a_backlog_moves_through_two_queues_of_a_full_store(name, *, wo
     assert await rows.count("sent") == count > 10
 
 
-@pytest.mark.mostly_slow
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["transactional", "plain", "wrapped", "in a task group", "beside a former release"])
 def test_j4_a_job_waits_for_memory_without_an_attempt(way, monkeypatch):
     async def script(worker):
@@ -229,6 +233,7 @@ def test_j4_a_job_waits_for_memory_without_an_attempt(way, monkeypatch):
     play(script, FULL)
 
 
+@pytest.mark.slow
 @in_a_worker(FULL)
 async def test_j4_in_a_full_store_a_job_keeps_its_own_error_and_what_never_fits_uses_attempts(*, jobs, rows):
     async def work(mail):
@@ -241,6 +246,7 @@ async def test_j4_in_a_full_store_a_job_keeps_its_own_error_and_what_never_fits_
     assert errors == ["ZeroDivisionError", "MemoryLimitError"] * (count // 2)
 
 
+@pytest.mark.slow
 @in_a_worker(FULL)
 async def test_j4_errors_take_a_bounded_room_beyond_the_limit(monkeypatch, *, jobs, rows):
     monkeypatch.setattr("aioraft.objects._queues._queue._FREE_LEASES_MAX", 3)
@@ -250,6 +256,7 @@ async def test_j4_errors_take_a_bounded_room_beyond_the_limit(monkeypatch, *, jo
     assert (await jobs.size(), (await jobs.counts()).failed) == (count - 3, 3)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_transactional", [False, True])
 @in_a_worker()
 async def test_j4_a_job_waits_for_its_next_queue_without_an_attempt(is_transactional, *, jobs, narrow):
@@ -263,6 +270,7 @@ async def test_j4_a_job_waits_for_its_next_queue_without_an_attempt(is_transacti
     assert sorted(done) == [*range(5)]
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_j4_items_that_never_fit_a_queue_use_attempts(*, jobs, narrow):
     await jobs.put(Mail(number=0))
@@ -273,6 +281,7 @@ async def test_j4_items_that_never_fit_a_queue_use_attempts(*, jobs, narrow):
         assert "the queue is full" in (await wait_until(narrow.failed_jobs))[0].error
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_j4_a_full_queue_of_the_same_name_in_another_group_is_another_queue(*, worker):
     stages = worker.groups("stages", lambda: Queue[int](maxsize=2, attempts=1))
@@ -283,6 +292,7 @@ async def test_j4_a_full_queue_of_the_same_name_in_another_group_is_another_queu
     assert (await first.size(), await first.failed()) == (1, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_transaction", [False, True])
 @in_a_worker()
 async def test_j4_a_full_queue_waits_for_a_full_one_of_its_name_in_another_group(is_transaction, *, worker):
@@ -297,6 +307,7 @@ async def test_j4_a_full_queue_waits_for_a_full_one_of_its_name_in_another_group
     assert (await first.state.size(), await first.state.failed()) == (1, [])
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_j4_a_job_that_has_lacked_room_keeps_its_priority(*, endless, narrow):
     await asyncio.gather(narrow.put(0), narrow.put(0), endless.put(0), endless.put(9, priority=9))
@@ -317,6 +328,7 @@ async def ids_in(queue):
     return ids
 
 
+@pytest.mark.slow
 def test_j5_ids_differ_between_queues_groups_and_clusters_and_after_clear():
     async def script(worker):
         queues, ids = [worker.objects[it] for it in ("jobs", "later", "own")], []
@@ -335,6 +347,7 @@ def test_j5_ids_differ_between_queues_groups_and_clusters_and_after_clear():
     assert len(set(ids)) == len(ids) == 2 * (18 + 4 + 3)
 
 
+@pytest.mark.slow
 def test_j5_a_job_from_before_the_upgrade_keeps_its_id(monkeypatch):
     async def script(worker):
         queue, seen = worker.objects["endless"], []
@@ -360,6 +373,7 @@ def test_j5_a_job_from_before_the_upgrade_keeps_its_id(monkeypatch):
 # Transactions
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_x1_a_transaction_runs_again_if_its_job_has_changed_and_not_for_others(*, worker, endless, rows):
     rng, leases, ids, spared = random.Random(1), [0], [*"abc"], 0
@@ -430,6 +444,7 @@ def test_x1_a_change_from_before_the_upgrade_is_noticed(monkeypatch):
     play(script)
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_x4_a_reader_of_the_whole_queue_holds_up_no_worker(*, worker, endless):
     async def slow(t):
@@ -448,6 +463,7 @@ async def test_x4_a_reader_of_the_whole_queue_holds_up_no_worker(*, worker, endl
     await favoured
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_x4_a_quick_reader_of_the_whole_queue_gets_its_turn_among_workers(*, worker, endless, rows):
     async def report(t):
@@ -464,6 +480,7 @@ async def test_x4_a_quick_reader_of_the_whole_queue_gets_its_turn_among_workers(
 # Stopping
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_the_clean_up_of_a_cancelled_job_keeps_its_time_after_an_error_of_ours(*, endless):
     async def work(_):
@@ -531,6 +548,7 @@ async def test_a_clean_up_still_gets_our_errors(*, worker, rows):
     assert await rows.keys() == ["clean"]
 
 
+@pytest.mark.slow
 @in_a_worker()
 async def test_a_shutdown_names_the_jobs_that_it_cuts_off(caplog, *, endless):
     caplog.set_level(logging.WARNING, "aioraft.tasks")

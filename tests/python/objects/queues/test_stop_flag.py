@@ -63,6 +63,7 @@ def test_at_its_time_limit_it_has_failed(site):
     assert "time_limit" in site.ending().error
 
 
+@pytest.mark.slow
 def test_at_a_shutdown_it_is_given_back_without_an_attempt(site):
     site.begin(until_told)
     site.client.close()

@@ -163,6 +163,7 @@ class Filter(aioraft.Replicated):
         self.rules.append(rule)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_every_way_to_store_is_refused_while_the_warning_is_an_error(tmp_path):
     made = rules, jobs, news, row, colors, own = (
@@ -222,6 +223,7 @@ def test_it_names_the_line_of_a_blocking_call(tmp_path):
             client.object(aioraft.sync.Dict, "prices").put("a", Color.RED)
 
 
+@pytest.mark.slow
 def test_it_is_an_error_in_the_programs_that_our_tests_start():
     program = "import aioraft, warnings; warnings.warn('a slip', aioraft.UsageWarning)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)

@@ -124,6 +124,7 @@ VALUES: list[tuple[Any, Any]] = [
 ]
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize(("hint", "value"), VALUES, ids=[str(hint)[-40:] for hint, _ in VALUES])
 def test_a_value_is_the_same_as_argument_state_and_result(hint: Any, value: Any) -> None:
     kind: Any = Dict[hint]
@@ -285,6 +286,7 @@ sys.exit("pydantic" in sys.modules)
 """
 
 
+@pytest.mark.slow
 def test_pydantic_is_not_imported() -> None:
     subprocess.run([sys.executable, "-c", WITHOUT_PYDANTIC], timeout=60, check=True)
 

@@ -116,6 +116,7 @@ def exactly(value):
     return type(value), value, str(value)
 
 
+@pytest.mark.mostly_slow
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.nightly] * (n >= 40)) for n in range(400)])
 def test_a_random_value_comes_back_as_it_was_put(seed):
     types = Types(seed)

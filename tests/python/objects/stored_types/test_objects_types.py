@@ -38,6 +38,7 @@ def items_on(node: Any, hint: Any) -> Any:
     return Dict[hint].on(node, "items")
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_client_gets_the_type_that_it_names() -> None:
     order = Order()
@@ -128,6 +129,7 @@ def test_threads_get_models_and_declared_exceptions() -> None:
         assert raised.value.__cause__ == Stopped(Stop(1))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_calls_with_a_migrated_type_wait_for_all_voters(tmp_path: pathlib.Path) -> None:
     factory = builds(*[items(Item)] * 3, items(Migrated))
@@ -172,6 +174,7 @@ async def test_a_node_with_other_types_sends_nothing_until_the_former_build_is_g
         await items_on(new, Renamed).put("a", Renamed("bolt", 7))
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 async def test_types_that_do_not_fit_into_an_entry_are_left_out() -> None:
     wide = record(**{f"field_{number}": (int, 0) for number in range(500)})
@@ -201,6 +204,7 @@ async def test_a_group_says_what_is_wrong_and_takes_the_migration(tmp_path: path
         assert await shop.state.setdefault("a", Migrated("nut", 1)) == Migrated("bolt", 14)
 
 
+@pytest.mark.slow
 @pytest.mark.asyncio
 @pytest.mark.real_time
 async def test_export_and_import_keep_models_unions_and_migrated_values(

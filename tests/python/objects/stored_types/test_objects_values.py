@@ -201,6 +201,7 @@ def later_login(migration):
     return later
 
 
+@pytest.mark.slow
 def test_errors_do_not_show_a_secret():
     secret = "hunter2"
     with pytest.raises(TypeError) as invalid:
@@ -305,6 +306,7 @@ def test_whole_models_are_not_split_in_python(monkeypatch):
     assert decoder(hint)(writer(hint, keeps_unset=True)(value)) == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fields", "item"),
     [

@@ -152,6 +152,7 @@ async def test_a_subscriber_joins_the_feed_without_a_gap_or_repeat(late, monkeyp
         assert await take(joining, 2) == [1, 2]
 
 
+@pytest.mark.slow
 async def test_a_quiet_subject_outlasts_the_trimming_of_others_and_a_failover(monkeypatch):
     monkeypatch.setattr(_topic, "_DROPPED_SUBJECTS_MAX", 10)
     monkeypatch.setattr(_audience, "_REPORTED_EVERY", 4)
@@ -171,6 +172,7 @@ async def test_a_quiet_subject_outlasts_the_trimming_of_others_and_a_failover(mo
             await is_refused(topic.subscribe("busy", after=seen))
 
 
+@pytest.mark.slow
 async def test_a_node_that_catches_up_by_a_snapshot_skips_nothing():
     config = aioraft.Config(snapshot_entries=10, snapshot_trail=1)
     async with Cluster(3, objects={"it": Topic[int]()}, config=config) as cluster:
@@ -297,6 +299,7 @@ async def test_messages_are_migrated_and_rewritten(tmp_path):
         assert await anext(topic.subscribe("a", after="")) == before
 
 
+@pytest.mark.slow
 async def test_a_subscription_follows_its_group_and_no_position_outlives_that():
     async with Cluster(3, objects={"n": Counter()}) as cluster:
         *_, rooms = [node.groups("rooms", Topic[int], replicas=3) for node in cluster.nodes]

@@ -57,6 +57,7 @@ def entries(monkeypatch: pytest.MonkeyPatch) -> set[int]:
     return numbers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 async def test_all_is_written_by_one_entry_or_nothing_by_none(place: str, entries: set[int]) -> None:
     async with shops(place) as it:
@@ -116,6 +117,7 @@ CASES: list[tuple[str, str, tuple[Any, ...], Callable[[Shop], Awaitable[object]]
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES[:2])
 async def test_x1_a_transaction_runs_again_exactly_if_what_it_has_read_has_changed(place: str) -> None:
     async def function(t: Transaction, case: tuple[Any, ...], results: list[object]) -> None:
@@ -180,6 +182,7 @@ def random_call(rng: random.Random) -> tuple[str, str, tuple[Any, ...]]:
     return (name, "clear", ()) if name != "hits" and rng.random() < 0.02 else (name, method, calls[name][method])
 
 
+@pytest.mark.slow
 async def test_every_method_returns_in_a_transaction_what_it_returns_outside() -> None:
     async def run(t: Transaction | None, shop: Shop, calls: list[tuple[Any, ...]], leases: list[int]) -> list[str]:
         results = []
@@ -201,6 +204,7 @@ async def test_every_method_returns_in_a_transaction_what_it_returns_outside() -
             assert await shop.calls.transact(run, shop, calls, leases) == await run(None, plain, calls, plain_leases)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 async def test_x1_a_reader_runs_once_and_sees_its_first_state_whatever_changes(place: str) -> None:
     async def look(on: Callable[[Any], Any]) -> str:
@@ -232,6 +236,7 @@ async def test_x1_a_reader_runs_once_and_sees_its_first_state_whatever_changes(p
             assert seen == ["run", before, before, before]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES[:2])
 async def test_x3_if_one_command_fails_none_is_applied(place: str) -> None:
     async def write(t: Transaction, last: Callable[[Transaction], Awaitable[object]]) -> None:
@@ -257,6 +262,7 @@ async def test_x3_if_one_command_fails_none_is_applied(place: str) -> None:
         assert (await shop.stock.size(), await shop.mails.size()) == (0, 0)
 
 
+@pytest.mark.slow
 async def test_many_items_of_one_entry_keep_their_order_and_their_delays() -> None:
     async def fill(t: Transaction) -> None:
         for number in range(40):
@@ -296,6 +302,7 @@ async def increment(t: Transaction, shop: Shop, seconds: float = 0.0) -> int:
     return total
 
 
+@pytest.mark.slow
 async def test_tasks_on_a_hot_key_take_turns(entries: set[int]) -> None:
     async def count() -> list[int]:
         return [await it.own.calls.transact(increment, it.own) for _ in range(4)]
@@ -307,6 +314,7 @@ async def test_tasks_on_a_hot_key_take_turns(entries: set[int]) -> None:
         assert not it.own.calls._log.upper_floor.lines.by_read
 
 
+@pytest.mark.slow
 async def test_x4_a_slow_transaction_commits_among_quick_ones_of_another_process() -> None:
     async with shops("client") as it:
         slow, quick = asyncio.ensure_future(it.own.calls.transact(increment, it.own, 0.1)), 0
@@ -317,6 +325,7 @@ async def test_x4_a_slow_transaction_commits_among_quick_ones_of_another_process
         assert await it.own.stock.get("hot") == quick + 1
 
 
+@pytest.mark.slow
 async def test_a_transaction_that_always_conflicts_ends_at_its_deadline() -> None:
     async def spoil(t: Transaction) -> None:
         await increment(t, it.own)
@@ -328,6 +337,7 @@ async def test_a_transaction_that_always_conflicts_ends_at_its_deadline() -> Non
         assert not await it.own.stock.get("hot")
 
 
+@pytest.mark.slow
 async def test_a_function_that_outlasts_its_deadline_gets_that_as_the_reason() -> None:
     async def slow(t: Transaction, method: str, *args: object) -> None:
         await asyncio.sleep(0.02)
@@ -339,6 +349,7 @@ async def test_a_function_that_outlasts_its_deadline_gets_that_as_the_reason() -
                 await it.own.calls.transact(slow, *call, timeout=0.01)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["node", "client's group"])
 async def test_mistakes_and_limits_are_refused_before_the_log(place: str, entries: set[int]) -> None:
     async def many(t: Transaction, count: int, method: str, *args: object) -> None:
@@ -376,6 +387,7 @@ async def test_mistakes_and_limits_are_refused_before_the_log(place: str, entrie
         assert not entries
 
 
+@pytest.mark.slow
 @pytest.mark.real_time
 async def test_threads_run_plain_functions() -> None:
     def work() -> list[int]:

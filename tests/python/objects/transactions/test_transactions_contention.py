@@ -35,6 +35,7 @@ async def count(t, rows):
     return total
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 @pytest.mark.parametrize(
     ("function", "processes", "most"),
@@ -54,6 +55,7 @@ async def test_entries_for_each_call(function, processes, most):
         assert not any(it._log.upper_floor.lines.by_read for it in clients)
 
 
+@pytest.mark.slow
 @pytest.mark.virtual
 async def test_a_range_that_stays_the_same_makes_no_line():
     async def transfer(t, keys):

@@ -31,6 +31,7 @@ async def copy(t: Transaction, shop: Shop, source: str, target: str, pause: asyn
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_tracked", [False, True])
 async def test_x2_a_restored_node_decides_as_the_others_do(is_tracked: bool, tmp_path: pathlib.Path) -> None:
     async with shops(data_dir=tmp_path) as it:
@@ -53,6 +54,7 @@ async def test_x2_a_restored_node_decides_as_the_others_do(is_tracked: bool, tmp
         assert await aioraft.using(restored.hits, key="once").add(5) == 5
 
 
+@pytest.mark.slow
 async def test_x1_a_read_that_is_older_than_the_history_conflicts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_history, "_KEYS_MAX", 256)
     async with shops() as it:
@@ -83,6 +85,7 @@ async def test_x5_a_lost_result_is_not_taken_for_a_commit(place: str, monkeypatc
         assert await running == await shop.stock.get("b") == 7
 
 
+@pytest.mark.slow
 async def test_transactions_and_fences_go_on_while_a_copy_leaves_and_returns() -> None:
     async with Cluster(3, make) as cluster, asyncio.timeout(60):
         *_, groups = (node.groups("g", make, replicas=3) for node in cluster.nodes)

@@ -50,6 +50,7 @@ def without_times(query, answer):
     return answer and answer[:4] if query in ("counts", "status") else answer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", COMMANDS, ids=lambda it: it.__name__)
 async def test_every_query_sees_the_writes_before_it(kind, tmp_path):
     target, leases = kind(attempts=1) if kind == Queue[int] else kind(), [0]

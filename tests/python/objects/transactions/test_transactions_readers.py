@@ -52,6 +52,7 @@ RANGES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["node", "client's group"])
 async def test_a_range_conflicts_exactly_with_what_would_change_its_answer(place):
     async def plan(t, runs, query, bounds, command, key):
@@ -68,6 +69,7 @@ async def test_a_range_conflicts_exactly_with_what_would_change_its_answer(place
             assert len(runs) == 1 + conflicts, case
 
 
+@pytest.mark.slow
 async def test_x2_a_restored_replica_knows_which_keys_came_or_went(tmp_path):
     async def plan(t, restarts):
         await t.on(it.own.stock).keys()
@@ -85,6 +87,7 @@ async def test_x2_a_restored_replica_knows_which_keys_came_or_went(tmp_path):
         assert [await node.objects["hits"].value() for node in it.cluster.nodes] == [2, 2, 2]
 
 
+@pytest.mark.slow
 async def test_x4_the_right_of_way_holds_up_only_writes_to_what_was_read(monkeypatch):
     async def pay(t):
         await t.on(stock).put("account", len(await t.on(stock).items("seen/")))
@@ -111,6 +114,7 @@ async def test_x4_the_right_of_way_holds_up_only_writes_to_what_was_read(monkeyp
         assert (len(runs), len(beats), await stock.get("seen/b")) == (2, 1, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "method"), [("hits", "add"), ("mails", "take")])
 async def test_x4_a_writer_whose_reads_are_outdated_before_its_commit_is_not_starved(name, method):
     async def draw(t, shop, count):
@@ -154,6 +158,7 @@ async def test_gathered_reads_take_one_question_and_see_own_writes(place, questi
         await it.own.calls.transact(read)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES[:2])
 async def test_a_step_is_run_for_few_reads_and_a_lost_draft_is_made_again(place, questions):
     async def change(t):
@@ -200,6 +205,7 @@ async def test_a_scan_that_runs_again_still_reads_a_page_at_a_time(monkeypatch, 
         assert (it.own.calls.metrics().transactions.reruns, max(map(len, questions))) == (1, 1)
 
 
+@pytest.mark.slow
 async def test_what_another_log_has_replaced_earlier_leaves_room_for_a_reader(monkeypatch):
     async def report(t):
         first = await t.on(it.own.stock).get("a")
@@ -216,6 +222,7 @@ async def test_what_another_log_has_replaced_earlier_leaves_room_for_a_reader(mo
         assert await it.own.calls.transact(report) == (None, None)
 
 
+@pytest.mark.slow
 async def test_transactions_that_begin_together_keep_their_drafts(questions):
     async def change(t, row):
         for n in range(20):

@@ -42,6 +42,7 @@ def call(target, name, *args):
     return getattr(target, name)(*args)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", PLACES)
 @SLIPS
 async def test_x6_only_a_write_that_would_conflict_is_refused(place):
@@ -128,6 +129,7 @@ READS = [  # an object, a read without t.on, another's write, the transaction's 
 ]
 
 
+@pytest.mark.slow
 @SLIPS
 @pytest.mark.parametrize("place", PLACES)
 async def test_x7_a_function_runs_again_only_if_it_overwrites_a_direct_read_that_has_changed(place):

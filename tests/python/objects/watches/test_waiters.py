@@ -83,10 +83,12 @@ async def entries_for_an_item(cluster: Cluster[Any], consumers: list[aioraft.Cal
         return (await node.read_barrier() - before) / ITEMS
 
 
+@pytest.mark.slow
 async def test_one_of_a_hundred_consumers_is_woken(cluster: Cluster[Any], caller: aioraft.Calls[Any]) -> None:
     assert await entries_for_an_item(cluster, 100 * [caller]) <= 4
 
 
+@pytest.mark.slow
 async def test_consumers_at_several_nodes_stop_colliding(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_turns, "_HESITATION_S", (0.1, 0.6))  # for a busy machine
     async with Cluster(3, make) as cluster:
@@ -94,6 +96,7 @@ async def test_consumers_at_several_nodes_stop_colliding(monkeypatch: pytest.Mon
         assert await entries_for_an_item(cluster, [*cluster.nodes * 33]) <= 4
 
 
+@pytest.mark.slow
 async def test_one_of_a_hundred_producers_is_woken(cluster: Cluster[Any], caller: aioraft.Calls[Any]) -> None:
     async def produce(jobs: Queue[int]) -> None:
         while True:
@@ -109,6 +112,7 @@ async def test_one_of_a_hundred_producers_is_woken(cluster: Cluster[Any], caller
         assert await node.read_barrier() - before <= 4 * ITEMS
 
 
+@pytest.mark.slow
 async def test_others_are_woken_if_a_turn_is_not_used(
     caller: aioraft.Calls[Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
