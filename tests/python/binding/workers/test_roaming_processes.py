@@ -58,6 +58,7 @@ async def test_a_worker_uses_another_member_while_its_node_is_suspended(tmp_path
             guest = await start(1)
             await count_until_at_home(guest)
             hosts[0].send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, hosts[0].pid, os.WSTOPPED)  # on a busy machine, its threads run on for a moment
             assert await count(guest) == [False, False]
             hosts[0].send_signal(signal.SIGCONT)
             await count_until_at_home(guest)
