@@ -34,18 +34,18 @@ def _export_arguments(parser: argparse.ArgumentParser) -> None:
 
 def _run_export(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.file is None:
-        backup, has = _download_objects(arguments), "the nodes have"
+        backup, has, has_instead = _download_objects(arguments), "the nodes have", "they have"
     elif arguments.nodes:
         raise CommandError("give either --from or --node", ExitStatus.USAGE)
     else:
-        backup, has = _read_objects(arguments), "the backup has"
+        backup, has, has_instead = _read_objects(arguments), "the backup has", "it has"
     if arguments.group is not None:
-        has = f"{'/'.join(arguments.group)} has"
+        has, has_instead = f"{'/'.join(arguments.group)} has", "it has"
     if not backup.names:
         raise CommandError(f"{has} no replicated objects: `aioraft backup` saves any state", ExitStatus.REFUSED)
     unknown = [name for name in arguments.objects if name not in backup.names]
     if unknown:
-        others = f"{'they have' if has.endswith('have') else 'it has'} {_format(backup.names)}"
+        others = f"{has_instead} {_format(backup.names)}"
         raise CommandError(f"{has} no object {unknown[0]!r}: {others}", ExitStatus.REFUSED)
 
     wanted = arguments.objects or sorted(backup.names)
