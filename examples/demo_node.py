@@ -23,7 +23,8 @@ from typing import Any
 
 import aioraft
 
-IN_FLIGHT = 256
+# Enough to keep a core busy. More would only queue up, and the failover would include the time to work them off.
+IN_FLIGHT = 64
 REPORT_INTERVAL_S = 0.02
 
 
