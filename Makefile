@@ -40,7 +40,7 @@ CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
 STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --config .ci/quick.toml
 
 # Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/maturin develop --features echo --group build --extras cli
+DEVELOP = PIP_QUIET=1 VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/maturin develop --compression-method stored --features echo --group build --extras cli
 ANNOUNCE_BUILD = test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
@@ -55,7 +55,9 @@ FORMER ?= f1f607db
 SEEDS ?= 1000
 
 # The number of pytest workers. Each runs up to three processes, which often wait: four workers keep two cores busy.
+# The quick tests wait less, and every worker spends ten seconds on collecting them.
 WORKERS ?= 4
+QUICK_WORKERS ?= $(if $(AIORAFT_NIGHTLY),$(WORKERS),3)
 
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
@@ -124,7 +126,7 @@ test-bridge: $(BUILD_TOOLS)
 	else echo "this Python has no libpython to link with: the bridge is tested by pytest alone"; fi
 
 test-python: venv build ## Run the quick Python tests (ARGS=folders, or a test by its name)
-	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(if $(AIORAFT_NIGHTLY)$(findstring ::,$(ARGS)),,-m 'not slow') $(ARGS)
+	$(SEEDED) $(BIN)/python -m pytest -n $(QUICK_WORKERS) --dist worksteal $(if $(AIORAFT_NIGHTLY)$(findstring ::,$(ARGS)),,-m 'not slow') $(ARGS)
 
 test-python-slow: venv build ## Run the Python tests that are marked as slow
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m slow $(ARGS)
