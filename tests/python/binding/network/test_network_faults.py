@@ -526,7 +526,7 @@ async def test_a_lost_formation_message_is_sent_again(tmp_path: pathlib.Path) ->
     """
     swallowed: list[asyncio.StreamWriter] = []
     passing = asyncio.Event()
-    with reserved_addresses(2) as listening:
+    with reserved_addresses(3) as listening:
         host, port = listening[2].rsplit(":", 1)
 
         async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -550,7 +550,8 @@ async def test_a_lost_formation_message_is_sent_again(tmp_path: pathlib.Path) ->
         to_two = "{}:{}".format(*proxy.sockets[0].getsockname())
         # With a short election timeout, node 2 could replace the silent connection too early on a busy machine.
         slow_elections = dataclasses.replace(QUICK, election_timeout=3.0)
-        members = {1: listening[1], 2: to_two}
+        # Nothing listens at the third address. If node 2 could dial node 1, the message might bypass the proxy.
+        members = {1: listening[3], 2: to_two}
         nodes = [
             aioraft.Node(
                 id=number,
