@@ -37,7 +37,7 @@ os.environ["MATURIN_NO_MISSING_BUILD_BACKEND_WARNING"] = "1"
 def prepare_metadata_for_build_wheel(metadata_directory: str, config_settings: Mapping[str, Any] | None = None) -> str:
     """Write the wheel's metadata, which lists its licence files, and return the name of its folder."""
     _gather_licenses()
-    return maturin.prepare_metadata_for_build_wheel(metadata_directory, config_settings)
+    return str(maturin.prepare_metadata_for_build_wheel(metadata_directory, config_settings))
 
 
 def build_wheel(
@@ -45,7 +45,7 @@ def build_wheel(
 ) -> str:
     """Build a wheel, and return its name."""
     _gather_licenses()
-    return maturin.build_wheel(wheel_directory, config_settings, metadata_directory)
+    return str(maturin.build_wheel(wheel_directory, config_settings, metadata_directory))
 
 
 def _gather_licenses() -> None:
