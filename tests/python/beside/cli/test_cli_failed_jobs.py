@@ -33,7 +33,8 @@ def typed(capsys):
 
 
 async def fail(queue, count):
-    await asyncio.gather(*(queue.put("hello") for _ in range(count)))
+    await queue.put("hello")  # alone: while a new cluster registers its objects, each waiting call checks every entry
+    await asyncio.gather(*(queue.put("hello") for _ in range(count - 1)))
     jobs = await asyncio.gather(*(queue.take() for _ in range(count)))
     await asyncio.gather(*(queue.give_back(job.lease) for job in jobs))
 

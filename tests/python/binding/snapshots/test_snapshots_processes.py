@@ -363,7 +363,8 @@ async def test_a_volume_that_runs_short_of_space_has_its_log_truncated(
         await until(lambda: short.said("the disk of the data directory is nearly full"), "a warning")
         while (await processes.status(short))["first_index"] < 1000:
             await short.ask("propose", count=1)
-        assert [(await processes.status(other))["snapshot_index"] for other in processes.others(short)] == [0, 0]
+        # The others may have taken a timed snapshot, but keep their logs.
+        assert max([(await processes.status(other))["first_index"] for other in processes.others(short)]) < 1000
         await processes.assert_counted_once()
 
 

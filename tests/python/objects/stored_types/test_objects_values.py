@@ -28,7 +28,7 @@ pytestmark = pytest.mark.unit
 AT = datetime.datetime.fromisoformat("2027-01-01T00:30:00+09:00")
 needs_validation_by_name = pytest.mark.skipif(
     tuple(map(int, pydantic.VERSION.split(".")[:2])) < (2, 11),
-    reason="a dict must use the alias, as docs/reference/objects.md says",
+    reason="before pydantic 2.11, a dict must use the alias",
 )
 
 
