@@ -1,7 +1,10 @@
 """`aioraft.added` and `aioraft.removed` do the same on the nodes of both releases, and keep the way back."""
 
+import asyncio
+
 import pytest
 
+from processes import DEADLINE_S
 from releases import FORMER, THIS
 from scripted import NODES
 
@@ -22,8 +25,10 @@ async def test_a_removal_keeps_the_field_until_the_last_node_declares_it(run):
         await run(node, "await orders.put('a', Order(count=2))")
         assert (await run("client", PAID), len(await stored(run))) == (True, 1)
     await run.start([3], THIS, "removed")
-    await run(1, "await orders.put('a', Order(count=3))")
-    assert (await run("client", PAID), len(await stored(run))) == (False, 1)
+    async with asyncio.timeout(DEADLINE_S):
+        while await run("client", PAID):  # node 3 may serve a call before its build is in the log
+            await run(1, "await orders.put('a', Order(count=3))")
+    assert len(await stored(run)) == 1
     await run.start([1], FORMER, "removed")
     assert (await run("client", PAID), len(await stored(run))) == (False, 1)
 
