@@ -210,7 +210,8 @@ class Queue(QueueState[V]):
 
         `timeout`: seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
-        await self._until("_has_room", as_seconds(timeout), "the queue was full")
+        seconds = as_seconds(timeout)
+        await self._until("_has_room", seconds, "the queue was full", timeout_s=seconds)
 
     async def get(self, *, lease: Duration = 30.0, timeout: Duration | None = None) -> Job[V]:
         """Wait for an item, and lease it for `lease` seconds. If the call is cancelled, it takes no item.
@@ -220,9 +221,10 @@ class Queue(QueueState[V]):
         """
         if (direct := DIRECT_CALLS.get()) is not None:
             direct.warn_of_write(self, "take")  # that runs in a task, which does not know the caller's line
-        deadline = Deadline(check_timeout(timeout))
+        timeout_s = check_timeout(timeout)
+        deadline = Deadline(timeout_s)
         while True:
-            await self._until("_has_ready", deadline.seconds(), "there was no item")
+            await self._until("_has_ready", deadline.seconds(), "there was no item", timeout_s=timeout_s)
             if jobs := await self._unless_cancelled(self._take(lease, DEFAULT_TIMEOUT)):
                 return jobs[0]
 
@@ -587,8 +589,8 @@ class Queue(QueueState[V]):
 
         return wait_at(self, wait)
 
-    async def _until(self, condition: str, seconds: float | None, otherwise: str) -> None:
-        """The same for at most `seconds`."""
+    async def _until(self, condition: str, seconds: float | None, otherwise: str, *, timeout_s: float | None) -> None:
+        """Wait for `condition` for at most `seconds`, the rest of the caller's `timeout_s`. The error names that."""
         route = current(self)._home.route
         if seconds == 0 and route is not None and route.is_remote:  # ask once: no node answers before such a deadline
             if not await getattr(self, condition)():
@@ -599,7 +601,7 @@ class Queue(QueueState[V]):
         log = self._home.open_log
         lacks_leader = log is not None and log.base.core().leadership[2] is None
         hint = f", as far as is known here: {NO_LEADER}" if lacks_leader else ""
-        raise ReadTimeoutError(f"{otherwise} for {seconds:.3g} s{hint}")
+        raise ReadTimeoutError(f"{otherwise} for {timeout_s:.3g} s{hint}")
 
     async def _take(self, lease: Duration, timeout: Timeout) -> list[Job[V]]:
         try:

@@ -746,7 +746,7 @@ async def test_get_and_wait_for_room_can_time_out() -> None:
     async with Cluster(1, lambda: Objects({"it": Queue[str](maxsize=1)})) as cluster, cluster.connect() as client:
         for one in (cluster.nodes[0], client):
             queue = Queue[str].on(one, "it")
-            with pytest.raises(aioraft.ReadTimeoutError, match="there was no item"):
+            with pytest.raises(aioraft.ReadTimeoutError, match=r"there was no item for 0.05 s"):
                 await queue.get(timeout=SOON_S)
             await queue.wait_for_room()
             await queue.put("one")
