@@ -760,6 +760,18 @@ async def test_get_and_wait_for_room_can_time_out() -> None:
                 await waiting
 
 
+@pytest.mark.virtual
+@pytest.mark.asyncio
+async def test_a_consumer_that_loses_an_item_to_another_names_its_whole_timeout() -> None:
+    async with Cluster(3, make) as cluster:
+        await cluster.leader()
+        consumers = [asyncio.create_task(queue.get(timeout=2)) for queue in queues(cluster)]
+        await asyncio.sleep(0.5)  # so that those who are woken in vain have less than their timeout left
+        await queues(cluster)[0].put("one")
+        outcomes = await asyncio.gather(*consumers, return_exceptions=True)
+    assert [str(it) for it in outcomes if not isinstance(it, Job)] == ["there was no item for 2 s"] * 2
+
+
 def test_each_object_of_a_node_has_its_own_alarm() -> None:
     replicas = Replicas(make)
     replicas.apply(Dict[int].put.encode("dict", "a", 1, ttl=3))
