@@ -140,6 +140,23 @@ CHAINS["an inner record has lost it"] = ([_A, _B, _C], _A(_a("x", "1")), _C(_c("
 CHAINS["the migration has taken it from an inner record"] = ([_A, _C], _A(_a("x", "1")), _C(_c("y")), False)
 
 
+def with_buyer(*migrations, **buyer_fields):
+    """Return an order that has a `name` of its own, and the class of its buyer."""
+    buyer = record("Buyer", number=int, **buyer_fields)
+    return migrated(record("Order", name=str, buyer=buyer), *migrations), buyer
+
+
+def buyer_from_order(old):
+    return {"name": old["name"], "buyer": old}
+
+
+(_D, _d), (_E, _e), (_F, _) = with_buyer(), with_buyer(dict), with_buyer(dict, name=(str, ""))
+CHAINS["another class has a field of that name"] = ([_D, _E, _F, _E], _D("x", _d(1)), _E("y", _e(1)), False)
+_Flat = record("Order", name=str, number=int)
+(_G, _g), (_H, _) = with_buyer(buyer_from_order), with_buyer(buyer_from_order, name=(str, ""))
+CHAINS["the migration has made the class from that one"] = ([_Flat, _G, _H, _G], _Flat("x", 1), _G("y", _g(1)), True)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("chain", CHAINS)
 @played(1)

@@ -93,11 +93,16 @@ class UnmigratedFields:
     def _may_have_value(self, record: Shape, key: str, unmigrated: Shape) -> bool:
         """Whether a migration may give the field `key` of `record` a value, from a stored part of this shape.
 
-        It may if that part has a field of this name. Otherwise it may only if the field came together with it. A field
-        that a later release has added just reads as its default, before and after the overwrite.
+        It may if the stored record of that class has a field of this name. Other classes often have one by chance, such
+        as `name`. So they count only if the class is new, since the migration may have made it from any of them.
+
+        Otherwise it may only if the field came together with the migration. A field that a later release has added just
+        reads as its default, before and after the overwrite.
         """
         first_key = record.origins[key].first_key
-        if any(part.is_record and (key in part.parts or first_key in part.parts) for part in unmigrated.walk()):
+        stored_records = [part for part in unmigrated.walk() if part.is_record]
+        sources = [part for part in stored_records if part.name == record.name] or stored_records
+        if any(key in source.parts or first_key in source.parts for source in sources):
             return True
         return (record.name, first_key) not in self._added_without_migration
 
