@@ -74,8 +74,9 @@ def test_threads_are_measured_beside_tasks(tmp_path: pathlib.Path) -> None:
 
 @pytest.mark.parametrize("in_flight", [1, 8])
 def test_objects_are_measured_on_a_node_in_workers_and_through_a_client(tmp_path: pathlib.Path, in_flight: int) -> None:
+    seconds = "4" if in_flight == 1 else "1"  # one call in flight is measured for a quarter of the time
     short = ("--in-flight", str(in_flight), "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    printed = run("applications.py", "--only", "aioraft", *short)
+    printed = run("applications.py", "--only", "aioraft", "--seconds", seconds, *short)
     assert ("lock, release" if in_flight == 1 else "per second, 8 in flight") in printed
     found = cells_of(tmp_path / "out" / "applications.json")
     for who in ("`Node`", "`from_env`, the node's process", "a client through TCP"):

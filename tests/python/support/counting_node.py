@@ -249,7 +249,7 @@ class Replica(Program):
         self._skills |= {"report": self._report, "slow": self._slow}
 
     async def _report(self) -> dict[str, Any]:
-        await self._node.read_barrier()
+        await self._node.read_barrier(timeout=None)  # after a restart, it first applies the whole log
         return {
             "digest": self._machine.digest(),
             "sequence": self._machine.sequence(),

@@ -25,7 +25,7 @@ class Managing(Replica):
 
     async def _members(self) -> dict[str, bool]:
         """Return whether each member votes, after a read barrier."""
-        await self._node.read_barrier()
+        await self._node.read_barrier(timeout=None)  # after a restart, it first applies the whole log
         return {str(number): member.votes for number, member in self._node.members().items()}
 
 

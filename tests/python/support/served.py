@@ -37,6 +37,7 @@ class Served:
         self.address = address
         self.url = url
         self.log = file.with_name(f"node-{number}.log")
+        self.answer_timeout_s = DEADLINE_S
         self._file = file
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -83,7 +84,7 @@ class Served:
 
     @contextlib.contextmanager
     def connected(self) -> Iterator[http.client.HTTPConnection]:
-        connection = http.client.HTTPConnection(self.url.removeprefix("http://"), timeout=DEADLINE_S)
+        connection = http.client.HTTPConnection(self.url.removeprefix("http://"), timeout=self.answer_timeout_s)
         try:
             yield connection
         finally:

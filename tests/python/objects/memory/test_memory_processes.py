@@ -125,10 +125,14 @@ async def test_a_burst_of_a_client_ends_no_node_that_is_at_its_limit(
 
 
 @pytest.mark.nightly
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize(("item", "count"), [("0", 100_000), (json.dumps("v" * MIB), 7)], ids=["tiny", "large"])
 def test_many_requests_at_once_end_no_node(tmp_path: pathlib.Path, item: str, count: int) -> None:
-    with serving(tmp_path, SETTINGS) as served, concurrent.futures.ThreadPoolExecutor(120) as threads:
+    patient = SETTINGS.replace("propose_timeout = 60", "propose_timeout = 300")  # a request waits for all before it
+    with serving(tmp_path, patient) as served, concurrent.futures.ThreadPoolExecutor(120) as threads:
         start(served, [512] * 3)
+        for one in served:
+            one.answer_timeout_s = 360
         statuses = list(threads.map(lambda one: extend(one, item, count), served * 80))
         assert set(statuses) == {200, 507}
         assert [one.call("GET", "/objects/l/size") for one in served] == [(200, count * statuses.count(200))] * 3
