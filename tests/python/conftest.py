@@ -35,14 +35,6 @@ FOLDERS = {
 """What each folder tests. Its name is a marker of its tests."""
 EXPENSIVE_FOLDERS = ("documents", "repository", "beside/cli", "contract")
 """The most expensive first."""
-MARKERS = {
-    "nightly": "left out unless AIORAFT_NIGHTLY=1: another case of what a cheaper test shows, or the test of a measurement",
-    "slow": "left to `make test-slow`, which CI runs too: it takes over 0.15 s of CPU time, and its subject has a cheaper test",
-    "mostly_slow(*ids)": "its cases are `slow`, except those with these ids, or else the first",
-    "virtual": "runs in virtual time, so that a busy machine changes nothing; with AIORAFT_NIGHTLY=1 in real time",
-    "real_time": "an exception in a file that is `virtual`: it needs threads, sockets, files or the time that work takes",
-    "once_each(*names)": "of its parameters' combinations `make test` runs one for each value of these, and `make nightly` all",
-}
 
 # This must run before the tests are imported, because they take their settings from the profile. In `make test`,
 # Hypothesis always tries the same examples, so only a change of the code can cause a new failure. In `make nightly` it
@@ -86,7 +78,7 @@ def no_timed_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    for marker, meaning in (FOLDERS | MARKERS).items():
+    for marker, meaning in FOLDERS.items():
         config.addinivalue_line("markers", f"{marker}: {meaning}")
     if not NIGHTLY and config.option.raft_seed is None:
         config.option.raft_seed = 5
