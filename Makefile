@@ -233,9 +233,10 @@ test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a data
 test-chaos: venv build judge ## Test that `make chaos` detects violations
 	$(BIN)/python -m pytest tests/chaos
 
-fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Fuzz frames, the handshake, log records, snapshots and the engine (SECONDS=1200 for each; needs a nightly Rust)
+# Only the sanitizers need a nightly Rust, and the fuzzers look for panics.
+fuzz: $(BUILD_TOOLS) .tools/bin/cargo-fuzz ## Fuzz frames, the handshake, log records, snapshots and the engine (SECONDS=1200 for each)
 	@for target in frames handshake log_records snapshots peers; do \
-		RUSTUP_TOOLCHAIN=$${RUSTUP_TOOLCHAIN:-nightly} .tools/bin/cargo-fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -max_total_time=$(or $(SECONDS),1200) -print_final_stats=1 || exit 1; \
+		.tools/bin/cargo-fuzz run --fuzz-dir fuzz --sanitizer none $$target -- -max_total_time=$(or $(SECONDS),1200) -print_final_stats=1 || exit 1; \
 	done
 
 soak: build ## Run three processes under faults; check for leaks and for lost or repeated commands (SECONDS=3600)

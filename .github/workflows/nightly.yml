@@ -33,7 +33,6 @@ jobs:
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends postgresql-16 prometheus wine wine64 gcc-mingw-w64-x86-64-win32
-          rustup toolchain install nightly --profile minimal
           rustup target add x86_64-pc-windows-gnu
           "$CONDA/bin/conda" create -q -y -p "$RUNNER_TEMP/mamba" --override-channels -c conda-forge micromamba
           sudo ln -s "$RUNNER_TEMP/mamba/bin/micromamba" /usr/local/bin/
