@@ -36,6 +36,10 @@ SIM := --release --config .ci/checked.toml $(MUTANTS) $(foreach crate,core io si
 SEEDED := env $(if $(AIORAFT_NIGHTLY),,PROPTEST_RNG_SEED=1 PYTHONHASHSEED=0)
 CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
 
+# At night the simulator's tests run thousands of seeds, which take a third of the time when fully optimised.
+# The bridge's crate is among the packages so that the dependencies keep their features, and are not compiled again.
+SEED_TESTS := $(if $(AIORAFT_NIGHTLY),cargo test $(SIM) --package aioraft-sim --package aioraft --lib,$(CARGO_TEST))
+
 # The stubs are read from a build of the extension module that is never run, so it needs no optimisation.
 STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --config .ci/quick.toml
 
@@ -117,7 +121,7 @@ test-rust-parts:
 	$(CARGO_TEST) -- --skip seed_tests::
 
 test-rust-seeds:
-	nice -n 5 $(CARGO_TEST) seed_tests::
+	nice -n 5 $(SEED_TESTS) seed_tests::
 
 # The bridge's Rust tests, which must link with libpython. The rest of the bridge is tested from Python.
 test-bridge: $(BUILD_TOOLS)
