@@ -213,20 +213,22 @@ fn mutants(name: Option<&str>) -> ExitCode {
         eprintln!("there is no such deliberate bug: src/core/mutants.rs lists them");
         return ExitCode::FAILURE;
     }
-    let results = Mutex::new(std::collections::BTreeMap::new());
-    on_all_processors(all.iter().enumerate(), |(number, mutant)| {
-        let found = find_mutant(*mutant, None, SEEDS_PER_MUTANT);
-        results.lock().insert(number, found);
-    });
+    // All bugs together take an hour of CPU time, so each row is printed as soon as it is known.
     println!("| mutant | found by | after seeds |\n|---|---|---|");
-    let results = results.into_inner();
-    for (number, mutant) in all.iter().enumerate() {
-        match results.get(&number).copied().flatten() {
-            Some((seeds, checker)) => println!("| `{mutant:?}` | {checker} | {seeds} |"),
-            None => println!("| `{mutant:?}` | none | {SEEDS_PER_MUTANT} |"),
+    let missed = Mutex::new(Vec::new());
+    on_all_processors(all.into_iter(), |mutant| match find_mutant(mutant, None, SEEDS_PER_MUTANT) {
+        Some((seeds, checker)) => println!("| `{mutant:?}` | {checker} | {seeds} |"),
+        None => {
+            println!("| `{mutant:?}` | none | {SEEDS_PER_MUTANT} |");
+            missed.lock().push(mutant);
         }
+    });
+    let missed = missed.into_inner();
+    if missed.is_empty() {
+        return ExitCode::SUCCESS;
     }
-    ExitCode::from(u8::from(results.values().any(Option::is_none)))
+    println!("\nFAILED: no checker found {missed:?}");
+    ExitCode::FAILURE
 }
 
 /// Calls `run` with each item, on as many threads as there are processors.
