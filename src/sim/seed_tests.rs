@@ -28,10 +28,11 @@ fn rounds<T>(few: T, nightly: T) -> T {
     }
 }
 
-/// `make sim` runs new ones.
+/// `make sim` runs new ones. At night these are all the seeds that are tried on a deliberate bug: one that failed
+/// without a bug would seem to find every bug.
 #[test]
 fn the_first_seeds_find_nothing() {
-    assert_eq!(run_seeds(1, rounds(4, 300), Duration::from_secs(3600)), ExitCode::SUCCESS);
+    assert_eq!(run_seeds(1, rounds(4, SEEDS_PER_MUTANT), Duration::from_secs(3600)), ExitCode::SUCCESS);
 }
 
 #[test]
@@ -181,10 +182,13 @@ fn deliberate_bugs_are_found() {
         (Mutant::NeverRebuild, "groups are isolated"),
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
-    let tried = &expected[..expected.len().min(rounds(5, usize::MAX))];
-    let is_missed =
-        |(mutant, checker): &&(Mutant, &str)| find_mutant(*mutant, Some(checker), SEEDS_PER_MUTANT).is_none();
-    assert_eq!(tried.iter().filter(is_missed).collect::<Vec<_>>(), Vec::<&(Mutant, &str)>::new());
+    let missed = parking_lot::Mutex::new(Vec::new());
+    on_all_processors(expected.into_iter().take(rounds(5, usize::MAX)), |(mutant, checker)| {
+        if find_mutant(mutant, Some(checker), SEEDS_PER_MUTANT).is_none() {
+            missed.lock().push((mutant, checker));
+        }
+    });
+    assert_eq!(missed.into_inner(), []);
 }
 
 #[test]
