@@ -95,7 +95,7 @@ def run(stage: Stage, seconds: int | None) -> Result:
     ):
         assert process.stdout is not None
         for line in process.stdout:
-            sys.stdout.write(line)
+            print_line(line.removesuffix("\n"))
             log.write(line)
             seed = next((found[1] for found in SEED.finditer(line)), seed)
     return Result(stage, process.returncode, time.monotonic() - begin, seed)
