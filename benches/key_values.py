@@ -54,9 +54,7 @@ def many_items(keys: Iterator[str]) -> dict[str, bytes]:
 
 
 async def _reading(store: Store[T], value: T) -> Call:
-    # The first write to a new object waits until the cluster has registered it. A burst would have every call poll.
-    await store.put(READ_KEYS[0], value)
-    await asyncio.gather(*(store.put(key, value) for key in READ_KEYS[1:]))
+    await asyncio.gather(*(store.put(key, value) for key in READ_KEYS))
     assert await store.get(READ_KEYS[0]) is not None
     shuffled = itertools.cycle(random.sample(READ_KEYS, len(READ_KEYS)))
     return lambda _: store.get(next(shuffled))

@@ -46,6 +46,8 @@ class Negotiator:
         self.agreed = announcements.agreed
         """The commands that need no negotiation. An empty name stands for the object as a whole."""
         self.waiting = WaitingCommands()
+        self._lacking_now: dict[tuple[bytes, bool, int], list[int]] = {}
+        """The reasons to wait that `lacking` has found in this iteration of the event loop."""
 
     async def negotiate_version(
         self, target: Replicated, name: str, args: tuple[Any, ...], kwargs: dict[str, Any], seconds: float | None
@@ -100,12 +102,23 @@ class Negotiator:
         """Return the serving members that do not know this version of a command. May be called inside `apply`.
 
         This node's own id stands for an entry that the log still lacks.
+
+        Every waiting call asks again after each entry. If each of a few thousand took the millisecond that an answer
+        costs, the node would have no time to apply the entries that they wait for. So calls that ask together share
+        the answer that they must wait. The permission to go on is never shared that way.
         """
         if self.agreed.get((method.target._name, method.command)) is method:
             return []
+        # With the index in the key, a call cannot miss the entry that ends its wait.
+        key = method.head, method.is_registered, self._site.core.applied
+        if key in self._lacking_now:
+            return self._lacking_now[key]
         lacking = self._lacking_version(method)
         if not lacking and self._registrar.open_gates_for(method):
-            return [self._site.id]
+            lacking = [self._site.id]
+        if lacking:
+            self._lacking_now[key] = lacking
+            self._loop.call_soon(self._lacking_now.pop, key)
         return lacking
 
     def _lacking_version(self, method: Method) -> list[int]:
