@@ -19,6 +19,7 @@ from records import migrated, record
 from typed import Typed
 
 EDITS = ("add", "declare", "rename", "remove", "reuse", "migrate")
+FIELDS_OF_ALL = ("a", "b")
 STYLES = (
     record,
     pydantic.create_model,
@@ -113,7 +114,7 @@ class Release:
 def releases_of(rng, style):
     """Yield each release, and whether it is a rollback."""
     numbers = itertools.count(1)
-    sources = [Source(it, {"a": next(numbers), "b": next(numbers)}) for it in ("Line", "Customer", "Order")]
+    sources = [Source(it, {name: next(numbers) for name in FIELDS_OF_ALL}) for it in ("Line", "Customer", "Order")]
     yield (former := Release(sources, style)), False
     for edit in rng.sample(EDITS, len(EDITS)) + rng.choices(EDITS, k=2):
         for source in rng.sample(sources, 2):
@@ -136,8 +137,16 @@ async def test_a_chain_of_edits_loses_nothing(seed, tmp_path, capsys):
             async with release.start(tmp_path / "live", members) as node:
                 await release.check(node, orders, results)
                 for key in str(step), str(rng.randrange(step + 1)):  # a rollback cannot edit the lines
-                    orders[key] = orders.get(key, {}) | release.write(rng, first=is_rollback)
-                    await node.objects["orders"].put(key, release.order(orders[key]))
+                    written = orders.get(key, {}) | release.write(rng, first=is_rollback)
+                    try:
+                        await node.objects["orders"].put(key, release.order(written))
+                    except aioraft.UnknownFieldError as error:
+                        # A migration could have copied such a field from another class, so a build that lacks it
+                        # must leave older values as they are.
+                        if not is_rollback or error.field.partition(".")[2] not in FIELDS_OF_ALL:
+                            raise
+                    else:
+                        orders[key] = written
                 results[job := await release.work(node, orders[key])] = {
                     it: value for it, value in orders[key].items() if it in release.write(rng)
                 }

@@ -132,6 +132,12 @@ CHAINS = {
     "the value is of another class": ([First | Other, Noted | Other, Lacking | Other], Other(1), Other(2), False),
     "the value is of that class": ([First | Other, Noted | Other, Lacking | Other], OLDER, EDIT, True),
     "the field came with the migration": ([Unnoted, Noted, Lacking], Unnoted(1), EDIT, True),
+    "the field came with the migration, and later once more": (
+        [Unnoted, Noted, Lacking, order(note=(str, ""), paid=(bool, False)), Lacking],
+        Unnoted(1),
+        EDIT,
+        True,
+    ),
     "it is in a dict": ([dict[str, First], dict[str, Noted], dict[str, Lacking]], {"a": OLDER}, {"a": EDIT}, True),
     "the dict is empty": ([dict[str, First], dict[str, Noted], dict[str, Lacking]], {}, {"a": EDIT}, False),
 }
@@ -150,8 +156,12 @@ def buyer_from_order(old):
     return {"name": old["name"], "buyer": old}
 
 
-(_D, _d), (_E, _e), (_F, _) = with_buyer(), with_buyer(dict), with_buyer(dict, name=(str, ""))
-CHAINS["another class has a field of that name"] = ([_D, _E, _F, _E], _D("x", _d(1)), _E("y", _e(1)), False)
+def name_to_buyer(old):
+    return {**old, "buyer": {**old["buyer"], "name": old["name"]}}
+
+
+(_D, _d), (_E, _e), (_F, _) = with_buyer(), with_buyer(name_to_buyer), with_buyer(name_to_buyer, name=(str, ""))
+CHAINS["the migration copies it from another class"] = ([_D, _E, _F, _E], _D("x", _d(1)), _E("y", _e(1)), True)
 _Flat = record("Order", name=str, number=int)
 (_G, _g), (_H, _) = with_buyer(buyer_from_order), with_buyer(buyer_from_order, name=(str, ""))
 CHAINS["the migration has made the class from that one"] = ([_Flat, _G, _H, _G], _Flat("x", 1), _G("y", _g(1)), True)

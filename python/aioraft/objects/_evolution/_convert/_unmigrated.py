@@ -93,30 +93,39 @@ class UnmigratedFields:
     def _may_have_value(self, record: Shape, key: str, unmigrated: Shape) -> bool:
         """Whether a migration may give the field `key` of `record` a value, from a stored part of this shape.
 
-        It may if the stored record of that class has a field of this name. Other classes often have one by chance, such
-        as `name`. So they count only if the class is new, since the migration may have made it from any of them.
+        It may if any record in that part has a field of this name. Another class can have one by chance, such as
+        `name`, and the write is then refused needlessly. But the shapes look the same if the migration moves that field
+        from one class to the other, and `rewrite()` ends a refusal, whereas nothing brings back a lost value.
 
-        Otherwise it may only if the field came together with the migration. A field that a later release has added just
+        Otherwise it may only if the field came together with a migration. A field that a later release has added just
         reads as its default, before and after the overwrite.
         """
         first_key = record.origins[key].first_key
-        stored_records = [part for part in unmigrated.walk() if part.is_record]
-        sources = [part for part in stored_records if part.name == record.name] or stored_records
-        if any(key in source.parts or first_key in source.parts for source in sources):
+        if any(part.is_record and (key in part.parts or first_key in part.parts) for part in unmigrated.walk()):
             return True
         return (record.name, first_key) not in self._added_without_migration
 
     @functools.cached_property
     def _added_without_migration(self) -> set[tuple[str, str]]:
-        """The name of the record and the first key of each field that a release without a new migration has added."""
-        history, found = self._history, set[tuple[str, str]]()
+        """The name of the record and the first key of each field that only releases without a new migration have added.
+
+        A field can be added twice: with a migration that fills it, and again after a release has dropped it.
+        """
+        history, with_migration, without = self._history, set[tuple[str, str]](), set[tuple[str, str]]()
         for number, revision in enumerate(history.revisions):
+            before, after = history.shapes[revision.parent], history.shapes[number]
             if revision.migration_count != history.revisions[revision.parent].migration_count:
+                with_migration |= _fields_of(after) - _fields_of(before)
                 continue
-            for old, new in matching_records(history.shapes[revision.parent], history.shapes[number]):
+            for old, new in matching_records(before, after):
                 added = new.parts.keys() - matching_keys(old, new).values()
-                found |= {(new.name, new.origins[key].first_key) for key in added}
-        return found
+                without |= {(new.name, new.origins[key].first_key) for key in added}
+        return without - with_migration
+
+
+def _fields_of(shape: Shape) -> set[tuple[str, str]]:
+    """Return the name of the record and the first key of each field in a shape."""
+    return {(part.name, part.origins[key].first_key) for part in shape.walk() if part.is_record for key in part.parts}
 
 
 @functools.lru_cache(256)
