@@ -5,8 +5,9 @@ version, and the voters have memory for it.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Iterable
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from ..._binding._codec._values import builtin, decoder_of
 from ..._binding._errors import ConfigError, NotCommittedError, ReadTimeoutError
@@ -20,6 +21,7 @@ from .._classes._methods import Method
 from .._evolution._own_classes._argument_losses import describe_unknown_version, why_call_must_wait
 from .._evolution._own_classes._types import EncodedTypes
 from .._log._backend import CHECK_AGAIN_S
+from .._log._polling_turns import PollingTurns, Turn
 from .._wire._questions import (
     AdmitCall,
     AdmitEntries,
@@ -33,9 +35,6 @@ from .._wire._questions import (
 from .._wire._type_ids import ByFingerprint
 from ._asking import QUESTION_BYTES_MAX, AdmissionBatcher, Poll
 
-_TURNS: Final = 8
-"""How many commands keep asking a node that has no memory for them yet. Each question repeats the arguments."""
-
 _Builds: TypeAlias = dict[Method, list[tuple[EncodedTypes, list[int]]]]
 
 
@@ -43,7 +42,9 @@ class Negotiation:
     def __init__(self, core: Core) -> None:
         self._core = core
         self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
-        self._turns = asyncio.Semaphore(_TURNS)
+        self._turns_for_memory = PollingTurns(ends_for_all=False)
+        self._turns_for_values = defaultdict[Method, PollingTurns](PollingTurns)
+        self._turns_for_versions = defaultdict[tuple[Method, ...], PollingTurns](PollingTurns)
         self._time = asyncio.get_running_loop().time
         self._next_reports: dict[Method, float] = {}
 
@@ -55,7 +56,8 @@ class Negotiation:
             return newest
         await self.wait_until_held(calls.items(), deadline)
         kind = TryCall if is_trial and isinstance(newest.type_id, ByFingerprint) else AdmitCall
-        return await self._wait_for_admission(kind, calls, deadline)
+        with Turn() as turn:
+            return await self._wait_for_admission(kind, calls, deadline, turn)
 
     async def wait_until_held(self, calls: Iterable[tuple[Method, bytes]], deadline: Deadline) -> None:
         """Wait until every serving member can hold the arguments of these calls (rule E5). Raises TypeError if all of
@@ -67,11 +69,13 @@ class Negotiation:
 
     async def _wait_until_held(self, method: Method, arguments: bytes, known: _Builds, deadline: Deadline) -> None:
         poll, reason = Poll(self._core, CHECK_AGAIN_S), None
-        with before_sending(method.signature.what, lambda: reason):
+        with before_sending(method.signature.what, lambda: reason), Turn() as turn:
             while method not in known or (reason := why_call_must_wait(method, arguments, known[method])) is not None:
                 try:
                     if reason is not None:
                         self._report_wait(method, reason)
+                        async with asyncio.timeout(deadline.seconds()):
+                            await turn.take(self._turns_for_values[method])
                     _, answer = await poll.next(encode_object_question(ListBuilds(method.head)), deadline)
                 except ConfigError:  # the host lacks this object or command, which it will say at the admission
                     known[method] = []
@@ -88,7 +92,7 @@ class Negotiation:
             ignore_failure(asked)
 
     async def _wait_for_admission(
-        self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, *, has_turn: bool = False
+        self, kind: type[AdmitCall | TryCall], calls: dict[Method, bytes], deadline: Deadline, turn: Turn
     ) -> Method:
         """Wait until every voter knows one of these versions of a command, and return that version. `calls` maps each
         version to its encoded arguments, newest first.
@@ -102,12 +106,16 @@ class Negotiation:
             (Poll(self._core, CHECK_AGAIN_S), encode_object_question(kind(newest.target._name, newest.command, part)))
             for part in parts
         ]
-        lacking: list[int] = []
+        lacking: list[int] | None = None  # until the first answer
         while True:
             refused: list[ConfigError] = []
             missing: list[list[int]] = []
             for poll, question in polls:
                 try:
+                    if lacking is not None:
+                        turns = self._turns_for_versions[tuple(calls)] if lacking else self._turns_for_memory
+                        async with asyncio.timeout(deadline.seconds()):
+                            await turn.take(turns)
                     _, encoded = await poll.next(question, deadline)
                 except ConfigError as error:  # the nodes may know an earlier version
                     refused.append(error)
@@ -126,17 +134,8 @@ class Negotiation:
             if not missing:
                 raise refused[0]
             lacking = missing[0]
-            if not lacking and not has_turn:
-                break
-        with before_sending(newest.signature.what, lambda: self._explain_wait(0, [])):
-            async with asyncio.timeout(deadline.seconds()):
-                await self._turns.acquire()
-        try:
-            return await self._wait_for_admission(kind, calls, deadline, has_turn=True)
-        finally:
-            self._turns.release()
 
-    def _explain_wait(self, version: int, lacking: list[int]) -> str:
+    def _explain_wait(self, version: int, lacking: list[int] | None) -> str:
         if self._core.leadership[2] is None:
             return NO_LEADER
         return (

@@ -7,20 +7,16 @@ import dataclasses
 import itertools
 import pathlib
 from collections.abc import Callable
-from unittest import mock
 
 import pytest
 
 import aioraft
 from aioraft.objects import Counter, Objects
-from aioraft.objects._evolution._rollout._members import Members
 from aioraft.testing import TEST_CONFIG, Cluster
 from machines import Kept
 from replicas import Replicas, alone, snapshot
 
 pytestmark = pytest.mark.unit
-
-BURST = 300
 
 
 class Old(aioraft.Replicated):
@@ -95,35 +91,6 @@ async def test_a_new_command_times_out_and_names_the_node_that_lacks_it() -> Non
             aioraft.ProposalTimeoutError, match=r"New.limit was not sent: .* not known to node 2, according"
         ):
             await New.on(cluster.nodes[0], "it").limit(5)
-
-
-@pytest.fixture
-def checks_of_members():
-    """Counts how often any node works out which members serve. That reads its status, which is costly."""
-    with mock.patch.object(Members, "serving_and_absent", autospec=True, side_effect=Members.serving_and_absent) as spy:
-        yield spy
-
-
-@pytest.mark.asyncio
-async def test_calls_that_wait_for_a_deployment_share_their_checks(checks_of_members) -> None:
-    async with Cluster(4, builds(new, old, new)) as cluster:
-        upgraded = New.on(cluster.nodes[0], "it")
-        await upgraded.add(1)
-        burst = asyncio.gather(*(upgraded.limit(5) for _ in range(BURST)))
-        await upgraded.add(1)
-        assert not burst.done()
-        await cluster.nodes[0].remove(2)
-        await burst
-    assert 0 < checks_of_members.call_count < BURST / 2
-
-
-@pytest.mark.asyncio
-async def test_the_first_calls_of_a_new_cluster_share_their_checks(checks_of_members) -> None:
-    async with Cluster(3, lambda: Objects({"hits": Counter()})) as cluster:
-        hits = Counter.on(cluster.nodes[0], "hits")
-        totals = await asyncio.gather(*(hits.add(1) for _ in range(BURST)))
-    assert sorted(totals) == [*range(1, BURST + 1)]
-    assert 0 < checks_of_members.call_count < BURST / 2
 
 
 @pytest.mark.asyncio

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import defaultdict
 from typing import Any
 
 from ...._binding._log._route import before_sending
@@ -15,6 +16,7 @@ from ...._binding._wire._status import Status, why_no_leader
 from ..._classes._methods import Method
 from ..._classes._replicated import Replicated
 from ..._log._backend import CHECK_AGAIN_S
+from ..._log._polling_turns import PollingTurns, Turn
 from ..._site import ObjectSite
 from ..._wire._levels import level_of
 from .._announcements import Announcements
@@ -46,6 +48,7 @@ class Negotiator:
         self.agreed = announcements.agreed
         """The commands that need no negotiation. An empty name stands for the object as a whole."""
         self.waiting = WaitingCommands()
+        self._turns_for_values = defaultdict[bytes, PollingTurns](PollingTurns)
         self._lacking_now: dict[tuple[bytes, bool, int], list[int]] = {}
         """The reasons to wait that `lacking` has found in this iteration of the event loop."""
 
@@ -62,7 +65,10 @@ class Negotiator:
         arguments = newest.signature.encode(args, kwargs)
         lacking: list[int] = []
         loss: tuple[list[int], str] | None = None
-        with before_sending(newest.signature.what, lambda: loss[1] if loss else self._explain_wait(newest, lacking)):
+        with (
+            before_sending(newest.signature.what, lambda: loss[1] if loss else self._explain_wait(newest, lacking)),
+            Turn() as turn,
+        ):
             async with asyncio.timeout(seconds):
                 while True:
                     newest, *earlier = self._lookup.newest_first(target, name)  # it may have entered the registry
@@ -82,11 +88,14 @@ class Negotiator:
                                 if loss is None:
                                     return method, data
                     self.record_wait(newest, lacking, None if loss is None else loss[1])
+                    checked_at = self._site.core.applied
+                    if loss is not None:  # unlike `lacking`, this check is not shared
+                        await turn.take(self._turns_for_values[newest.head])
                     # The next entry may be an announcement. The wait is limited, because the serving members can also
                     # change without an entry, when a connection is lost.
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(CHECK_AGAIN_S):
-                            await self._site.next_entry()
+                            await self._site.core.wait_applied(checked_at)
 
     def delay(self, method: Method, data: bytes) -> tuple[list[int], str] | None:
         """Return for which members an encoded command has to wait, and why. Operators see that too."""
