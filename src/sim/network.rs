@@ -1,6 +1,6 @@
 //! The network between the machines: connections that keep the order of their packets, until they break.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::clock::Time;
@@ -179,6 +179,8 @@ pub struct PeerConnections {
     pub start: Option<(u64, Option<MachineId>)>,
     /// The connection that was last reported to the node as the [`route`](Self::route).
     pub reported: Option<ConnectionId>,
+    /// The open connections that are or were the route.
+    used_routes: BTreeSet<ConnectionId>,
     /// The pause before the next attempt to dial.
     pub pause: Time,
     /// Whether an attempt to dial is under way or scheduled.
@@ -196,6 +198,16 @@ impl PeerConnections {
     /// All its connections.
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> + '_ {
         self.dialled.iter().chain(&self.inbound).copied()
+    }
+
+    /// Notes the present route. Returns whether a connection that was the route has ended since the last call
+    /// (`transport::peer::peers`).
+    pub fn update_used_routes(&mut self) -> bool {
+        let open = self.connections().collect::<BTreeSet<_>>();
+        let has_one_ended = !self.used_routes.is_subset(&open);
+        self.used_routes.retain(|id| open.contains(id));
+        self.used_routes.extend(self.route());
+        has_one_ended
     }
 
     /// Removes a connection that has ended.

@@ -487,9 +487,9 @@ fn check_hello(process: &Process, ours: &Hello, theirs: &Hello) -> Result<bool, 
 /// message, if a connection was added.
 fn reroute(process: &mut Process, peer: NodeId, hello: Option<Rc<Hello>>) {
     let Some(entry) = process.network.peers.get_mut(&peer) else { return };
-    let lost = entry.reported.is_some_and(|reported| !entry.connections().any(|connection| connection == reported));
+    let lost = entry.update_used_routes();
     let occurred = match (entry.reported, entry.route()) {
-        (reported, route) if reported == route => return,
+        (reported, route) if reported == route && !lost => return,
         (None, Some(_)) => hello.map(|hello| NetworkEvent::Up { peer, hello, connection: 0 }),
         (Some(_), Some(_)) => Some(NetworkEvent::Rerouted { peer, connection: 0, lost }),
         (Some(_), None) => {

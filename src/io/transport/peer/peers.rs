@@ -5,7 +5,7 @@
 //! decides which connections are accepted. A *dialer* is the task that dials one peer.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -98,6 +98,8 @@ struct Peer {
     local_process: Option<(Origin, LocalProcess)>,
     /// The number of the [`Self::route`] that was last reported to the driver.
     reported_route: Option<u64>,
+    /// The numbers of the open connections that are or were the route. Frames may still be on their way on each.
+    used_routes: BTreeSet<u64>,
     /// How many times the peer became connected.
     connect_count: u64,
     traffic: Rc<TrafficCounters>,
@@ -116,6 +118,7 @@ impl Peer {
             start: None,
             local_process: None,
             reported_route: None,
+            used_routes: BTreeSet::new(),
             connect_count: 0,
             traffic: Rc::default(),
             batch: FrameBatch::new(frame_bytes_max),
@@ -129,6 +132,18 @@ impl Peer {
 
     fn connections(&self) -> impl Iterator<Item = &Rc<Connection>> {
         self.dialled.iter().chain(&self.inbound)
+    }
+
+    /// Notes the present route. Returns whether a connection that was the route has ended since the last call.
+    ///
+    /// That need not be the last one. If a firewall silently drops a connection, a new one can take over before this
+    /// node notices, and what it has sent in between is lost.
+    fn update_used_routes(&mut self) -> bool {
+        let open = self.connections().map(|connection| connection.number).collect::<BTreeSet<_>>();
+        let has_one_ended = !self.used_routes.is_subset(&open);
+        self.used_routes.retain(|number| open.contains(number));
+        self.used_routes.extend(self.route().map(|route| route.number));
+        has_one_ended
     }
 
     fn abort_dialer(&mut self) {
@@ -304,23 +319,23 @@ impl Peers {
         Some((peer.addresses.by_source(Source::Dialled)?.to_owned(), peer.start.as_ref()?.endpoint?))
     }
 
-    /// Reports to the driver if the route to `id` has changed.
+    /// Reports to the driver if the route to `id` has changed, or if frames on an earlier one may be lost.
     fn reroute(&self, id: NodeId, end: &ConnectionEnd) {
         let mut peers = self.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&id) else { return };
         let route = peer.route().map(|route| (route.number, Rc::clone(&route.hello)));
+        let lost = peer.update_used_routes();
         let mut has_ended = false;
         let event = match (peer.reported_route, route) {
-            (reported, Some((connection, _))) if reported == Some(connection) => return,
+            (reported, Some((connection, _))) if reported == Some(connection) && !lost => return,
             (None, None) => None,
             (None, Some((connection, hello))) => {
                 peer.reported_route = Some(connection);
                 peer.connect_count += 1;
                 Some(NetworkEvent::Up { peer: id, hello, connection })
             }
-            (Some(reported), Some((connection, _))) => {
+            (Some(_), Some((connection, _))) => {
                 peer.reported_route = Some(connection);
-                let lost = !peer.connections().any(|other| other.number == reported);
                 Some(NetworkEvent::Rerouted { peer: id, connection, lost })
             }
             (Some(_), None) => {

@@ -1016,6 +1016,24 @@ fn the_newest_inbound_connection_is_the_route_and_their_number_is_bounded() {
 }
 
 #[test]
+fn frames_count_as_lost_when_an_earlier_route_ends() {
+    run(async {
+        let rerouted = |event| match event {
+            NetworkEvent::Rerouted { peer: 2, connection, lost } => Some((connection, lost)),
+            _ => None,
+        };
+        let mut one = NodeConfig::new(1).node();
+        let earlier = RawConnection::handshake(&one, 2, 1).await.0;
+        let (_, number) = one.up(2).await;
+        one.send_now(2, 1);
+        let _later = RawConnection::handshake(&one, 2, 1).await.0;
+        assert_eq!(one.until("the new route", rerouted).await, (number + 1, false));
+        drop(earlier);
+        assert_eq!(one.until("the loss", rerouted).await, (number + 1, true));
+    });
+}
+
+#[test]
 fn a_removed_peer_is_down_and_not_dialled_again() {
     run(async {
         let (mut one, mut two) = pair(NodeConfig::new(1), NodeConfig::new(2)).await;
