@@ -26,14 +26,14 @@ pub enum NetworkEvent {
         /// The connection's number, unique among this node's connections to peers.
         connection: u64,
     },
-    /// From now on, another connection carries what is sent to `peer`. The peer has not restarted. Frames on the old
-    /// connection may arrive after frames on the new one.
+    /// From now on, another connection carries what is sent to `peer`, or one that did so earlier has ended. The peer
+    /// has not restarted. Frames on an old connection may arrive after frames on the new one.
     Rerouted {
         /// The peer.
         peer: NodeId,
-        /// The new connection's number.
+        /// The number of the connection that is the route now.
         connection: u64,
-        /// Whether the old connection has ended: frames on it may be lost.
+        /// Whether an old connection has ended: frames on it may be lost.
         lost: bool,
     },
     /// `peer` is no longer connected. Frames in transit may be lost.
