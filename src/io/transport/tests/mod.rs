@@ -995,21 +995,20 @@ fn the_newest_inbound_connection_is_the_route_and_their_number_is_bounded() {
             connections.push(RawConnection::handshake(&one, 2, 1).await.0);
         }
         one.up(2).await;
-        for _ in 0..2 {
-            one.until("Routed", |event| matches!(event, NetworkEvent::Rerouted { peer: 2, .. }).then_some(())).await;
+        let lost = |event| match event {
+            NetworkEvent::Rerouted { peer: 2, lost, .. } => Some(lost),
+            _ => None,
+        };
+        // Two connections take over, and then the first one is closed with whatever was still on it.
+        for expected in [false, false, true] {
+            assert_eq!(one.until("Routed", lost).await, expected);
         }
         connections[0].ended().await;
         one.send_now(2, 1);
         assert_eq!(connections[2].read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
         // When the route ends, the previous connection becomes the route.
         drop(connections.pop());
-        let lost = one
-            .until("Routed", |event| match event {
-                NetworkEvent::Rerouted { peer: 2, lost, .. } => Some(lost),
-                _ => None,
-            })
-            .await;
-        assert!(lost);
+        assert!(one.until("Routed", lost).await);
         one.send_now(2, 2);
         assert_eq!(connections[1].read_frame(PROTOCOL_VERSION).await.0, FrameKind::Raft);
     });
