@@ -153,3 +153,16 @@ async def test_turns_double_only_while_calls_go_on_after_a_deployment():
     assert await rounds_of_checks(for_build, goes_on=True) == [8, 16, 32]
     assert await rounds_of_checks(for_build, goes_on=False) == 7 * [8]
     assert await rounds_of_checks(for_memory, goes_on=True) == 7 * [8]
+
+
+@pytest.mark.asyncio
+async def test_a_call_that_gives_up_without_a_turn_leaves_the_next_wait_few_turns():
+    turns = PollingTurns()
+    for _ in range(8):
+        await turns.take()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await turns.take()
+    for _ in range(8):
+        turns.give_back(goes_on=True)
+    assert await rounds_of_checks(turns, goes_on=False) == 7 * [8]
