@@ -113,12 +113,14 @@ async def test_a_closing_leader_transfers_leadership_first(raft_cluster: RaftClu
         leader = await cluster.leader()
         others = [node for node in cluster.nodes if node is not leader]
         await leader.propose(b"5")
+        term = leader.status().term
         calls = [asyncio.create_task(leader.propose(b"1")) for _ in range(100)]
         await asyncio.sleep(0)  # let the calls begin
         await leader.aclose()
         assert sorted([await call for call in calls]) == list(range(6, 106))
-        assert (await others[0].wait_for_leader(timeout=0)).leader in {node.id for node in others}
-        assert await others[1].propose(b"1") == 106
+        # The others also elect a leader when theirs has simply left. Only a transfer lets it see the next term itself.
+        assert leader.status().term > term
+        assert [await node.propose(b"1") for node in others] == [106, 107]
 
 
 async def test_an_isolated_leader_closes_although_it_cannot_transfer_leadership(raft_cluster: RaftCluster) -> None:
