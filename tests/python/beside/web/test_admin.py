@@ -119,9 +119,12 @@ async def test_events_stream_the_state_and_its_updates_and_end_with_the_applicat
             assert first["node"]["id"] == 1
             await node.propose(b"5")
             async for event in events:
-                if event["node"]["commit"] > first["node"]["commit"]:
+                # An event's status is read afresh, so it can be one event ahead of the recorded leaders.
+                newest_leader = [one["leader"] for one in event["leaderships"][-1:]]
+                if event["node"]["commit"] > first["node"]["commit"] and newest_leader == [1]:
                     break
-            assert [one["leader"] for one in event["leaderships"]][-1] == 1
+            else:
+                pytest.fail("the stream ended before it had shown the proposal and the leader")
             assert len(event["samples"]) <= 1
         assert all([event["node"]["id"] == 1 async for event in events])  # the stream ends instead of hanging
         response.close()
