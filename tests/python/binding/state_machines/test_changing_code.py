@@ -49,11 +49,16 @@ class Banks(Processes):
         assert done.returncode == ExitStatus.OK, done.stderr
         return done.stdout
 
-    async def differences(self, *, exist: bool) -> list[str | None]:
+    async def differences(self, *, exist: bool) -> None:
         async with asyncio.timeout(DEADLINE_S):
-            while any(found := await self.ask(self.all, "difference")) != exist:
+            while any(await self.ask(self.all, "difference")) != exist:
                 await asyncio.sleep(0.02)
-        return found
+
+    async def wait_until_reported(self, difference: str) -> None:
+        """Each log is compared by itself, so a node may first report the group's difference, and then the object's."""
+        async with asyncio.timeout(DEADLINE_S):
+            while difference not in str(await self.ask(self.all, "difference")):
+                await asyncio.sleep(0.02)
 
 
 @pytest_asyncio.fixture
@@ -142,7 +147,7 @@ async def test_e3_a_deployment_under_load_is_reported_and_one_command_repairs_it
     await first.close()
     await second.ask("deposit", amounts=[5000])  # refused here, and applied by the first node's new code
     assert await banks.run("command", [first]) == [None]
-    assert "bank.accounts['ann'] differs" in str(await banks.differences(exist=True))
+    await banks.wait_until_reported("bank.accounts['ann'] differs")
     for process in (second, third):
         await process.close()
         assert await banks.run("command", [process]) == [None]
