@@ -1,65 +1,87 @@
-"""`PollingTurns`: of the calls that wait for the same thing, only a few check again and again whether it has come.
+"""`PollingTurns`: of the calls that wait for the same thing to change, only a few check again and again whether it has.
 
 A waiting call checks again after each entry, and a check looks at its arguments, so calls cannot share one. Thousands
 of them would leave no time for other calls, nor for the entries that end the wait. So a call needs a turn to check
-again, and gets one when an earlier call has been sent, or has given up.
+again.
+
+Calls share turns if their last checks have *seen* the same, such as the same builds on the same members. While the
+calls with a turn see no change, the others would get their former answers too. After a change, each call passes its
+turn on, even if it must go on waiting. So every call checks once more: it may now be sent, or wait for other members.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
+from collections.abc import Hashable
 from typing import Final, Self
 
 _TURNS: Final = 8
 
 
+class _Waiters:
+    """The calls that have seen the same."""
+
+    def __init__(self) -> None:
+        self.free_turns = asyncio.Semaphore(_TURNS)
+        self.count = 0
+        """How many calls have a turn, or wait for one."""
+
+
 class PollingTurns:
-    """The turns of the calls that wait for one thing."""
+    """The turns of the calls that wait for one kind of thing."""
 
     def __init__(self, *, ends_for_all: bool = True) -> None:
         """`ends_for_all`: once one call may go on, the others probably may too. That holds when a deployment ends, but
         not when memory becomes free.
         """
         self._ends_for_all = ends_for_all
-        self._free = asyncio.Semaphore(_TURNS)
-        self._calls = 0
-        """How many calls have a turn, or wait for one."""
+        self._waiters = defaultdict[Hashable, _Waiters](_Waiters)
 
-    async def take(self) -> None:
-        self._calls += 1
+    async def take(self, seen: Hashable) -> None:
+        waiters = self._waiters[seen]
+        waiters.count += 1
         try:
-            await self._free.acquire()
+            await waiters.free_turns.acquire()
         except asyncio.CancelledError:
-            self._leave()
+            self._leave(seen)
             raise
 
-    def give_back(self, *, goes_on: bool) -> None:
-        self._free.release()
+    def give_back(self, seen: Hashable, *, goes_on: bool) -> None:
+        free_turns = self._waiters[seen].free_turns
+        free_turns.release()
         if goes_on and self._ends_for_all:
-            self._free.release()  # the turns double with each round of checks, so that a long backlog drains quickly
-        self._leave()
+            free_turns.release()  # the turns double with each round of checks, so that a long backlog drains quickly
+        self._leave(seen)
 
-    def _leave(self) -> None:
-        self._calls -= 1
-        if not self._calls:  # the next wait begins with few turns again
-            self._free = asyncio.Semaphore(_TURNS)
+    def _leave(self, seen: Hashable) -> None:
+        waiters = self._waiters[seen]
+        waiters.count -= 1
+        if not waiters.count:  # the next wait begins with few turns again
+            del self._waiters[seen]
 
 
 class Turn:
     """The turn of one call. Leaving its `with` block gives it back, if it was taken."""
 
     def __init__(self) -> None:
-        self._taken_from: PollingTurns | None = None
+        self._taken: tuple[PollingTurns, Hashable] | None = None
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, error_class: type[BaseException] | None, *_: object) -> None:
-        if self._taken_from is not None:
-            self._taken_from.give_back(goes_on=error_class is None)
+        self.give_back(goes_on=error_class is None)
 
-    async def take(self, turns: PollingTurns) -> None:
-        """Wait for one of these turns. A call keeps the first that it gets, so two never wait for each other's."""
-        if self._taken_from is None:
-            await turns.take()
-            self._taken_from = turns
+    async def take(self, turns: PollingTurns, seen: Hashable = None) -> None:
+        """Wait for a turn among the calls that have seen the same. A call keeps it until it sees something else."""
+        if self._taken != (turns, seen):
+            self.give_back()
+            await turns.take(seen)
+            self._taken = turns, seen
+
+    def give_back(self, *, goes_on: bool = False) -> None:
+        """Pass the turn on, if this call has one. `goes_on`: its wait has ended."""
+        if self._taken is not None:
+            (turns, seen), self._taken = self._taken, None
+            turns.give_back(seen, goes_on=goes_on)

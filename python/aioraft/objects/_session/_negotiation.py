@@ -5,7 +5,6 @@ version, and the voters have memory for it.
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Iterable
 from typing import TypeAlias
 
@@ -43,8 +42,7 @@ class Negotiation:
         self._core = core
         self._admission, self._trial = AdmissionBatcher(core, AdmitEntries), AdmissionBatcher(core, TryEntries)
         self._turns_for_memory = PollingTurns(ends_for_all=False)
-        self._turns_for_values = defaultdict[Method, PollingTurns](PollingTurns)
-        self._turns_for_versions = defaultdict[tuple[Method, ...], PollingTurns](PollingTurns)
+        self._turns_for_values, self._turns_for_versions = PollingTurns(), PollingTurns()
         self._time = asyncio.get_running_loop().time
         self._next_reports: dict[Method, float] = {}
 
@@ -74,8 +72,9 @@ class Negotiation:
                 try:
                     if reason is not None:
                         self._report_wait(method, reason)
+                        builds = [(types, *nodes) for types, nodes in known[method]]
                         async with asyncio.timeout(deadline.seconds()):
-                            await turn.take(self._turns_for_values[method])
+                            await turn.take(self._turns_for_values, seen=(method, *builds))
                     _, answer = await poll.next(encode_object_question(ListBuilds(method.head)), deadline)
                 except ConfigError:  # the host lacks this object or command, which it will say at the admission
                     known[method] = []
@@ -113,9 +112,11 @@ class Negotiation:
             for poll, question in polls:
                 try:
                     if lacking is not None:
-                        turns = self._turns_for_versions[tuple(calls)] if lacking else self._turns_for_memory
                         async with asyncio.timeout(deadline.seconds()):
-                            await turn.take(turns)
+                            if lacking:
+                                await turn.take(self._turns_for_versions, seen=(tuple(calls), tuple(lacking)))
+                            else:
+                                await turn.take(self._turns_for_memory)
                     _, encoded = await poll.next(question, deadline)
                 except ConfigError as error:  # the nodes may know an earlier version
                     refused.append(error)

@@ -1,6 +1,7 @@
 """A burst of calls that wait for the other members leaves time for other calls, and goes on when the wait ends."""
 
 import asyncio
+import dataclasses
 import enum
 import itertools
 from unittest import mock
@@ -12,7 +13,7 @@ from aioraft.objects import Counter, Dict, Objects
 from aioraft.objects._evolution._rollout._members import Members
 from aioraft.objects._log._polling_turns import PollingTurns, Turn
 from aioraft.objects._session._asking import Poll
-from aioraft.testing import Cluster
+from aioraft.testing import TEST_CONFIG, Cluster
 from records import migrated, record
 from services import played
 
@@ -126,6 +127,111 @@ async def test_a_worker_does_not_ask_for_each_waiting_call_after_each_entry(
     await asyncio.gather(*calls)
 
 
+# Calls without a turn still follow the deployment
+
+MostColors = enum.Enum("Color", "RED BLUE GREEN")
+Newest = wall_of(MostColors)
+
+
+class Bare(aioraft.Replicated):
+    coats: int = 0
+
+    @aioraft.command
+    def wash(self) -> None:
+        pass
+
+
+class Nodes:
+    """Plain nodes that are deployed as the machines of a `Service` are."""
+
+    def __init__(self, data_dir):
+        self.build = Old
+        config = dataclasses.replace(TEST_CONFIG, propose_timeout=60)
+        self.cluster = Cluster(3, lambda: Objects({"it": self.build()}), data_dir=data_dir, config=config)
+
+    async def deploy(self, build, *positions):
+        self.build = build
+        for position in positions:
+            node = await self.cluster.restart(position + 1)
+            await node.ready()
+        return node.objects["it"]
+
+
+async def begin_to_wait(call, other_write):
+    calls = [asyncio.ensure_future(call()) for _ in range(20)]  # more than have a turn
+    for _ in range(OTHER_WRITES):
+        await other_write()
+    assert not any(call.done() for call in calls)
+    return calls
+
+
+async def a_call_passes_those_that_wait_for_a_later_build(deploy):
+    wall = await deploy(Newest, 0)
+    green = await begin_to_wait(lambda: wall.paint(MostColors.GREEN), lambda: wall.paint(MostColors.RED))
+    blue = await begin_to_wait(lambda: wall.paint(MostColors.BLUE), lambda: wall.paint(MostColors.RED))
+    await deploy(New, 1, 2)
+    await asyncio.gather(*blue)
+    assert not any(call.done() for call in green)
+    await deploy(Newest, 1, 2)
+    await asyncio.gather(*green)
+
+
+async def assert_all_time_out(calls, reason):
+    for error in await asyncio.gather(*calls, return_exceptions=True):
+        assert isinstance(error, aioraft.ProposalTimeoutError)
+        assert reason in str(error)
+
+
+async def errors_name_the_node_that_still_lacks_a_value(deploy):
+    wall = await deploy(New, 0)
+    calls = await begin_to_wait(lambda: wall.paint(MoreColors.BLUE), lambda: wall.paint(MoreColors.RED))
+    await deploy(New, 1)
+    await assert_all_time_out(calls, "the build of node 3 cannot read Color.BLUE")
+
+
+async def errors_name_the_node_that_still_lacks_a_command(deploy):
+    wall = await deploy(Washable, 0)
+    calls = await begin_to_wait(wall.wash, lambda: wall.paint(FewColors.RED))
+    await deploy(Washable, 1)
+    await assert_all_time_out(calls, "is not known to node 3,")
+
+
+async def errors_name_the_node_that_has_lost_the_command(deploy):
+    wall = await deploy(New, 0)
+    calls = await begin_to_wait(lambda: wall.paint(MoreColors.BLUE), lambda: wall.paint(MoreColors.RED))
+    await deploy(Bare, 1)
+    await assert_all_time_out(calls, "is not known to node 2,")
+
+
+DEPLOYMENTS = [
+    a_call_passes_those_that_wait_for_a_later_build,
+    errors_name_the_node_that_still_lacks_a_value,
+    errors_name_the_node_that_still_lacks_a_command,
+]
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+@pytest.mark.virtual
+@pytest.mark.parametrize("deployment", [*DEPLOYMENTS, errors_name_the_node_that_has_lost_the_command])
+async def test_waiting_calls_of_a_node_follow_the_deployment(tmp_path, deployment):
+    nodes = Nodes(tmp_path)
+    async with nodes.cluster:
+        await nodes.cluster.nodes[0].objects["it"].paint(FewColors.RED)
+        await deployment(nodes.deploy)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("deployment", DEPLOYMENTS)
+@played(3)
+async def test_waiting_calls_of_a_worker_follow_the_deployment(service, deployment):
+    await (await service.deploy(Old)).paint(FewColors.RED)
+    await deployment(service.deploy)
+
+
+# The turns themselves
+
+
 async def rounds_of_checks(turns, *, goes_on):
     """Return how many of 56 waiting calls have a turn at a time, if each ends after one check."""
     checking, rounds = [], []
@@ -159,10 +265,10 @@ async def test_turns_double_only_while_calls_go_on_after_a_deployment():
 async def test_a_call_that_gives_up_without_a_turn_leaves_the_next_wait_few_turns():
     turns = PollingTurns()
     for _ in range(8):
-        await turns.take()
+        await turns.take(None)
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0):
-            await turns.take()
+            await turns.take(None)
     for _ in range(8):
-        turns.give_back(goes_on=True)
+        turns.give_back(None, goes_on=True)
     assert await rounds_of_checks(turns, goes_on=False) == 7 * [8]

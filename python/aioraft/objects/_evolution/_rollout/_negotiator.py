@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import defaultdict
 from typing import Any
 
 from ...._binding._log._route import before_sending
@@ -48,7 +47,7 @@ class Negotiator:
         self.agreed = announcements.agreed
         """The commands that need no negotiation. An empty name stands for the object as a whole."""
         self.waiting = WaitingCommands()
-        self._turns_for_values = defaultdict[bytes, PollingTurns](PollingTurns)
+        self._turns_for_values = PollingTurns()
         self._lacking_now: dict[tuple[bytes, bool, int], list[int]] = {}
         """The reasons to wait that `lacking` has found in this iteration of the event loop."""
 
@@ -89,8 +88,11 @@ class Negotiator:
                                     return method, data
                     self.record_wait(newest, lacking, None if loss is None else loss[1])
                     checked_at = self._site.core.applied
-                    if loss is not None:  # unlike `lacking`, this check is not shared
-                        await turn.take(self._turns_for_values[newest.head])
+                    if loss is None:
+                        turn.give_back()  # `lacking` is shared, so it needs no turn
+                    else:
+                        builds = [(types, *nodes) for types, nodes in self.receivers(newest).items()]
+                        await turn.take(self._turns_for_values, seen=(newest.head, *builds))
                     # The next entry may be an announcement. The wait is limited, because the serving members can also
                     # change without an entry, when a connection is lost.
                     with contextlib.suppress(TimeoutError):
