@@ -52,8 +52,8 @@ SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_th
 
 SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
 
-# The commit of the last release, 0.1.0, for `make test-upgrade` and the check of the public API.
-FORMER ?= f1f607db
+# The commit of the last release, 0.2.0, for `make test-upgrade` and the check of the public API.
+FORMER ?= 0afce7e1
 
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000

@@ -1,6 +1,8 @@
 """The archives `cluster-N`: the directories of three members, which the release with format N has run and stopped.
 
-    PYTHONPATH=THAT_RELEASE python tests/formats/cluster_archive.py N
+    PYTHONPATH=THAT_RELEASE python tests/formats/cluster_archive.py N [VERSION]
+
+With a version, the name is `cluster-N-VERSION`: several releases can have one format.
 
 Every release must be able to run this file, so it does not import `make_archive`. Each kind of data is in a snapshot
 and in the log after it. Node 3 stops first, and so lacks the last entries.
@@ -145,11 +147,11 @@ async def fill(folder: pathlib.Path, stored_format: int) -> dict[str, Any]:
     return {"format": stored_format, "state": state, "token": grant.token}
 
 
-def main(stored_format: int) -> None:
+def main(stored_format: int, name_in_archives: str) -> None:
     def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
         return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
-    archive = pathlib.Path(__file__).with_name(f"cluster-{stored_format}.tar.gz")
+    archive = pathlib.Path(__file__).with_name(f"cluster-{name_in_archives}.tar.gz")
     with tempfile.TemporaryDirectory() as name:
         home = pathlib.Path(name)
         expected = asyncio.run(fill(home / "data", stored_format))
@@ -160,4 +162,4 @@ def main(stored_format: int) -> None:
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]))
+    main(int(sys.argv[1]), "-".join(sys.argv[1:]))

@@ -17,5 +17,7 @@ import aioraft.objects
 print(7 if "removed" in aioraft.__all__ else 6 if "Topic" in aioraft.objects.__all__ else 5)
 """
 FORMER_FORMAT = int(subprocess.check_output([sys.executable, "-c", _PRINT_FORMAT], env=environment_of(FORMER)))
+_PRINT_VERSION = "import aioraft; print(aioraft.__version__, end='')"
+FORMER_VERSION = subprocess.check_output([sys.executable, "-c", _PRINT_VERSION], env=environment_of(FORMER), text=True)
 IS_TOO_OLD = FORMER_FORMAT < 7
 """Whether `FORMER` names a release whose nodes this one refuses. Only `test_older_releases.py` is for those."""

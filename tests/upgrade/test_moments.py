@@ -7,7 +7,7 @@ from asyncio.subprocess import PIPE
 
 import pytest
 
-from releases import FORMER, THIS, environment_of
+from releases import FORMER, FORMER_VERSION, THIS, environment_of
 from scripted import NODES
 
 pytestmark = pytest.mark.asyncio
@@ -31,12 +31,15 @@ async def test_a1_one_upgraded_node_serves_a_moment_and_goes_back(run):
     index = await run(1, "calls.status().commit")
     await run(3, "await keys.put('a', 2), await calls.snapshot()")
 
-    await run.tool("backup", moment, "--base", base, "--at-index", str(index), node=1)  # node 1 cannot read its log
+    await run.tool("backup", moment, "--base", base, "--at-index", str(index), node=1)  # node 1 has retained nothing
     status, line = await without_node(THIS, "export", "keys", "--from", moment)
     assert (status, json.loads(line)["value"]) == (0, 1)
     for where in (str(run.folder / "restored"), "--check"):
         status, reason = await without_node(FORMER, "restore", moment, where)
-        assert (status, "has format 3" in reason) == (UNREADABLE, True), reason
+        if FORMER_VERSION == "0.1.0":
+            assert (status, "has format 3" in reason) == (UNREADABLE, True), reason
+        else:
+            assert status == 0, reason
 
     for release, build in ((FORMER, "first"), (THIS, "retaining")):
         await run.start([3], release, build)

@@ -24,8 +24,8 @@ pub const EPOCHS: Level = 3;
 pub const PLACING: Level = 4;
 /// Adds commands with a fence, and transactions.
 pub const FENCES: Level = 5;
-/// The level of the release before this one, 0.1.0. Running nodes reach back one release: a peer or a host with a
-/// lower level is refused in the handshake, so no entry up to this level needs a check of the members.
+/// The level of the release before this one, 0.2.0, which is also that of 0.1.0. A peer or a host with a lower level is
+/// refused in the handshake, so no entry up to this level needs a check of the members.
 pub const OLDEST_PEER: Level = 7;
 /// The level of this build. Beyond [`FENCES`], only a [gate entry](of_gate_entry) needs a level.
 pub const OWN: Level = 7;
