@@ -28,7 +28,7 @@ QUICK := --release --config .ci/quick.toml
 CHECKED := $(QUICK) --config .ci/checked.toml
 
 # The simulator. SIM is fully optimised, which pays off from a thousand seeds on.
-MUTANTS := --no-default-features --features aioraft-sim/mutants
+MUTANTS := --no-default-features --features mutants
 WORLD := $(CHECKED) $(MUTANTS)
 SIM := --release --config .ci/checked.toml $(MUTANTS) $(foreach crate,core io sim,--config profile.release.package.aioraft-$(crate).opt-level=3)
 
@@ -40,12 +40,20 @@ CARGO_TEST := $(SEEDED) cargo test $(WORLD) --lib
 # The bridge's crate is among the packages so that the dependencies keep their features, and are not compiled again.
 SEED_TESTS := $(if $(AIORAFT_NIGHTLY),cargo test $(SIM) --package aioraft-sim --package aioraft --lib,$(CARGO_TEST))
 
-# The stubs are read from a build of the extension module that is never run, so it needs no optimisation.
-STUBS = $(BIN)/maturin generate-stubs --features stubs --profile release --config .ci/quick.toml
+# Unlike a wheel, the extension module in .venv has the echo driver, which tests of the Python classes need, and the
+# description of its own types, from which the stubs are read.
+FEATURES := --features echo,stubs
+# With the checks and features of the Rust tests, so that both share the compiled core and io.
+TESTED := $(CHECKED) $(FEATURES) --features aioraft-io/mutants
+STUBS = $(BIN)/maturin generate-stubs $(TESTED:--release=--profile=release)
 
-# Builds the extension module into .venv. Unlike a wheel it has the echo driver, which tests of the Python classes need.
-DEVELOP = PIP_QUIET=1 VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/maturin develop --compression-method stored --features echo --group build --extras cli
+# Builds the extension module into .venv.
+DEVELOP = PIP_QUIET=1 VIRTUAL_ENV="$(CURDIR)/$(VENV)" $(BIN)/maturin develop --compression-method stored --group build --extras cli
 ANNOUNCE_BUILD = test -d target/release || echo "Building aioraft and what it depends on; the first time this takes some minutes." >&2
+
+# Cargo locks its target directory. With their own, `make instructions` and `make wheel` can compile while tests run.
+BESIDE_TESTS := CARGO_TARGET_DIR="$(CURDIR)/target/optimised"
+INSTRUCTIONS := $(BESIDE_TESTS) cargo bench --quiet --package aioraft-benches --bench instructions
 
 # Type checks of the programs in README and docs. They are marked as nightly, but a test that is named always runs.
 SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_the_documents_pass_mypy
@@ -64,27 +72,26 @@ WORKERS ?= 4
 QUICK_WORKERS ?= $(if $(AIORAFT_NIGHTLY),$(WORKERS),3)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-rust verify-python verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Every day
 
 demo: $(BUILD_TOOLS) ## Run three processes, and kill their leader half-way (ARGS="--input FILE --out DIR")
 	@$(ANNOUNCE_BUILD)
-	@$(DEVELOP) $(QUICK) </dev/null >&2
+	@$(DEVELOP) $(QUICK) $(FEATURES) </dev/null >&2
 	@$(BIN)/python examples/demo.py $(ARGS)
 
-# With the same checks and features as the Rust tests, so both share the compiled core and io.
 build: $(BUILD_TOOLS) ## Build the extension module into .venv, for tests and trials
 	@$(ANNOUNCE_BUILD)
-	@$(DEVELOP) $(CHECKED) --features aioraft-io/mutants </dev/null >&2
+	@$(DEVELOP) $(TESTED) </dev/null >&2
 
 test: test-core test-python ## Run the quick tests of every subject, in Rust and Python
 
 test-slow: test-rust test-python-slow ## Run the tests that `make test` leaves to CI
 
 # The Python checkers use one core each, and so does the last, long crate of a Rust build: in parallel they use two.
-verify: venv build ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing
-	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-rust verify-python
+verify: verify-lints ## Check formatting, lints, types, links in comments, stubs and the public API; changes nothing
+	@$(MAKE) --no-print-directory --jobs 2 --output-sync=target verify-types verify-rust verify-stubs
 
 fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
 	cargo fmt --all
@@ -135,30 +142,35 @@ test-python: venv build ## Run the quick Python tests (ARGS=folders, or a test b
 test-python-slow: venv build ## Run the Python tests that are marked as slow
 	$(SEEDED) $(BIN)/python -m pytest -n $(WORKERS) --dist worksteal -m slow $(ARGS)
 
-verify-rust:
+verify-lints: venv ## Check formatting, Python's lints and imports, and the workflows; compiles nothing
 	cargo fmt --check --all
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
-	cargo clippy --release --workspace --all-targets --features aioraft-sim/mutants,aioraft/echo,aioraft-benches/times -- -D warnings
-	RUSTDOCFLAGS='-D warnings' cargo doc --release --no-deps --document-private-items --features aioraft-sim/mutants,echo
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	PYTHONPATH=python $(BIN)/lint-imports --no-cache
+	$(BIN)/zizmor --quiet --offline --pedantic .github
+
+verify-types: venv ## Check Python's types, and compare the public API with the last release's; compiles nothing
+	$(BIN)/mypy
+	$(BIN)/pyright --pythonpath $(BIN)/python
+	$(BIN)/python .ci/surface.py $(FORMER)
+
+# With the options of `make build`, so that both share the macro crates and build scripts.
+verify-rust: $(BUILD_TOOLS) ## Check Rust's lints, and the links in its comments
+	cargo clippy $(CHECKED) $(FEATURES) --features mutants,times --workspace --all-targets -- -D warnings
+	RUSTDOCFLAGS='-D warnings' cargo doc $(CHECKED) $(FEATURES) --features mutants,times --workspace --lib --no-deps --document-private-items
+
+verify-stubs: venv build ## Check the stubs against the extension module, and the types of the programs in the docs
 	rm -rf target/stubs
 	$(STUBS) --out target/stubs
 	diff -ru target/stubs stubs
-
-verify-python:
-	$(BIN)/ruff check .
-	PYTHONPATH=python $(BIN)/lint-imports --no-cache
-	$(BIN)/ruff format --check .
-	$(BIN)/zizmor --quiet --offline --pedantic .github
-	$(BIN)/mypy
-	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
-	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(BIN)/python -m mypy.stubtest --mypy-config-file pyproject.toml aioraft._core
-	$(BIN)/python .ci/surface.py $(FORMER)
+	$(BIN)/python -m pytest -q $(SHOWN_TYPES)
 
 ##@ Test with other software and releases
 
 # Uses the options of `make build`, so that both share the compiled code.
-test-pythons: TEST_WHEEL = $(BIN)/maturin build $(CHECKED) --features echo,aioraft-io/mutants --compatibility linux --out target/pythons/dist
+test-pythons: TEST_WHEEL = $(BIN)/maturin build $(TESTED) --compatibility linux --out target/pythons/dist
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=unit, or paths)
 	$(TEST_WHEEL)
 	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
@@ -195,15 +207,15 @@ test-patroni: $(PATRONI_TOOLS) build ## Test PostgreSQL 15 under Patroni, with a
 	unshare --mount $(if $(filter-out 0,$(shell id -u)),--map-root-user) $(BIN)/python -m pytest -s $(or $(ARGS),tests/patroni)
 
 # The former release has its own target directory. In ours, cargo would take one release's library for the other's.
-# It begins as a copy of ours without aioraft's own crates, and gets our profiles, so that only those are compiled.
+# It begins as a copy of ours without aioraft's own crates, and gets the demo's profile, so that little else is compiled.
 test-upgrade: venv build ## Build the former release from git, and test a rolling upgrade and downgrade under load (FORMER=commit)
 	@test -d target/former/$(FORMER)/package || git cat-file -e '$(FORMER)^{commit}' || \
 		{ echo "this clone lacks the commit $(FORMER): git fetch --unshallow" >&2; exit 1; }
 	@test -d target/former/$(FORMER)/package || { rm -rf target/former/$(FORMER) && mkdir -p target/former/$(FORMER)/target && \
 		git archive $(FORMER) | tar -x -C target/former/$(FORMER) && cd target/former/$(FORMER) && \
-		cp ../../../.ci/quick.toml ../../../.ci/checked.toml .ci && \
+		cp ../../../.ci/quick.toml .ci && \
 		tar -c -C ../.. --format=posix --exclude='*aioraft*' release/.fingerprint release/build release/deps | tar -x -C target && \
-		maturin build $(CHECKED) --features echo --compatibility linux --target-dir target --out dist && \
+		maturin build $(QUICK) $(FEATURES) --compatibility linux --target-dir target --out dist && \
 		python -m zipfile -e dist/*.whl package && rm -rf target; }
 	AIORAFT_FORMER=$(CURDIR)/target/former/$(FORMER)/package $(BIN)/python -m pytest $(or $(ARGS),tests/upgrade)
 
@@ -261,7 +273,7 @@ exits: venv build ## Repeat the tests that interrupt a node or end its process (
 ##@ Measure
 
 optimised: $(BUILD_TOOLS) ## Like `make build`, but optimised like a wheel, for measurements
-	@$(DEVELOP) --release </dev/null >&2
+	@$(DEVELOP) --release --features echo </dev/null >&2
 
 bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node, three processes and failover (ARGS="--rounds 3 --seconds 3")
 	@rm -rf target/criterion
@@ -288,8 +300,11 @@ bench-long: optimised ## Measure memory over 5 million proposals, and the time t
 	@$(BIN)/python benches/long_run.py $(ARGS)
 
 instructions: venv build ## Count the instructions and Python calls of the hot paths, and compare with the saved counts (ARGS=--write saves new ones)
-	@cargo bench --quiet --package aioraft-benches --bench instructions -- $(ARGS)
+	@$(INSTRUCTIONS) -- $(ARGS)
 	@$(BIN)/python benches/python_calls.py $(ARGS)
+
+compile-instructions: $(BUILD_TOOLS)
+	@$(INSTRUCTIONS) --no-run
 
 bench-peers: $(BENCH_TOOLS) optimised ## Compare aioraft with etcd and PySyncObj, in alternating runs on one disk (ARGS="--rounds 5 --seconds 4 --publish")
 	cargo build --quiet --release --package aioraft-benches --bin without_python
@@ -325,10 +340,12 @@ constraints: ## Update .ci/constraints.txt to the newest version of every tool
 audit: venv .tools/bin/cargo-deny ## Check the known vulnerabilities, licenses and sources of the dependencies
 	@PATH="$(CURDIR)/.tools/bin:$$PATH" BIN=$(BIN) .ci/audit
 
-# Without the virtual environment on PATH, as pip is used elsewhere.
-wheel: $(BUILD_TOOLS) ## Build a wheel into dist/ as `pip install .` does, and check it
-	PATH="$${PATH#*:}" $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
+wheel: compile-wheel ## Build a wheel into dist/ as `pip install .` does, and check it
 	$(BIN)/python .ci/check_wheel.py dist
+
+# Without the virtual environment on PATH, as pip is used elsewhere.
+compile-wheel: $(BUILD_TOOLS)
+	PATH="$${PATH#*:}" $(BESIDE_TESTS) $(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
 
 sdist: $(BUILD_TOOLS) ## Build the source distribution into dist/, and check that it is complete
 	$(BIN)/maturin sdist --out dist
@@ -343,6 +360,8 @@ wheels: $(WHEEL_TOOLS) ## Build wheels into dist/ for Linux, Alpine, macOS and W
 	$(BIN)/python .ci/cross.py wheels $(ARGS) dist $(or $(PLATFORMS),linux-x86_64 linux-arm64 musl-x86_64 macos-arm64 macos-x86_64 windows-x86_64)
 
 venv: $(DEV_TOOLS)
+
+build-tools: $(BUILD_TOOLS)
 
 $(BUILD_TOOLS): pyproject.toml .ci/constraints.txt
 	@echo "Making $(VENV) with what building needs." >&2

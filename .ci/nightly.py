@@ -7,30 +7,12 @@ make nightly SECONDS=60                   # the duration of each stage that runs
 
 from __future__ import annotations
 
-import argparse
 import dataclasses
 import os
-import pathlib
-import re
-import subprocess
 import sys
-import time
 from typing import Final
 
-ROOT: Final = pathlib.Path(__file__).parents[1]
-LOGS: Final = ROOT / "target" / "nightly"
-SEED: Final = re.compile(r"(?:AIORAFT_TEST_SEED=|sim: seeds |--seed |FAILED: seed |[Ss]eed[: ]+)(\d+)")
-
-
-@dataclasses.dataclass(frozen=True)
-class Stage:
-    """One invocation of make."""
-
-    name: str
-    command: str
-    seconds: int | None = None
-    """The stage's duration, if it takes `SECONDS`."""
-
+from stages import ROOT, Stage, choose, make_parser, run_all
 
 STAGES: Final = (
     Stage("rust", "test-rust AIORAFT_NIGHTLY=1"),
@@ -39,6 +21,7 @@ STAGES: Final = (
     Stage("lints", "verify verify-features"),
     Stage("large", "test-large"),
     Stage("upgrade", "test-upgrade"),
+    Stage("first", "test-upgrade FORMER=f1f607db"),
     Stage("older", "test-upgrade FORMER=c65567d6"),
     Stage("lowest", "test-lowest"),
     Stage("exits", "exits RUNS=200"),
@@ -62,69 +45,16 @@ STAGES: Final = (
 )
 
 
-@dataclasses.dataclass(frozen=True)
-class Result:
-    """The result of a stage."""
-
-    stage: Stage
-    status: int
-    took_s: float
-    seed: str
-    """The last seed that the stage printed. A stage stops at its first failure, so this seed reproduces it."""
-
-    @property
-    def row(self) -> str:
-        """A line of the table."""
-        result = "passed" if self.status == 0 else f"FAILED ({self.status})"
-        minutes, seconds = divmod(round(self.took_s), 60)
-        return f"{self.stage.name:<14}{result:<14}{minutes:>4}:{seconds:02}  {self.seed}"
-
-
-def run(stage: Stage, seconds: int | None) -> Result:
-    """Run a stage. Its output goes to the terminal and to a log file."""
-    command = ["make", "--no-print-directory", *stage.command.split()]
-    if stage.seconds is not None:
-        command.append(f"SECONDS={seconds or stage.seconds}")
-    print_line(f"\n=== {stage.name}: {' '.join(command)}")
-    seed, begin = "", time.monotonic()
-    with (
-        (LOGS / f"{stage.name}.log").open("w") as log,
-        subprocess.Popen(
-            command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, errors="replace"
-        ) as process,
-    ):
-        assert process.stdout is not None
-        for line in process.stdout:
-            print_line(line.removesuffix("\n"))
-            log.write(line)
-            seed = next((found[1] for found in SEED.finditer(line)), seed)
-    return Result(stage, process.returncode, time.monotonic() - begin, seed)
-
-
-def print_line(line: str) -> None:
-    """Print a line and flush it."""
-    sys.stdout.write(f"{line}\n")
-    sys.stdout.flush()
-
-
 def main() -> int:
     """Return 1 if a stage failed."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("stages", nargs="*", help=" ".join(stage.name for stage in STAGES))
+    parser = make_parser(__doc__, STAGES)
     parser.add_argument("--seconds", type=int, help="for each stage that could go on for ever")
     options = parser.parse_args()
-    unknown = set(options.stages) - {stage.name for stage in STAGES}
-    if unknown:
-        parser.error(f"there is no stage {', '.join(sorted(unknown))}")
-    LOGS.mkdir(parents=True, exist_ok=True)
+    stages = choose(parser, options.stages, STAGES)
+    if options.seconds:
+        stages = [dataclasses.replace(it, seconds=options.seconds) if it.seconds else it for it in stages]
     os.environ["CI"] = "true"
-    results = [run(stage, options.seconds) for stage in STAGES if not options.stages or stage.name in options.stages]
-    print_line(f"\n{'stage':<14}{'result':<14}{'time':>7}  seed")
-    for result in results:
-        print_line(result.row)
-    failed = sum(result.status != 0 for result in results)
-    print_line(f"\n{len(results) - failed} passed, {failed} failed; their output is in {LOGS.relative_to(ROOT)}")
-    return int(failed > 0)
+    return run_all(stages, ROOT / "target" / "nightly", shows_seeds=True)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-# Runs all checks that a change must pass. CONTRIBUTING.md lists them.
+# Runs all checks that a change must pass, each stage of .ci/checks.py as a job of its own.
 name: Checks
 
 on:
@@ -14,9 +14,13 @@ concurrency:
 
 jobs:
   checks:
-    name: .ci/run
+    name: ${{ matrix.stage }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [lints, types, clippy, stubs, test, rust, slow, upgrade, instructions, wheel, sdist]
     permissions:
       contents: read
     steps:
@@ -29,5 +33,18 @@ jobs:
           python-version: "3.11"
       - name: Use the Rust whose lints and instruction counts are known
         run: rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt && rustup default 1.95.0
-      - name: Run the checks
-        run: .ci/run
+      - name: Keep cargo's downloads and the compiled dependencies
+        uses: actions/cache@cdf6c1fa76f9f475f3d7449005a359c84ca0f306 # v5.0.3
+        with:
+          path: |
+            ~/.cargo/registry/index
+            ~/.cargo/registry/cache
+            target/release
+            target/optimised
+            target/former
+          # Each stage compiles other things. These files decide how the dependencies are compiled.
+          key: cargo-1.95.0-${{ matrix.stage }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'Makefile', '.ci/quick.toml', '.ci/checked.toml') }}
+      - name: Run the stage
+        run: .ci/run "$STAGE"
+        env:
+          STAGE: ${{ matrix.stage }}

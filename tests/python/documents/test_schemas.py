@@ -15,7 +15,11 @@ import yaml
 
 from documents import ROOT
 
-FILES = {".github/workflows/release.yml": "github-workflows", "examples/compose/compose.yaml": "compose-spec"}
+FILES = {
+    ".github/workflows/checks.yml": "github-workflows",
+    ".github/workflows/release.yml": "github-workflows",
+    "examples/compose/compose.yaml": "compose-spec",
+}
 
 
 def errors_in(content: dict[Any, Any], schema: str) -> list[str]:
