@@ -110,13 +110,15 @@ class Config:
     reading them from disk. Otherwise it keeps 2 MiB at most. All groups of `Node.groups` together may use the same
     amount again. The node uses at most 1/32 of the process's memory limit."""
     snapshot_entries: int | None = 100_000
-    """A node takes a snapshot, which lets it delete old entries, when it has applied this many entries since the last
-    one. So that a large state is not written too often, these entries must also be together as large as the last
-    snapshot. With None, the number of entries causes no snapshot."""
+    """A node takes a snapshot, which lets it delete old entries, once in this many entries. Each node does so at other
+    entries, so its first snapshot can come sooner. So that a large state is not written too often, the entries since
+    the last snapshot must also be together as large as that one. With None, the number of entries causes no
+    snapshot."""
     snapshot_bytes: int | None = 256 * _MIB
     """A node also takes a snapshot when the entries applied since the last one have this many bytes. If the last
     snapshot was larger than this and the disk has room, the node waits until the entries are as large as that snapshot.
-    With None, the size of the entries causes no snapshot."""
+    To keep the nodes apart, the first such snapshot can come after half as much. With None, the size of the entries
+    causes no snapshot."""
     snapshot_trail: int = 10_000
     """How many entries from before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that
     is only this far behind can catch up from the log, and does not need the whole snapshot."""

@@ -20,7 +20,7 @@
 //! | [`send_budget`] | how many bytes of commands may be in flight |
 //! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up`, `lag` | the state of a leader |
 //! | `election_timeout`, `succession`, `slow_votes`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
-//! | `snapshots` | when a snapshot is taken, and which one the node uses |
+//! | `snapshots`, `snapshot_phase` | when a snapshot is taken, and which one the node uses |
 //! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
@@ -59,6 +59,7 @@ pub mod send_budget;
 mod session;
 mod slow_votes;
 mod snapshot_catch_up;
+mod snapshot_phase;
 mod snapshots;
 mod succession;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use raft::eraftpb::ConfState;
 
 use super::replicated::ReplicatedState;
 use super::snapshot_catch_up::SnapshotCatchUp;
+use super::snapshot_phase::SnapshotPhase;
 use super::Failure;
 use crate::storage::snapshot::SnapshotName;
 
@@ -19,7 +20,7 @@ use crate::storage::snapshot::SnapshotName;
 pub struct SnapshotPolicy {
     /// The application supports snapshots.
     pub is_supported: bool,
-    /// A snapshot is taken after this many entries, if their commands together have at least as many bytes as the last
+    /// A snapshot is taken once in this many entries, if their commands together have at least as many bytes as the last
     /// snapshot. So no more bytes are written for snapshots than for the log (Raft thesis 5.1.3).
     pub entries: u64,
     /// A snapshot is taken after this many bytes of commands, or after [`Snapshots::log_allowance`] if that is more.
@@ -67,7 +68,12 @@ pub struct Snapshots {
     pub compacts_after: Option<u64>,
     /// Index of the last snapshot, and the bytes of all commands that were applied until then.
     last_position: (u64, u64),
-    /// The same pairs for earlier snapshots, oldest first. A trail that is limited by bytes begins at one of them.
+    /// By how much this node's snapshots are shifted against those of other nodes.
+    pub phase: SnapshotPhase,
+    /// Whether the log's growth has caused the last snapshot, in this run. Otherwise other nodes may count their bytes
+    /// from the same entry: the cluster has just begun, or all were restarted, or asked for a snapshot.
+    is_in_phase: bool,
+    /// The same pairs as `last_position` for earlier snapshots, oldest first. A trail that is limited by bytes begins at one of them.
     earlier_positions: VecDeque<(u64, u64)>,
     /// A snapshot is due however little the log has grown: a follower needs a newer one, or the last one has failed or
     /// was discarded.
@@ -252,10 +258,12 @@ impl Snapshots {
 
     /// Whether the log has passed a threshold of the policy since the last snapshot.
     fn has_log_grown(&self, applied: u64, bytes: u64) -> bool {
-        let (entries, bytes) =
-            (applied.saturating_sub(self.last_position.0), bytes.saturating_sub(self.last_position.1));
-        (entries >= self.policy.entries && bytes >= self.bytes())
-            || bytes >= self.policy.bytes.max(self.log_allowance())
+        let (last_index, last_bytes) = self.last_position;
+        let has_grown_by = |threshold| {
+            bytes.saturating_sub(last_bytes) >= if self.is_in_phase { threshold } else { self.phase.shorten(threshold) }
+        };
+        let has_entries = || applied >= self.phase.next_index(last_index, self.policy.entries);
+        (has_grown_by(self.bytes()) && has_entries()) || has_grown_by(self.policy.bytes.max(self.log_allowance()))
     }
 
     /// How many bytes the log may grow by whatever its limits are: as many as the last snapshot has, if the disk has
@@ -295,6 +303,7 @@ impl Snapshots {
 
     /// A snapshot begins at index `applied`.
     pub fn begin(&mut self, applied: u64, bytes: u64, conf_state: ConfState) {
+        self.is_in_phase = self.has_log_grown(applied, bytes);
         self.push_position(self.last_position);
         self.last_position = (applied, bytes);
         (self.is_wanted, self.is_checkpoint) = (false, false);
@@ -355,7 +364,7 @@ impl Snapshots {
         self.being_recorded.push_back(name);
         self.newest = Some((name, conf_state));
         (self.in_progress, self.is_discarded, self.is_bookmark) = (None, false, false);
-        self.last_position = (name.index, bytes);
+        (self.last_position, self.is_in_phase) = ((name.index, bytes), false);
         self.earlier_positions.clear();
         (self.is_wanted, self.attempts.retry_tick, self.attempts.failures) = (false, 0, 0);
     }
@@ -442,16 +451,55 @@ mod tests {
     #[test]
     fn a_large_state_is_written_once_the_log_has_grown_by_as_much() {
         let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 9000, trail: 0 };
-        let long = |bytes| SnapshotName { group: 1, index: 10, term: 1, bytes, checksum: 0 };
-        let snapshots = Snapshots::new(policy, 10, Some((long(700), ConfState::default())));
-        assert!(!snapshots.is_due(14, 2000), "too few entries");
+        let long = |bytes| SnapshotName { group: 1, index: 6, term: 1, bytes, checksum: 0 };
+        let snapshots = Snapshots::new(policy, 6, Some((long(700), ConfState::default())));
+        assert!(!snapshots.is_due(10, 2000), "too few entries");
         assert!(!snapshots.is_due(1000, 699));
-        assert!(snapshots.is_due(15, 700));
-        let snapshots = Snapshots::new(policy, 10, Some((long(50_000), ConfState::default())));
+        assert!(snapshots.is_due(11, 700));
+        let snapshots = Snapshots::new(policy, 6, Some((long(50_000), ConfState::default())));
         assert!(!snapshots.is_due(1000, 8999));
         assert!(snapshots.is_due(11, 9000), "`SnapshotPolicy::bytes` applies if the disk has no room");
         let snapshots = Snapshots { spare_disk_bytes: 50_000, ..snapshots };
         assert!(!snapshots.is_due(11, 49_999) && snapshots.is_due(11, 50_000));
+    }
+
+    /// The indexes at which a node takes snapshots of `state_bytes`, while entries of 100 bytes are applied. At index
+    /// 5000 all nodes get the same snapshot: by a call, or if `is_sent` from another node.
+    fn snapshot_indexes(id: u64, policy: SnapshotPolicy, state_bytes: u64, is_sent: bool) -> Vec<u64> {
+        let mut snapshots = Snapshots { phase: SnapshotPhase::of_node(id), ..Snapshots::new(policy, 1, None) };
+        let mut indexes = Vec::new();
+        for index in 2..10_000 {
+            let name = SnapshotName { group: 1, index, term: 1, bytes: state_bytes, checksum: 0 };
+            if index == 5000 && is_sent {
+                snapshots.handle_installed(name, ConfState::default(), 100 * index);
+            } else if index == 5000 || snapshots.is_due(index, 100 * index) {
+                snapshots.begin(index, 100 * index, ConfState::default());
+                assert!(snapshots.handle_taken(name));
+                indexes.extend((index != 5000).then_some(index));
+            }
+        }
+        indexes
+    }
+
+    #[test]
+    fn nodes_take_their_snapshots_apart_and_at_the_same_interval() {
+        let policy = |entries, bytes| SnapshotPolicy { is_supported: true, entries, bytes, trail: 0 };
+        let by_entries = (policy(1000, u64::MAX), 0);
+        let by_bytes = (policy(u64::MAX, 100_000), 0);
+        let by_size_of_state = (policy(500, u64::MAX), 100_000);
+        for (policy, state_bytes) in [by_entries, by_bytes, by_size_of_state] {
+            for is_sent in [false, true] {
+                let nodes = [1, 2, 3].map(|id| snapshot_indexes(id, policy, state_bytes, is_sent));
+                for indexes in &nodes {
+                    let intervals = indexes.windows(2).filter(|pair| pair[1] < 5000 || pair[0] > 5000);
+                    let intervals = intervals.map(|pair| pair[1] - pair[0]).collect::<Vec<_>>();
+                    assert!(intervals.len() >= 6 && intervals.iter().all(|it| *it == 1000), "{indexes:?}");
+                }
+                let mut all = nodes.concat();
+                all.sort_unstable();
+                assert!(all.windows(2).all(|pair| pair[1] - pair[0] >= 100), "{policy:?}: {nodes:?}");
+            }
+        }
     }
 
     #[test]

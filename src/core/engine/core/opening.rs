@@ -22,6 +22,7 @@ use crate::engine::membership::Membership;
 use crate::engine::replay::ReplayRecord;
 use crate::engine::replicated::ReplicatedState;
 use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
+use crate::engine::snapshot_phase::SnapshotPhase;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
 use crate::engine::{Effect, Fault, GroupId, NodeId, FIRST_GROUP};
@@ -152,6 +153,7 @@ impl Engine {
         applier.queue.checked = replay.checked_index();
         applier.skips.clone_from(&replay.skips);
         let mut snapshots = Snapshots::new(settings.snapshots, begin, newest);
+        snapshots.phase = SnapshotPhase::of_node(settings.id);
         snapshots.is_bookmark = bookmark.is_some();
         snapshots.compacts_after = replay.skips.iter().copied().max();
         let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
