@@ -88,6 +88,9 @@ def setup(
     the calls in a handler then wait for one, until their own deadlines. If an application has several nodes, each needs
     its own `key`. Raises ValueError if the key is taken.
 
+    A node that runs already, such as one of `raft_cluster`, stays its owner's. The application then does not close it,
+    does not transfer its leadership, and does not end the process if its disk fails.
+
     `tasks`: functions without arguments for background work, such as `lambda: jobs.consume(send_mail)`. Each runs in a
     task that starts after the node, and is cancelled before the node closes. If one returns or raises earlier, that is
     logged, and `/readyz` answers 503.

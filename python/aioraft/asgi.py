@@ -59,7 +59,7 @@ def lifespan(
     `own` is the application's own lifespan. It begins when the node listens, and ends before the node closes; its state
     is passed on. Without a framework, enter the result yourself: `async with lifespan(node)(app)`. `node` may be a
     client as well, or one of `aioraft.sync`. `tasks` are as for `aioraft.aiohttp.setup`: they start after `own`, and
-    are cancelled before it ends.
+    are cancelled before it ends. A node that runs already stays its owner's, as it does there.
 
     Under uvicorn, SIGTERM and Ctrl-C end the service in three steps, and a failed or full disk of the node ends the
     process. `aioraft.aiohttp.setup` describes the steps and `linger`. If the server handles the signals with

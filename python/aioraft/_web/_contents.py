@@ -1,5 +1,7 @@
 """The answers about the application's data. Names and figures are as open as the status; keys, values and errors need
 the token.
+
+A node with only a state machine never loads the objects. So this module imports them only once it has found some.
 """
 
 from __future__ import annotations
@@ -10,10 +12,8 @@ from .._binding._cluster._calls import Calls
 from .._binding._cluster._node import Node
 from .._binding._config import is_utf8
 from .._binding._errors import ConfigError, safe_repr
+from .._binding._log._route import Route
 from .._binding._wire._contents import ListedObject, ListedTimer
-from ..objects._log._backend import backend_of
-from ..objects._queues._queue import Queue
-from ..objects._wire._questions import Browse
 from ._messages import IS_CLIENT_MESSAGE, Answer, json_answer, text_answer
 
 _SHOWN_MAX: Final = 100
@@ -52,15 +52,25 @@ async def read_rows(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any
     if type(limit := arguments.get("limit", 25)) is not int or not 0 < limit < 2**31:
         raise ConfigError(f"limit = {safe_repr(limit)}: it must be a number of rows")
     target, part, prefix, start = (_text(arguments, it) for it in ("object", "part", "prefix", "start"))
-    question = Browse(target, part, prefix, start, limit)
-    return dict(await (await _log_of(node, arguments))._log.on_route(lambda route: backend_of(route).browse(question)))
+
+    async def browse(route: Route) -> dict[str, Any]:
+        route.required_backend()
+        from ..objects._log._backend import backend_of
+        from ..objects._wire._questions import Browse
+
+        return dict(await backend_of(route).browse(Browse(target, part, prefix, start, limit)))
+
+    return await (await _log_of(node, arguments))._log.on_route(browse)
 
 
 async def retry_job(node: Node[Any], arguments: dict[str, Any]) -> dict[str, Any]:
     name, job = _text(arguments, "object"), _text(arguments, "id")
-    if not isinstance(queue := (await _log_of(node, arguments)).objects.get(name), Queue):
-        raise ConfigError(f"this build declares no queue {safe_repr(name)}: `aioraft failed --retry` needs none")
-    return {"retried": await queue.retry(job)}
+    if (queue := (await _log_of(node, arguments)).objects.get(name)) is not None:
+        from ..objects._queues._queue import Queue
+
+        if isinstance(queue, Queue):
+            return {"retried": await queue.retry(job)}
+    raise ConfigError(f"this build declares no queue {safe_repr(name)}: `aioraft failed --retry` needs none")
 
 
 def _text(arguments: dict[str, Any], name: str) -> str:

@@ -75,6 +75,12 @@ class Recorder:
         cls._all.pop(node, None)
 
     @classmethod
+    def forget_if_ended(cls, node: Calls[Any] | SyncCalls) -> None:
+        """As `forget`, for a node that outlives an application, which may have ended the streams of events."""
+        if (recorder := cls._all.get(node)) is not None and recorder._has_ended:
+            cls.forget(node)
+
+    @classmethod
     def forget_ended_loops(cls) -> None:
         """A task that never ends would keep its node in `_all`."""
         for node, recorder in list(cls._all.items()):

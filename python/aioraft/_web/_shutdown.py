@@ -34,6 +34,8 @@ _START_GRACE_S: Final = 3.0
 """How long a start may continue after the first signal. If it completes, the server ends cleanly."""
 _log: Final = logging.getLogger("aioraft.node")
 _have_run: Final = weakref.WeakSet[Calls[Any] | SyncCalls]()
+_borrowed: Final = weakref.WeakSet[Calls[Any] | SyncCalls]()
+"""The nodes that an application has got while they ran, and that no application has started."""
 
 
 async def hand_over(node: Calls[Any] | SyncCalls, *, linger: Duration = 0.0) -> None:
@@ -43,12 +45,17 @@ async def hand_over(node: Calls[Any] | SyncCalls, *, linger: Duration = 0.0) -> 
     leadership if it leads, and the streams of `/events` end. Raises only CancelledError: if no other node can take
     over, this one leads until it is closed.
     """
+    await _prepare_to_end(node, linger, transfers_leadership=True)
+
+
+async def _prepare_to_end(node: Calls[Any] | SyncCalls, linger: Duration, *, transfers_leadership: bool) -> None:
     recorder = Recorder.of(node)
     recorder.is_leaving = True
     try:
         await asyncio.sleep(as_seconds(linger))
-        with contextlib.suppress(NodeClosedError):
-            await on_loop_of(node, _transfer_leadership, connects=False)
+        if transfers_leadership:
+            with contextlib.suppress(NodeClosedError):
+                await on_loop_of(node, _transfer_leadership, connects=False)
     finally:
         post_to(node, recorder.end)
 
@@ -142,7 +149,18 @@ async def running(node: Calls[Any] | SyncCalls) -> AsyncGenerator[None]:
 
     After such a failure only a new process, which a supervisor starts, can open the data directory again. The same
     holds for a removed node that would join anew, but cannot replace the application's state machine.
+
+    A node that runs already stays its owner's, which decides all that.
     """
+    if _runs_already(node):
+        if node not in _have_run:
+            _borrowed.add(node)
+        try:
+            yield
+        finally:
+            Recorder.forget_if_ended(node)  # the next application needs streams of events again
+        return
+    _borrowed.discard(node)
     if node in _have_run and unwrapped(node)._closing:  # tests start an application again and again
         node._renew()
         Recorder.forget(node)
@@ -155,6 +173,12 @@ async def running(node: Calls[Any] | SyncCalls) -> AsyncGenerator[None]:
             yield
         finally:
             disk_watch_task.cancel()
+
+
+def _runs_already(given: Calls[Any] | SyncCalls) -> bool:
+    node: Calls[Any] = unwrapped(given)
+    # A blocking client or worker starts by itself at its first call, which makes that caller no owner.
+    return node._is_started and (isinstance(node, Node) or not isinstance(given, SyncCalls))
 
 
 async def _start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitStack) -> None:
@@ -217,7 +241,10 @@ class GracefulShutdown:
     def on_signal(self, number: int) -> None:
         """Handle a signal. A second signal cancels `hand_over`, so that the server ends at once."""
         if self._handing_over is None:
-            transfers = (hand_over(node, linger=linger) for node, linger in self._nodes)
+            transfers = (
+                _prepare_to_end(node, linger, transfers_leadership=node not in _borrowed)
+                for node, linger in self._nodes
+            )
             self._handing_over = asyncio.gather(*transfers)
             self._handing_over.add_done_callback(functools.partial(self._finish, number))
         elif not self._handing_over.done():

@@ -85,6 +85,29 @@ def test_a_plain_node_never_loads_the_objects(tmp_path):
 
 
 @pytest.mark.slow
+def test_a_service_on_a_plain_node_never_loads_the_objects(tmp_path):
+    run(
+        tmp_path,
+        """
+        from aiohttp import web
+        from aiohttp.test_utils import TestClient, TestServer
+        import aioraft.aiohttp, aioraft.asgi
+
+        app, served = web.Application(), node()
+        aioraft.aiohttp.setup(app, served)
+        app.add_subapp("/raft", aioraft.aiohttp.admin(served, token="x" * 32, shows_values=True))
+        async with TestClient(TestServer(app), headers={"Authorization": "Bearer " + "x" * 32}) as http:
+            await served.ready()
+            for path in "readyz", "status", "objects", "locks", "metrics":
+                assert (await http.get(f"/raft/{path}")).status == 200
+            for path, remedy in ("rows", "objects="), ("retry", "no queue"):
+                assert remedy in await (await http.post(f"/raft/{path}", json={"object": "a"})).text()
+        assert not upper_floor(), upper_floor()
+        """,
+    )
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "use",
     [

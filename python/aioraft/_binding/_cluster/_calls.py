@@ -116,6 +116,11 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
         return await on_loop(self._event_loop, run())
 
+    @property
+    def _is_started(self) -> bool:
+        """Whether `start` has been called, and would refuse a second call; False again once it is closed."""
+        return self._running is not None and not self._closing
+
     def _node_or_self(self) -> Calls[Any]:
         """Return the node that a `Worker` runs in this process; otherwise this object."""
         return self

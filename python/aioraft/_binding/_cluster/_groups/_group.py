@@ -62,6 +62,10 @@ class Group(ReplicaCalls[Any], Generic[S]):
         """Do nothing: other tasks may use the group."""
 
     @property
+    def _is_started(self) -> bool:
+        return False  # `start` does nothing, and may be repeated
+
+    @property
     def kind(self) -> str:
         """The kind of the group, as in `Node.groups`."""
         return self._kind
