@@ -28,8 +28,12 @@ CREATE TABLE IF NOT EXISTS position (entry_index INTEGER NOT NULL, entry_term IN
 """
 
 
-class Accounts(aioraft.StateMachine[int]):
-    """The balances. A command is `["name", amount]`, and its result is the new balance."""
+class Accounts(aioraft.StateMachine[int], faults=sqlite3.Error):
+    """The balances. A command is `["name", amount]`, and its result is the new balance.
+
+    No command can violate a constraint here. So every error of the database is a fault of this one replica, which must
+    not become the command's result: `faults=` has it stop the node.
+    """
 
     def __init__(self, path: pathlib.Path) -> None:
         self.path = path
@@ -56,25 +60,20 @@ class Accounts(aioraft.StateMachine[int]):
             raise ValueError(f'a command is ["name", amount], with at most {BRACKETS_MAX} brackets')
         name, amount = json.loads(entry.data)
         name, amount = str(name), int(amount)
+        # One transaction stores the new balance and the position in the log.
+        self.db.execute("BEGIN IMMEDIATE")
         try:
-            # One transaction stores the new balance and the position in the log.
-            self.db.execute("BEGIN IMMEDIATE")
-            try:
-                self.db.execute(
-                    "INSERT INTO account VALUES (?, ?) ON CONFLICT DO UPDATE SET balance = balance + excluded.balance",
-                    (name, amount),
-                )
-                self.db.execute("DELETE FROM position")
-                self.db.execute("INSERT INTO position VALUES (?, ?)", (entry.index, entry.term))
-                (balance,) = self.db.execute("SELECT balance FROM account WHERE name = ?", (name,)).fetchone()
-                self.db.execute("COMMIT")
-            except BaseException:
-                self.db.rollback()
-                raise
-        except sqlite3.Error as error:
-            # Only this replica's disk has failed, so the error must not become the command's result. Raise OSError,
-            # which stops the node instead.
-            raise OSError(f"{self.path}: {error}") from error
+            self.db.execute(
+                "INSERT INTO account VALUES (?, ?) ON CONFLICT DO UPDATE SET balance = balance + excluded.balance",
+                (name, amount),
+            )
+            self.db.execute("DELETE FROM position")
+            self.db.execute("INSERT INTO position VALUES (?, ?)", (entry.index, entry.term))
+            (balance,) = self.db.execute("SELECT balance FROM account WHERE name = ?", (name,)).fetchone()
+            self.db.execute("COMMIT")
+        except BaseException:
+            self.db.rollback()
+            raise
         return int(balance)
 
     def durable_applied(self) -> tuple[int, int] | None:

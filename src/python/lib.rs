@@ -24,6 +24,7 @@ pub mod bridge;
 pub mod bridge {
     pub mod cursor_waiters;
     pub mod descriptor;
+    pub mod first_calls;
     pub mod leadership;
     pub mod outbox;
     pub mod slab;

@@ -52,6 +52,7 @@ def the_calls(node: aioraft.sync.Node[int]) -> None:
     for term in node.leading():
         with term as entered:
             assert_type(entered.number, int)
+    assert_type(node.lead(lambda term: node.propose(b"5", holding=term)), None)
     for leadership in node.leadership():
         assert_type(leadership, aioraft.Leadership)
     node.propose("5")  # type: ignore[call-overload]  # pyright: ignore[reportArgumentType]

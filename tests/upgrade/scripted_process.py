@@ -24,6 +24,7 @@ FIELDS = {
     "first": {"count": (int, ...)},
     "list under from_env": {"count": (int, ...)},
     "retaining": {"count": (int, ...)},
+    "state machine": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
@@ -79,6 +80,29 @@ if BUILD in ("query", "more regions"):
     objects |= {"jobs": Jobs(), "sales": Sales(), "regions": Map[Region, Order]()}
 if BUILD.startswith("list"):
     objects["steps"] = List[Order]()
+
+
+class Sum(aioraft.StateMachine[int]):
+    total = 0
+
+    def apply(self, entry):
+        self.total += int(entry.data)
+        return self.total
+
+    def snapshot(self):
+        return b"%d" % self.total
+
+    def restore(self, data):
+        self.total = int(data)
+
+
+async def verdict(call):
+    try:
+        return await call
+    except aioraft.AppliedWithoutResultError as repeat:
+        return f"accepted: {getattr(repeat, 'accepted', 'not offered')}"
+    except aioraft.ApplyError:
+        return "refused"
 
 
 async def outcome(call):
@@ -165,7 +189,10 @@ async def main(addresses, number=None, data_dir=None, address=None):
     elif int(number) in members:
         make = aioraft.Node.from_env if BUILD.endswith("from_env") else aioraft.Node
         config = {"config": aioraft.Config(log_retention=3600, snapshot_trail=0)} if BUILD == "retaining" else {}
-        calls = make(id=int(number), members=members, data_dir=data_dir, objects=objects, **config)
+        machine = Sum() if BUILD == "state machine" else None
+        calls = make(
+            id=int(number), members=members, data_dir=data_dir, objects=objects, state_machine=machine, **config
+        )
     else:
         calls = aioraft.Node.join(
             name="later",

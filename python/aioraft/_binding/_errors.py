@@ -269,6 +269,10 @@ class AppliedWithoutResultError(ProposalError):
 
     outcome: Outcome | None = Outcome.APPLIED_WITHOUT_RESULT
 
+    accepted: bool | None = None
+    """After `propose` with a `key`: True if `apply` has returned for the key's first command, and False if it has
+    raised. None if the node does not know, as after its restart: read the state then. Always None for other calls."""
+
     def __init__(self, message: str, index: int) -> None:
         """`index` is the log index at or before which it was applied."""
         super().__init__(message, index)
@@ -437,7 +441,7 @@ class LockLostError(RaftError):
     The body was cancelled before another node could get the lock, unless the event loop was blocked. If the body
     still writes with its fencing token, every resource that has seen a later token refuses the write.
 
-    A call with `holding=` raises it if the lock had ended before the call's entry. `outcome` is then
+    A call with `holding=` raises it if the lock or term had ended before the call's entry. `outcome` is then
     `Outcome.NOT_COMMITTED`: the call was not applied.
 
     `aioraft.coordination.DistributedLock` raises a subclass that is also a TimeoutError.

@@ -7,7 +7,7 @@ import inspect
 import typing
 import weakref
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAlias, TypeVar
 
 from .._core import Entry
 from ._errors import ConfigError, FatalError, safe_repr
@@ -60,6 +60,13 @@ class StateMachine(abc.ABC, Generic[R]):
     These classes and their subclasses reach the caller as themselves, with their attributes, also under `from_env` and
     in a client that has imported them. The nodes do not log them. A subclass of the state machine inherits them.
 
+    `faults` declares the exceptions that come from the machine and not from the command, such as a lost connection to
+    its database. They stop the node, as an OSError does: see `apply`. If both keywords name a class of an exception,
+    the more specific class decides.
+
+    With `keeps_results=True`, a call that repeats an idempotency key ends as the first call did, with a copy of its
+    result or of its exception: see `Node.propose`. Subclasses inherit these two keywords as well.
+
     An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
     snapshot and applies the later entries; docs/advanced/changing-code.md says what that means for edited code. A state
     that is durable by itself continues where it was (`durable_applied`).
@@ -67,13 +74,26 @@ class StateMachine(abc.ABC, Generic[R]):
 
     __slots__ = ("__weakref__",)
     __raises__: ClassVar[tuple[type[Exception], ...]] = ()
+    __faults__: ClassVar[tuple[type[Exception], ...]] = ()
+    __keeps_results__: ClassVar[bool] = False
 
-    def __init_subclass__(cls, *, raises: Raises = (), **options: Any) -> None:
-        """Raises `ConfigError` if `raises` is not a class of exceptions, or a tuple of them."""
+    def __init_subclass__(
+        cls, *, raises: Raises = (), faults: Raises = (), keeps_results: bool | None = None, **options: Any
+    ) -> None:
+        """Raises `ConfigError` if `raises` or `faults` is not a class of exceptions, or a tuple of them."""
         super().__init_subclass__(**options)
         if own := check_raises(raises):
             cls.__raises__ = own
             refusals.update(dict.fromkeys(own))
+        if own_faults := _check_classes("faults", faults):
+            cls.__faults__ = own_faults
+        if both := declared_classes(cls, "__raises__") & declared_classes(cls, "__faults__"):
+            name = min(kind.__name__ for kind in both)
+            raise ConfigError(f"{name} is in both raises= and faults= of {cls.__name__}: take it out of one")
+        if keeps_results is not None:
+            if not isinstance(keeps_results, bool):
+                raise ConfigError(f"keeps_results={safe_repr(keeps_results)}: it must be True or False")
+            cls.__keeps_results__ = keeps_results
 
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
@@ -84,8 +104,11 @@ class StateMachine(abc.ABC, Generic[R]):
         nodes report a difference if they have not raised for the same entries.
 
         MemoryError, RecursionError, OSError, exception groups with one of them, and other BaseExceptions may occur on
-        one replica only. They stop this node, and the entry does not count as applied. An awaitable is not a valid
-        result, and is replaced by a TypeError.
+        one replica only. They stop this node, and the entry does not count as applied. So do the classes that `faults`
+        declares, and with `durable_applied` the errors of SQLite that come from the machine, such as a locked or
+        damaged file. These two also count as the `__cause__` of another exception, unless `raises` declares that one.
+
+        An awaitable is not a valid result, and is replaced by a TypeError.
         """
 
     def apply_batch(self, entries: Sequence[Entry]) -> Sequence[R | Exception]:
@@ -180,10 +203,8 @@ class StateMachine(abc.ABC, Generic[R]):
 
 def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
     """Return the declared classes, and have nodes send their attributes to clients. Raises `ConfigError`."""
-    kinds = raises if isinstance(raises, tuple) else (raises,)
+    kinds = _check_classes("raises", raises)
     for kind in kinds:
-        if not (isinstance(kind, type) and issubclass(kind, Exception)):
-            raise ConfigError(f"raises={safe_repr(raises)}: it must be a class of exceptions, or a tuple of them")
         if issubclass(kind, LOCAL_ERRORS):
             raise ConfigError(
                 f"raises={kind.__name__}: an OSError, MemoryError or RecursionError is a fault of one node, and stops "
@@ -193,9 +214,21 @@ def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
     return kinds
 
 
+def _check_classes(keyword: str, given: Raises) -> tuple[type[Exception], ...]:
+    kinds = given if isinstance(given, tuple) else (given,)
+    if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
+        raise ConfigError(f"{keyword}={safe_repr(given)}: it must be a class of exceptions, or a tuple of them")
+    return kinds
+
+
+def declared_classes(machine_class: type, attribute: Literal["__raises__", "__faults__"]) -> set[type[Exception]]:
+    """Return the exceptions that a class of state machines and its bases have named with one keyword."""
+    return {kind for base in machine_class.__mro__ for kind in vars(base).get(attribute, ())}
+
+
 def is_refusal(machine: StateMachine[Any], error: BaseException) -> bool:
     """Whether the class of `machine`, or one of its bases, has declared `error`."""
-    return any(isinstance(error, vars(base).get("__raises__", ())) for base in type(machine).__mro__)
+    return isinstance(error, tuple(declared_classes(type(machine), "__raises__")))
 
 
 # The keys are ids, because a state machine may be unhashable, such as a dataclass.

@@ -109,6 +109,8 @@ def refusal_for(raised: BaseException) -> Refusal | None:
         return Refusal(500, "the application uses an object that is missing from objects= of its node or client\n", {})
     found = next((status, text) for kind, status, text in STATUSES if isinstance(error, kind))
     status, text = (504, _CHECK_FIRST) if error.outcome is Outcome.UNKNOWN else found
+    if isinstance(error, AppliedWithoutResultError) and error.accepted is False:
+        text = "this was refused before, and the reason is not known here"
     if isinstance(error, UnknownFieldError):
         # It is no outage: the same request fails until the application is changed. So it gets no Retry-After.
         _log.error(

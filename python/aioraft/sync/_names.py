@@ -29,7 +29,7 @@ from .._binding._coordination import _lock, _presence, _timer
 from .._binding._errors import ConfigError, NodeClosedError, RaftError, safe_repr
 from .._binding._log import _commits, _leadership
 from .._binding._log._claims import DEFAULT_TTL, Claim
-from .._binding._log._fences import Holding
+from .._binding._log._fences import Holding, TermClaim
 from .._binding._runtime._reaching import SyncObject
 from .._binding._state_machine import StateMachine
 from .._binding._wire._entries import Data
@@ -131,8 +131,12 @@ class Term(ContextManagerProxy["Term"], of=_leadership.Term):
 
     @property
     def ended(self) -> bool:
-        """Whether this node knows that it no longer leads in this term."""
+        """Whether this node knows that it no longer leads in this term, or `lead` wants its work to return."""
         return bool(self._run(lambda term: term.ended))
+
+    @property
+    def _claim(self) -> TermClaim:
+        return cast(TermClaim, self._unwrapped()._claim)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -536,6 +540,12 @@ class _ReplicaCalls(Calls[R]):
     transfer_leader = blocking(_Node.transfer_leader)
     leading = returning_proxy(Leading, _Node.leading)
     members = non_blocking(ChangesMembers.members)
+
+    def lead(self, work: Callable[[Term], object]) -> None:
+        """As `aioraft.Node.lead`, for a plain function, which runs on another thread. That cannot be cancelled, so it
+        must return soon after `term.ended` has become true.
+        """
+        run_loop(self, work, lambda node, handler: node.lead(handler))
 
     @property
     def state_machine(self) -> StateMachine[R]:

@@ -229,7 +229,8 @@ impl<C: Connection> Client<C> {
                 }
                 return;
             }
-            Request::Snapshot { token, .. }
+            Request::ProposeInTerm { proposal: Proposal { token, .. }, .. }
+            | Request::Snapshot { token, .. }
             | Request::Repair { token, .. }
             | Request::TransferLeader { token, .. }
             | Request::HandOver { token, .. }

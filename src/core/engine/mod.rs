@@ -83,7 +83,7 @@ pub use self::core::{
 #[cfg(feature = "sim")]
 pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};
 pub use self::persist::PersistRequest;
-pub use self::proposals::FORWARDED_BYTES_MAX;
+pub use self::proposals::{FORWARDED_BYTES_MAX, TERM_ENDED_REASON};
 pub use self::replicated::ReplicatedState;
 pub use self::session::{SessionStatus, WINDOW};
 pub use self::snapshots::SnapshotPolicy;

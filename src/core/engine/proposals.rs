@@ -4,6 +4,8 @@
 //! log: that makes it safe to try again. The *window* is the range of numbers from the oldest pending proposal on, and
 //! is at most `WINDOW` wide. This module decides when another attempt is due, and whether a command that is given up
 //! may still be committed. Commands beyond the [`SendBudget`] wait here, except for urgent ones.
+//!
+//! `term_fence` has the commands that get no second attempt, because they belong to one term of this node.
 
 use std::collections::VecDeque;
 
@@ -17,11 +19,13 @@ use crate::mutants::{self, Mutant};
 
 mod given_up;
 mod silence;
+mod term_fence;
 mod window;
 
 use given_up::GivenUp;
 use silence::Silence;
-use window::{Attempt, NumberedProposal, Window};
+pub use term_fence::TERM_ENDED_REASON;
+use window::{Attempt, NumberedProposal, Terms, Window};
 
 /// The most bytes that are forwarded to the leader and not applied. Further commands wait in `Proposals`, not in the
 /// connection's send buffer.
@@ -44,7 +48,9 @@ pub struct Proposals {
     own: Origin,
     window: Window,
     /// Proposals without a number, because the window is full.
-    waiting: VecDeque<(Waiter, Command)>,
+    waiting: VecDeque<(Waiter, Command, Terms)>,
+    /// The term in which this node leads, as of the last call of [`Self::set_own_term`].
+    own_term: Option<u64>,
     budget: SendBudget,
     given_up: GivenUp,
     /// The tick at which a command that counts against the budget was last sent.
@@ -112,8 +118,12 @@ impl Proposals {
     }
 
     pub fn add(&mut self, token: Token, command: Command, deadline_ns: u64) {
-        self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
-        self.waiting.push_back((Waiter { token, deadline_ns }, command));
+        self.enqueue(Waiter { token, deadline_ns }, command, Terms::Any);
+    }
+
+    fn enqueue(&mut self, waiter: Waiter, command: Command, terms: Terms) {
+        self.next_deadline_ns = self.next_deadline_ns.min(waiter.deadline_ns);
+        self.waiting.push_back((waiter, command, terms));
         self.admit_waiting();
     }
 
@@ -122,15 +132,15 @@ impl Proposals {
             self.renumber_first_change();
         }
         while !self.is_window_full() {
-            let Some((waiter, command)) = self.waiting.pop_front() else { return };
-            self.admit(waiter, command);
+            let Some((waiter, command, terms)) = self.waiting.pop_front() else { return };
+            self.admit(waiter, command, terms);
         }
     }
 
-    fn admit(&mut self, waiter: Waiter, mut command: Command) {
+    fn admit(&mut self, waiter: Waiter, mut command: Command, terms: Terms) {
         command.set_origin(self.own.id, self.own.boot, self.window.numbers().end);
         command.set_nonce(self.own.nonce);
-        self.window.push(waiter, command, self.now_ns);
+        self.window.push(waiter, command, terms, self.now_ns);
     }
 
     fn is_window_full(&self) -> bool {
@@ -149,9 +159,9 @@ impl Proposals {
         let floor = self.window.floor;
         let first = self.window.get(floor);
         if first.is_some_and(|first| first.command.is_membership() && !first.may_be_in_a_log()) {
-            if let Some(NumberedProposal { token, deadline_ns, command, .. }) = self.window.take(floor) {
+            if let Some(NumberedProposal { token, deadline_ns, command, terms, .. }) = self.window.take(floor) {
                 self.window.raise_floor();
-                self.admit(Waiter { token, deadline_ns }, command);
+                self.admit(Waiter { token, deadline_ns }, command, terms);
             }
         }
     }
@@ -168,7 +178,7 @@ impl Proposals {
     /// Number of proposals that the application waits for.
     pub fn application_count(&self) -> usize {
         let window = self.window.iter().map(|pending| pending.token);
-        let tokens = window.chain(self.waiting.iter().map(|(waiter, _)| waiter.token));
+        let tokens = window.chain(self.waiting.iter().map(|(waiter, ..)| waiter.token));
         tokens.filter(|token| token & crate::ids::DRIVER_TOKEN == 0).count()
     }
 
@@ -338,6 +348,7 @@ impl Proposals {
             Attempt::Appended { term: sent } | Attempt::Forwarded { term: sent, .. } => sent < term,
             Attempt::Due | Attempt::Refused { .. } | Attempt::RefusedPermanently { .. } | Attempt::TooLate => false,
         };
+        self.refuse_fenced(|pending| is_lost(pending.attempt));
         self.window.make_due(is_lost, |_| 0);
     }
 
@@ -502,7 +513,7 @@ impl Proposals {
             },
         );
         let window = self.window.iter().map(|pending| pending.deadline_ns);
-        let waiting = self.waiting.iter().map(|(waiter, _)| waiter.deadline_ns);
+        let waiting = self.waiting.iter().map(|(waiter, ..)| waiter.deadline_ns);
         self.next_deadline_ns = window.chain(waiting).min().unwrap_or(u64::MAX);
     }
 
@@ -539,7 +550,7 @@ impl Proposals {
                 }
             }
         }
-        self.waiting.retain(|(waiter, command)| {
+        self.waiting.retain(|(waiter, command, _)| {
             let keep = !should_fail(waiter.token, waiter.deadline_ns);
             if !keep {
                 failed(waiter.token, failure(false, command));

@@ -205,6 +205,9 @@ impl Replica {
     pub(super) fn handle_request(&mut self, request: Request, outputs: &mut VecDeque<Output>) -> Result<(), Fault> {
         let mut deliver = |completion| outputs.push_back(Output::Deliver(self.group, completion));
         match request {
+            Request::ProposeInTerm { proposal: Proposal { token, command, deadline_ns }, term } => {
+                self.engine.handle_proposal_in_term(token, command, deadline_ns.unwrap_or(u64::MAX), term);
+            }
             Request::ReadBarrier { token, deadline_ns } => {
                 self.engine.handle_read(Reader { token, deadline_ns: deadline_ns.unwrap_or(u64::MAX) });
             }

@@ -45,9 +45,16 @@ pub struct Proposal {
     pub deadline_ns: Option<u64>,
 }
 
-/// A call of the application that is not a proposal.
+/// A call of the application that is not an ordinary proposal.
 #[derive(Debug)]
 pub enum Request {
+    /// Nodes only: append a command while this node leads in a certain term, or never (rule L9).
+    ProposeInTerm {
+        /// The command and its call.
+        proposal: Proposal,
+        /// The term.
+        term: u64,
+    },
     /// Wait until this node's state contains everything that was committed before the call ([`CallEnd::Barrier`]).
     ReadBarrier {
         /// The pending call.

@@ -15,6 +15,8 @@ pub struct SentProposal {
     pub bytes: usize,
     /// When the caller proposed it, on the driver's clock.
     pub begun_ns: u64,
+    /// Whether the caller gets its result encoded, before a later entry can change what `apply` has returned.
+    pub wants_copy: bool,
 }
 
 /// A call that waits for a completion.
@@ -62,6 +64,11 @@ impl Waiter {
             Self::Item { .. } => None,
         }
     }
+
+    /// See [`SentProposal::wants_copy`].
+    pub fn wants_copy(&self) -> bool {
+        matches!(self, Self::Call(_, Call::Proposal(sent)) if sent.wants_copy)
+    }
 }
 
 /// The proposals of one `propose_many`.
@@ -101,8 +108,9 @@ impl PendingCalls {
         future: Future,
         command: Command,
         (begun_ns, deadline_ns): (u64, Option<u64>),
+        wants_copy: bool,
     ) -> Proposal {
-        let sent = SentProposal { bytes: command.payload().len(), begun_ns };
+        let sent = SentProposal { bytes: command.payload().len(), begun_ns, wants_copy };
         let token = self.add_proposal(Waiter::Call(future, Call::Proposal(sent)), sent.bytes);
         Proposal { token, command, deadline_ns }
     }

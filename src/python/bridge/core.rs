@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyBaseException, PyValueError};
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use pyo3::PyTraverseError;
 
 use super::calls::{Call, ProposalList, SentProposal, Waiter};
@@ -106,6 +107,20 @@ pub(super) struct ActiveCallbacks {
     pub is_draining: AtomicBool,
     is_applying: AtomicBool,
 }
+
+/// The arguments of `Core.propose_in_task`, besides the data and the timeout.
+#[derive(Default)]
+struct ProposalOptions<'a> {
+    kind: u8,
+    key: Option<&'a [u8]>,
+    is_unchecked: bool,
+    fence: Option<payload::Fence>,
+    term: Option<u64>,
+    wants_copy: bool,
+}
+
+/// What `Core.first_call` returns: the index of the call, whether it was accepted, and its kept outcome.
+type FirstCallRow<'py> = (u64, bool, Option<Bound<'py, PyBytes>>);
 
 /// Marks that `apply` is running, until this guard is dropped.
 pub(super) struct ApplyGuard<'a>(&'a AtomicBool);
@@ -322,15 +337,21 @@ impl Core {
         key: Option<&[u8]>,
         fence: Option<payload::Fence>,
     ) -> PyResult<FutureOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, (kind, key, fence), false, Futures::create).map(Into::into)
+        let options = ProposalOptions { kind, key, fence, ..ProposalOptions::default() };
+        Self::send_proposal(slf, &data, timeout, options, Futures::create).map(Into::into)
     }
 
     /// Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
     /// it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
+    ///
+    /// With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
+    /// `LockLostError`. With `copy`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
+    /// before it applies another entry.
     #[pyo3(signature = (
         data, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = false,
-        fence: "tuple[int, int, int] | None" = None
+        fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, copy: "bool" = false
     ))]
+    #[allow(clippy::too_many_arguments)] // an object for the options would cost each proposal a call in Python
     fn propose_in_task<'py>(
         slf: &Bound<'py, Self>,
         data: Data<'_, 'py>,
@@ -339,9 +360,30 @@ impl Core {
         key: Option<&[u8]>,
         unchecked: bool,
         fence: Option<payload::Fence>,
+        term: Option<u64>,
+        copy: bool,
     ) -> PyResult<AwaitableOf<'py, Py<PyAny>>> {
-        Self::send_proposal(slf, &data, timeout, (kind, key, fence), unchecked, Futures::create_for_task)
-            .map(Into::into)
+        // A client's results are copies already.
+        let wants_copy = copy && !slf.get().identity.is_client;
+        let options = ProposalOptions { kind, key, is_unchecked: unchecked, fence, term, wants_copy };
+        Self::send_proposal(slf, &data, timeout, options, Futures::create_for_task).map(Into::into)
+    }
+
+    /// For nodes: what became of the first command with the key of this `digest`, of which the entry at index `repeat`
+    /// is a repeat. Returns that command's index, whether `apply` has accepted it, and what
+    /// `aioraft._binding._wire._first_calls.keep` has made of its outcome. Returns None if this node does not know.
+    #[pyo3(signature = (digest: "bytes", repeat: "int"))]
+    fn first_call<'py>(&self, py: Python<'py>, digest: [u8; 16], repeat: u64) -> PyResult<Option<FirstCallRow<'py>>> {
+        // Entries that are not applied yet may use the key again.
+        if self.applied()? < repeat {
+            return Ok(None);
+        }
+        let state = self.state.lock();
+        let found = state.first_calls.lock().find(state.stretch, digest, repeat).cloned();
+        drop(state);
+        let Some(call) = found else { return Ok(None) };
+        let kept = call.kept.map(|kept| payload::to_bytes(py, &kept)).transpose()?;
+        Ok(Some((call.index, call.is_accepted, kept)))
     }
 
     /// Propose a copy of `data` for a thread that waits. Instead of resolving a future, the node calls
@@ -368,7 +410,7 @@ impl Core {
         if self.room_left(&state) == 0 || state.lifecycle.check_running().is_err() {
             return Ok(false);
         }
-        let proposal = state.calls.propose(call, command, times);
+        let proposal = state.calls.propose(call, command, times, false);
         let unbatched = state.outbox.add_to_batch(proposal);
         drop(state);
         if let Some(proposal) = unbatched {
@@ -411,7 +453,7 @@ impl Core {
             remaining: commands.len(),
         });
         let proposals = commands.into_iter().enumerate().map(|(position, command)| {
-            let sent = SentProposal { bytes: command.payload().len(), begun_ns };
+            let sent = SentProposal { bytes: command.payload().len(), begun_ns, wants_copy: false };
             let token = state.calls.add_proposal(Waiter::Item { list, position, sent }, sent.bytes);
             Proposal { token, command, deadline_ns }
         });
@@ -1130,8 +1172,7 @@ impl Core {
         slf: &Bound<'py, Self>,
         data: &Data<'_, 'py>,
         timeout: Option<f64>,
-        (kind, key, fence): (u8, Option<&[u8]>, Option<payload::Fence>),
-        is_unchecked: bool,
+        ProposalOptions { kind, key, is_unchecked, fence, term, wants_copy }: ProposalOptions<'_>,
         create: impl FnOnce(&Futures, Python<'py>) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let (py, this) = (slf.py(), slf.get());
@@ -1148,11 +1189,14 @@ impl Core {
         let port = this.running_port(py)?;
         this.check_timeout(timeout)?;
         let future = create(&this.futures, py)?;
-        let mut proposal = this.state.lock().calls.propose(future.clone().unbind(), command, times);
+        let mut proposal = this.state.lock().calls.propose(future.clone().unbind(), command, times, wants_copy);
         if is_unchecked && this.identity.is_client {
             proposal.token |= UNCHECKED_TOKEN;
         }
-        Self::send_in_batch(slf, port, proposal);
+        match term {
+            None => Self::send_in_batch(slf, port, proposal),
+            Some(term) => port.inbox.request(Request::ProposeInTerm { proposal, term }),
+        }
         Ok(future)
     }
 

@@ -22,6 +22,7 @@ use super::clock::{instant, now_ns};
 use super::core::Core;
 use super::entry::Entry;
 use super::errors::{self, Compacted};
+use super::first_calls::FirstCall;
 use super::futures::Futures;
 use super::group_rows;
 use super::lifecycle::Phase;
@@ -29,6 +30,7 @@ use super::locks;
 use super::machine::{self, ApplyFailed, ApplyOutcome};
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
+use crate::engine::command::Key;
 use crate::engine::epoch;
 use crate::port::capture::Capture;
 use crate::port::{
@@ -282,7 +284,10 @@ impl Drain<'_> {
                         self.core.futures.resolve(py, future.bind(py), address.to_string());
                     }
                 }
-                Completion::Replay { record, snapshot } => replay.begin(py, *record, snapshot)?,
+                Completion::Replay { record, snapshot } => {
+                    self.core.state.lock().last_skip = record.skips.iter().copied().max().unwrap_or(0);
+                    replay.begin(py, *record, snapshot)?;
+                }
                 query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
                     if replay.is_pending() =>
                 {
@@ -391,7 +396,10 @@ impl Drain<'_> {
     fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
         let most = self.core.machine.replay.batch_len(rest.first().map_or(0, |applied| applied.index));
-        let part = machine::within_batch_bytes(&rest[..rest.len().min(most)]);
+        let mut part = machine::within_batch_bytes(&rest[..rest.len().min(most)]);
+        if self.core.machine.is_beside_objects {
+            part = self.through_first_copied(part);
+        }
         let apply_guard = self.core.enter_apply();
         let outcomes = self.core.machine.apply_batch(py, part)?;
         drop(apply_guard);
@@ -409,11 +417,40 @@ impl Drain<'_> {
         Ok(())
     }
 
+    /// The first of `entries`, up to a command of the user's state machine whose result gets encoded. That result may
+    /// be a part of the state, which the next command changes.
+    fn through_first_copied<'e>(&self, entries: &'e [AppliedCommand]) -> &'e [AppliedCommand] {
+        let mut state = self.core.state.lock();
+        let last = entries.iter().position(|AppliedCommand { command, token, .. }| {
+            command.header().kind.is_for_application()
+                && (command.client_header().is_some()
+                    || self.core.machine.keeps_outcomes() && command.key().is_some()
+                    || token.and_then(|token| state.calls.waiters.get_mut(token)).is_some_and(|it| it.wants_copy()))
+        });
+        last.map_or(entries, |last| &entries[..=last])
+    }
+
+    /// Remembers what became of a command with an idempotency key, for its repeats (rule S6).
+    fn remember_first_call(&mut self, py: Python<'_>, applied: &AppliedCommand, key: Key, outcome: &ApplyOutcome<'_>) {
+        let kept = self.core.machine.keep_outcome(py, outcome).unwrap_or_else(|error| {
+            self.report_error(py, error);
+            None
+        });
+        let call = FirstCall { index: epoch::qualify(applied.index, applied.term), is_accepted: outcome.is_ok(), kept };
+        let state = self.core.state.lock();
+        if applied.index > state.last_skip {
+            state.first_calls.lock().insert(state.stretch, key, call, self.slice.now_ns);
+        }
+    }
+
     /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
     /// receives.
     fn resolve_proposal(&mut self, py: Python<'_>, applied: &AppliedCommand, outcome: ApplyOutcome<'_>) {
         let (index, token) = (applied.index, applied.token);
         self.core.machine.replay.add(py, index, &outcome, self.core.machine.is_batch);
+        if let Some(key) = applied.command.key() {
+            self.remember_first_call(py, applied, key, &outcome);
+        }
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
             if let (Err(error), None) = (&outcome, token) {
@@ -438,6 +475,14 @@ impl Drain<'_> {
         }
         let Some(waiter) = waiter else { return };
         self.resolved_count += 1;
+        let outcome = match outcome {
+            // Copying fails only if memory is exhausted, or a signal handler raises. The caller then encodes it later.
+            Ok(result) if waiter.wants_copy() => Ok(self.core.machine.copy_result(&result).unwrap_or_else(|error| {
+                self.report_error(py, error);
+                result
+            })),
+            outcome => outcome,
+        };
         match (waiter.future().and_then(|future| future.bind(py).cast_exact::<TaskFuture>().ok()), outcome) {
             (Some(future), Ok(result)) => {
                 if let Err(error) = self.resolver.resolve(future, result) {
@@ -497,6 +542,7 @@ impl Drain<'_> {
         }
         let head = rest.file.head();
         self.port.results.restore(&head.meta);
+        self.core.state.lock().begin_stretch();
         self.port.cursor.set_applied(head.index);
         if rest.tail.is_some() {
             self.port.inbox.request(Request::Replay(ReplayRequest::TailApplied));

@@ -262,6 +262,7 @@ impl Echo {
                 Request::Query { token, .. } | Request::LocalQuery { token, .. } | Request::Wait { token, .. } => {
                     self.refuse(token, "the echo has no state to look at")
                 }
+                Request::ProposeInTerm { proposal, .. } => self.refuse(proposal.token, "the echo has no elections"),
                 Request::Repair { token, .. } => self.refuse(token, "the echo has no peers"),
                 Request::Locks { token, .. } => self.refuse(token, "the echo has no locks"),
                 Request::Alarm { .. }

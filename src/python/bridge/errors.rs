@@ -7,7 +7,7 @@ use pyo3::import_exception;
 use pyo3::prelude::*;
 
 use super::state::PendingOutcome;
-use crate::engine::LOCK_LOST_REASON;
+use crate::engine::{LOCK_LOST_REASON, TERM_ENDED_REASON};
 use crate::port::{Exclusion, Failure, Fatal, COPY_MOVED_REASON};
 
 macro_rules! import_exceptions {
@@ -71,7 +71,9 @@ pub fn of_proposal(failure: Failure) -> PyErr {
              repeated, with the same key, and is applied once in any case (for a command of an object: \
              `aioraft.using(object, key=...)`)"
         )),
-        Failure::Refused { reason } if reason == LOCK_LOST_REASON => LockLostError::new_err((reason, false)),
+        Failure::Refused { reason } if reason == LOCK_LOST_REASON || reason == TERM_ENDED_REASON => {
+            LockLostError::new_err((reason, false))
+        }
         Failure::Refused { reason } => NotCommittedError::new_err(reason),
         Failure::Declined => DeclinedError::new_err("the node has declined the call"),
         Failure::TooLong { reason } => ProposalTooLargeError::new_err(reason),

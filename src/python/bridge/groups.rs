@@ -293,6 +293,8 @@ impl Groups {
         core.logs.queue = Arc::clone(&node.logs.queue);
         core.state.get_mut().lifecycle.phase = Phase::Running;
         core.state.get_mut().node_stats = Some(Arc::clone(&node.groups.stats));
+        core.state.get_mut().first_calls = Arc::clone(&node.state.lock().first_calls);
+        core.state.get_mut().begin_stretch();
         if let Some(context) = node.context.get() {
             core.context.get_or_init(|| context.clone_ref(py));
         }

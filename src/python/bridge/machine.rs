@@ -68,6 +68,13 @@ pub struct Machine {
     outcomes: Py<PyModule>,
     // `collections.abc.Coroutine`
     coroutine: Py<PyAny>,
+    /// Whether the user's state machine is one part of `object`, which applies many entries in a call of its own
+    /// accord. See [`Self::is_batch`] for the other reason: that the user's class asks for batches.
+    pub is_beside_objects: bool,
+    /// `Replica.is_fault`, if the state machine has exceptions of its own that are no results.
+    is_fault: Option<Py<PyAny>>,
+    /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
+    keep_outcome: Option<Py<PyAny>>,
     /// Checks the state that a replay gives.
     pub replay: Replay,
     /// The name of the group whose state this is; `None` for the state of the node itself.
@@ -124,7 +131,15 @@ impl Machine {
         let outcomes = object.py().import("aioraft._binding._wire._outcomes")?.unbind();
         let apply = if is_batch { None } else { object.getattr_opt("own_apply")? };
         let fast_path = apply.map(|apply| FastPath { apply: apply.unbind(), due_ns: AtomicU64::new(0) });
+        let replica = optional_attribute(object, "route")?;
+        let of_replica = |name| match &replica {
+            Some(replica) => PyResult::Ok(optional_attribute(replica, name)?.map(Bound::unbind)),
+            None => Ok(None),
+        };
         Ok(Self {
+            is_beside_objects: object.hasattr(APPLIES_IN_STEPS)? && optional_attribute(object, "own")?.is_some(),
+            is_fault: of_replica("is_fault")?,
+            keep_outcome: of_replica("keep_outcome")?,
             object: object.clone().unbind(),
             apply_method,
             takes_steps,
@@ -136,6 +151,26 @@ impl Machine {
             replay: Replay::new(object)?,
             group: None,
         })
+    }
+
+    /// Encodes a result for a caller on this node that has named its type.
+    pub fn copy_result<'py>(&self, result: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
+        self.outcomes.bind(result.py()).call_method1(intern!(result.py(), "copy_result"), (result,))
+    }
+
+    /// Whether [`Self::keep_outcome`] encodes anything.
+    pub fn keeps_outcomes(&self) -> bool {
+        self.keep_outcome.is_some()
+    }
+
+    /// Encodes the outcome of a keyed command for its repeats; `None` if it is not to be kept, or cannot be.
+    pub fn keep_outcome(&self, py: Python<'_>, outcome: &ApplyOutcome<'_>) -> PyResult<Option<Box<[u8]>>> {
+        let Some(keep) = &self.keep_outcome else { return Ok(None) };
+        let kept = match outcome {
+            Ok(result) => keep.bind(py).call1((result, true))?,
+            Err(error) => keep.bind(py).call1((error.value(py), false))?,
+        };
+        Ok(kept.cast::<PyBytes>().ok().map(|kept| kept.as_bytes().into()))
     }
 
     /// Encodes a result for a client.
@@ -293,7 +328,7 @@ impl Machine {
     ///
     /// If `apply` raises an `Exception`, that is the entry's result, because it is the same on every replica. Some
     /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
-    /// system call, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
+    /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
     /// `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
         let entry = Entry::from_applied(py, applied)
@@ -318,9 +353,16 @@ impl Machine {
         match returned {
             Ok(value) if is_awaitable(&value) => Ok(Err(self.refuse_awaitable("apply", &value))),
             Ok(value) => Ok(Ok(value)),
-            Err(error) if is_deterministic(py, &error) => Ok(Err(error)),
+            Err(error) if self.is_result(py, applied, &error) => Ok(Err(error)),
             Err(error) => Err(self.not_applied_error(py, "apply", std::slice::from_ref(applied), error)),
         }
+    }
+
+    /// Whether every replica gets `error` for this entry, as far as this one can tell. If it cannot tell, it must stop.
+    fn is_result(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
+        let is_fault = |ask: &Py<PyAny>| ask.bind(py).call1((error.value(py),))?.is_truthy();
+        let ask = self.is_fault.as_ref().filter(|_| applied.command.header().kind.is_for_application());
+        is_deterministic(py, error) && ask.is_none_or(|ask| matches!(is_fault(ask), Ok(false)))
     }
 
     /// Reads when the next comparison is due. After an error, no entry takes the fast path until this is called again.
@@ -368,7 +410,7 @@ impl Machine {
         for (outcome, applied) in outcomes.into_iter().zip(batch) {
             results.push(if outcome.is_instance_of::<PyBaseException>() {
                 let error = PyErr::from_value(outcome);
-                if !is_deterministic(py, &error) {
+                if !self.is_result(py, applied, &error) {
                     return Err(self.not_applied_error(py, "apply_batch", std::slice::from_ref(applied), error));
                 }
                 Err(error)
@@ -471,8 +513,15 @@ impl Machine {
         visit.call(&self.object)?;
         self.replay.traverse(&visit)?;
         visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
+        visit.call(&self.is_fault)?;
+        visit.call(&self.keep_outcome)?;
         visit.call(&self.apply_method)
     }
+}
+
+/// The attribute `name` of `object`, unless it is missing or None.
+pub fn optional_attribute<'py>(object: &Bound<'py, PyAny>, name: &str) -> PyResult<Option<Bound<'py, PyAny>>> {
+    Ok(object.getattr_opt(name)?.filter(|value| !value.is_none()))
 }
 
 /// The exception of a proposal for which `apply` raised.

@@ -7,6 +7,7 @@
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
 //! | [`share`] | how long those slices are on a busy loop |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
+//! | [`first_calls`] | what became of the commands with an idempotency key, for their repeats |
 //! | [`replay`] | lets Python check the state that a replay gives |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
 //! | [`tail`] | the commands that follow the state in a backup of an earlier moment |
@@ -69,6 +70,7 @@ pub mod echo;
 pub mod entry;
 pub mod errors;
 pub mod faults;
+pub mod first_calls;
 pub mod futures;
 pub mod group_rows;
 pub mod groups;

@@ -10,7 +10,7 @@ use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple};
 use pyo3::PyTraverseError;
 
 use super::errors::RaftError;
-use super::machine::{ApplyFailed, ApplyOutcome, BATCH};
+use super::machine::{optional_attribute, ApplyFailed, ApplyOutcome, BATCH};
 use crate::driver::replay::{store_order, Order};
 use crate::engine::replay::{ReplayRecord, Stop};
 use crate::ids::{GroupId, NodeId, FIRST_GROUP};
@@ -41,7 +41,7 @@ pub struct Replay {
 impl Replay {
     /// Uses the attributes `replay` and `_raised` of the state machine's wrapper, if it has them.
     pub fn new(machine: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let part = |name| PyResult::Ok(machine.getattr_opt(name)?.filter(|part| !part.is_none()).map(Bound::unbind));
+        let part = |name| PyResult::Ok(optional_attribute(machine, name)?.map(Bound::unbind));
         Ok(Self { check: part("replay")?, raised: part("_raised")?, ..Self::default() })
     }
 

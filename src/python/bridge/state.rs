@@ -12,6 +12,7 @@ use super::calls::{Call, PendingCalls, Waiter};
 use super::capture::Capture;
 use super::chunks::Restoring;
 use super::cursor_waiters::CursorWaiters;
+use super::first_calls::{FirstCalls, Stretch};
 use super::futures::Future;
 use super::leadership::ObservedLeadership;
 use super::lifecycle::Lifecycle;
@@ -110,9 +111,21 @@ pub struct State {
     pub stats: CallStats,
     /// In the copy of a group: where its calls are counted for the node's metrics too.
     pub node_stats: Option<Arc<Mutex<CallStats>>>,
+    /// What became of keyed commands. A node shares this with its groups, so that one limit holds for all.
+    pub first_calls: Arc<Mutex<FirstCalls>>,
+    /// Which of those belong to this log, since its last restored snapshot or the last entry that it passes over.
+    pub stretch: Stretch,
+    /// The last entry that an operator has told this node to pass over (rule E4). It may have used a key again, so the
+    /// outcomes of earlier entries are not remembered.
+    pub last_skip: u64,
 }
 
 impl State {
+    /// Forgets what became of this log's keyed commands so far.
+    pub fn begin_stretch(&mut self) {
+        self.stretch = self.first_calls.lock().new_stretch();
+    }
+
     /// Removes the waiter of `token`, whose call ended at `now_ns`, and counts the call.
     pub fn end_waiter(&mut self, token: Token, outcome: CallOutcome, now_ns: u64) -> Option<Waiter> {
         let waiter = self.calls.take(token)?;

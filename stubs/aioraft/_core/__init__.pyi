@@ -415,6 +415,12 @@ class Core:
         the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
         With `keeps_host`, the client does not move to the leader.
         """
+    def first_call(self, /, digest: "bytes", repeat: "int") -> tuple[int, bool, bytes | None] | None:
+        """
+        For nodes: what became of the first command with the key of this `digest`, of which the entry at index `repeat`
+        is a repeat. Returns that command's index, whether `apply` has accepted it, and what
+        `aioraft._binding._wire._first_calls.keep` has made of its outcome. Returns None if this node does not know.
+        """
     @property
     def full(self, /) -> bool:
         """
@@ -520,10 +526,14 @@ class Core:
 
         Returns False while the node is `full`, and proposes nothing then.
         """
-    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None) -> Awaitable[Any]:
+    def propose_in_task(self, /, data: bytes | bytearray | memoryview, timeout: "float | None", kind: "int" = 1, key: "bytes | None" = None, unchecked: "bool" = False, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, copy: "bool" = False) -> Awaitable[Any]:
         """
         Like `propose`, but cheaper. The calling task must await the returned object at once, and do nothing else with
         it. A client's `unchecked` command is checked by its host first, and may fail with `DeclinedError`.
+
+        With `term`, a node appends the command only while it leads in that term, and otherwise the call fails with
+        `LockLostError`. With `copy`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
+        before it applies another entry.
         """
     def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1) -> Future[list[Any]]:
         """

@@ -81,6 +81,8 @@ async def test_the_listed_calls_of_objects_are_refused(way):
 async def test_exactly_the_listed_calls_of_a_node_are_refused(way):
     async def call(t, name):
         found = getattr(t or way.home, name)
+        if name == "lead":  # it would not return, and is refused exactly where the iteration under it is
+            return await call(t, "leading")
         if name in NODE_ARGUMENTS and inspect.isawaitable(result := found(*NODE_ARGUMENTS[name])):
             await result
 

@@ -138,6 +138,13 @@ def commands_in(block: str) -> list[str]:
     return [line.removesuffix(" &") for line in prompted or lines if line]
 
 
+PAGES_OF_THE_BINDING = {f"docs/guide/{name}.md" for name in ("state-machine", "log", "members")} | {
+    "docs/advanced/state-machines.md"
+}
+FULLY_TYPED = "# mypy: disallow-untyped-defs, disallow-incomplete-defs\n"
+"""Takes back what `check_programs` allows beyond `mypy --strict`."""
+
+
 @pytest.mark.nightly  # `make verify` runs it too, with the other mypy checks
 @pytest.mark.timeout(600)
 def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None:
@@ -145,7 +152,8 @@ def test_the_programs_in_the_documents_pass_mypy(tmp_path: pathlib.Path) -> None
     programs: dict[str, str] = {}
     for document in DOCUMENTS:
         assert not programs.keys() & files(document).keys(), document
-        programs |= files(document)
+        first_line = FULLY_TYPED if document in PAGES_OF_THE_BINDING else ""
+        programs |= {name: first_line + program for name, program in files(document).items()}
     for document, language in RUN_ELSEWHERE:
         if language == "python":
             name = re.sub(r"\W", "_", document)

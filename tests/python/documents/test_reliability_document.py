@@ -122,6 +122,13 @@ TESTS: dict[str, tuple[str, ...]] = {
         "test_a_fatal_error_in_apply_on_one_node_does_not_stop_the_others",
         "test_an_entry_that_stopped_a_node_is_applied_after_its_restart",
     ),
+    "the SQLite file of a state machine with `durable_applied` is locked, damaged or on a failing disk, or `apply` raises a class that `faults=` names": (
+        "test_a_node_whose_file_is_locked_stops_and_applies_the_entry_after_its_restart",
+        "test_which_exceptions_stop_the_node",
+    ),
+    "a leader is cut off while its proposals with `holding=term` are under way": (
+        "test_a_deposed_leader_does_not_write_after_its_successor",
+    ),
     "`apply` takes a second for each entry, or the application blocks its loop for 5 s": (
         "test_a_slow_state_machine_delays_only_the_callers_on_its_own_node",
         "test_a_leader_keeps_leading_while_the_application_blocks_its_event_loop",

@@ -35,6 +35,7 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
 
 
 @pytest.mark.slow
-def test_a_planted_bug_is_found():
+@pytest.mark.parametrize(("name", "bug"), [("takeover", "keys-not-restored"), ("terms", "term-not-sent")])
+def test_a_planted_bug_is_found(name, bug):
     """`make sim-mutants` tries all."""
-    assert run_scenarios.find_bug(SCENARIOS["takeover"], "keys-not-restored")
+    assert run_scenarios.find_bug(SCENARIOS[name], bug)

@@ -126,6 +126,8 @@ class HandlerCall:
         self.result: object = None
         self.delivery: Delivery | None = None
         """The job, for its span."""
+        self.is_expected: Callable[[BaseException], bool] | None = None
+        """Says whether an exception is the usual way in which lost work ends, and so no failure."""
 
     async def run(self, argument: object) -> bool:
         """Return whether the handler has returned, once it has ended. A failure is logged and counted.
@@ -195,7 +197,8 @@ class HandlerCall:
     def _fail(self, error: BaseException, cancelled: asyncio.CancelledError | None) -> bool:
         if isinstance(error, HandlerError):
             raise error
-        if not (isinstance(error, asyncio.CancelledError) and (cancelled or self._is_interrupted)):
+        was_stopped = isinstance(error, asyncio.CancelledError) and (cancelled or self._is_interrupted)
+        if not was_stopped and not (self.is_expected is not None and self.is_expected(error)):
             self._counts.failures += 1
             self._report(logging.ERROR, "has failed", error)
         if cancelled is not None:

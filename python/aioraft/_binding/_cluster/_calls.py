@@ -12,6 +12,7 @@ from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, TypeV
 
 from ..._core import Core
 from .. import _upper_floor
+from .._background._supervisor import Handler
 from .._config import DEFAULT_TIMEOUT, Config, Duration, Timeout, check_id, check_timeout, is_whole, resolve_timeout
 from .._coordination._calls import CoordinationCalls
 from .._errors import (
@@ -31,7 +32,7 @@ from .._errors import (
 from .._log._claims import Claims
 from .._log._commits import Commits
 from .._log._fences import Holding
-from .._log._leadership import Leadership, LeadershipChanges, Leading, wait_until_leader_known
+from .._log._leadership import Leadership, LeadershipChanges, Leading, Term, lead, wait_until_leader_known
 from .._log._room import as_items
 from .._log._route import Route
 from .._log._typed_results import result_reader
@@ -288,19 +289,23 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
         `result`: the type of the result, such as a dataclass, a pydantic model or `list[Receipt]`. Without it, a plain
         `Node` returns the object itself, but `from_env`, a client, and a group without a copy here return builtin
-        types: a dataclass as a dict. With it, all return the same copy, in which times with a zone are in UTC.
+        types: a dataclass as a dict. With it, all return the same copy, in which times with a zone are in UTC. The copy
+        is made right after this command, or after its batch if the state machine overrides `apply_batch`.
 
         `key`: an idempotency key. Of all proposals with the same key, on any node, only the first is applied, and the
         others raise `AppliedWithoutResultError`. So a command can be proposed again after a crash, or when an HTTP
-        request is repeated. The cluster remembers a key for `Config.key_lifetime`.
+        request is repeated. The cluster remembers a key for `Config.key_lifetime`. The error's `accepted` says whether
+        `apply` has accepted the first command, if this node knows. If the state machine has `keeps_results=True`, a
+        repeat returns the first result or raises the first `ApplyError` instead, unless this node does not have it.
 
-        `holding`: the grant of a lock, semaphore or election, or a tick, from this same node, client or group. The
-        proposal takes effect only if that still holds at its entry in the log, so it never follows the next holder's.
+        `holding`: the grant of a lock, semaphore or election, a tick, or a term, from this same node, client or group.
+        The proposal takes effect only if that still holds at its entry in the log, so it never follows the next
+        holder's, or the next leader's.
 
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
         Raises:
-        - TypeError: `data` is not bytes, or `key` is not a string. `ConfigError`: `timeout` or `result` is wrong.
+        - TypeError: `data` is not bytes, or `key` is not a string. `ConfigError`: another argument is wrong.
         - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`): never applied, safe to retry.
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed after the proposal was sent, or the client's
           session has expired. It may be applied.
@@ -317,7 +322,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
                 return await self._log.propose(data, timeout, key, holding)
             read = result_reader(result, is_applied=True)
             with tracing.tracer.call("propose"):
-                return read(await self._log.propose(data, timeout, key, holding))
+                return read(await self._log.propose(data, timeout, key, holding, result is not None))
         except Exception:
             await pause_after_failures()
             raise
@@ -672,11 +677,34 @@ class ReplicaCalls(Calls[R]):
         target = None if to is None else check_id("to", to)
         return await self._log.read(lambda left: self._core.transfer_leader(target, left), seconds)
 
+    async def lead(self, work: Callable[[Term], Awaitable[object]]) -> None:
+        """Call `work(term)` in each term in which this node leads, until this call is cancelled or the node is closed.
+
+        ```python
+        async def assign(term: aioraft.Term) -> None:
+            while True:
+                await node.propose(await next_assignment(), holding=term)
+
+
+        await node.lead(assign)  # on every node
+        ```
+
+        The work begins once this node has applied all that was committed before its term. It runs in a task of its own,
+        which is cancelled when the term ends. If it raises, the exception is logged and counted, and it is called again
+        after a pause, which grows from 0.1 to 5 seconds. If it returns, it is called again in this node's next term.
+
+        The next leader may begin a moment before this one's work is cancelled. So pass `holding=term` to each write.
+
+        Raises `ConfigError`, `FatalError`, and `NodeClosedError` if the node is not running at first.
+        """
+        await lead(self._log, self.leading(), Handler(work, "the term", None))
+
     @paced_iterator
     def leading(self) -> Leading:
         """Iterate over the terms in which this node leads and has caught up.
 
-        The body of an `async with term` is cancelled when the term ends.
+        The body of an `async with term` is cancelled when the term ends. An exception ends such a loop, while its node
+        goes on leading: `lead` is the same loop, and outlasts exceptions.
 
         ```python
         async for term in node.leading():

@@ -559,7 +559,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
         is_in_test = self._faults is not None or runtime.is_under_test()
-        parts = NodeParts(self._id, self._checks, self._answer, self._client_socket is not None, is_in_test)
+        has_workers = self._client_socket is not None
+        parts = NodeParts(self._id, self._data_dir, self._checks, self._answer, has_workers, is_in_test)
         core = replica.open(parts, make_core, durable_index)
         self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()

@@ -1,12 +1,17 @@
-"""`Holding`: the lock under which a call must take effect. The engine checks it at the call's entry (rule L5)."""
+"""`Holding`: the lock or the term under which a call must take effect.
+
+Every replica checks a lock at the call's entry (rule L5). A term is checked by its leader alone, which appends the
+entry only in that term (rule L9).
+"""
 
 from __future__ import annotations
 
-from typing import NamedTuple, Protocol
+import dataclasses
+from typing import NamedTuple, Protocol, cast
 
 from ..._core import Core
 from .._background._loops import Loops
-from .._errors import ConfigError, LockLostError, describe_type
+from .._errors import ConfigError, LockLostError, Outcome, describe_type
 from ._claims import Claim
 
 
@@ -18,20 +23,62 @@ class LogId(NamedTuple):
     group: int
 
 
-class Holding(Protocol):
-    """What `holding=` takes: the `Grant` of a lock, a semaphore or an election, or a `Tick`."""
+@dataclasses.dataclass
+class TermClaim:
+    """This node's leadership of a log in one term. It is to a `Term` what a `Claim` is to the grant of a lock."""
+
+    log: LogId | None
+    core: Core
+    number: int
+    is_wanted_back: bool = False
+    """Set if the work in this term is to end although the node still leads, and runs on a thread."""
+    has_asked_to_end: bool = False
+    """Whether that work has seen `is_wanted_back`."""
 
     @property
-    def _claim(self) -> Claim: ...
+    def is_lost(self) -> bool:
+        """Whether this node knows that it no longer leads in this term."""
+        return self.core.stopped is not None or self.core.leadership[3] != self.number
+
+    def asks_to_end(self) -> bool:
+        """What the application sees as `Term.ended`."""
+        self.has_asked_to_end = self.is_wanted_back
+        return self.has_asked_to_end or self.is_lost
+
+    def explains(self, error: BaseException) -> bool:
+        """Whether `error` only says that fenced calls were refused, now that this term has ended."""
+        if isinstance(error, BaseExceptionGroup):
+            return all(map(self.explains, cast("BaseExceptionGroup[BaseException]", error).exceptions))
+        return isinstance(error, LockLostError) and error.outcome is Outcome.NOT_COMMITTED and self.is_lost
 
 
-def claim_of(holding: Holding, log: LogId) -> Claim:
+class Holding(Protocol):
+    """What `holding=` takes: the `Grant` of a lock, a semaphore or an election, a `Tick`, or a `Term`."""
+
+    @property
+    def _claim(self) -> Claim | TermClaim: ...
+
+
+def is_term(holding: Holding) -> bool:
+    return isinstance(getattr(holding, "_claim", None), TermClaim)
+
+
+def claim_of(holding: Holding, log: LogId) -> Claim | TermClaim:
     """Return the claim, which must be in `log`. Raises `LockLostError` if this process knows that it has ended."""
-    claim: Claim | None = getattr(holding, "_claim", None)
+    claim: Claim | TermClaim | None = getattr(holding, "_claim", None)
     if claim is None:
         raise ConfigError(
-            f"holding = {describe_type(holding)}: it must be a tick, or the grant of `async with node.lock(...)`"
+            f"holding = {describe_type(holding)}: it must be a tick, a term, or the grant of "
+            "`async with node.lock(...)`"
         )
+    if isinstance(claim, TermClaim):
+        _check_term(claim, log)
+    else:
+        _check_lock(claim, log)
+    return claim
+
+
+def _check_lock(claim: Claim, log: LogId) -> None:
     if claim.claims.log != log:
         raise ConfigError(
             f"holding: {claim.what} belongs to another group, node or client, and cannot fence this call: take the "
@@ -39,12 +86,23 @@ def claim_of(holding: Holding, log: LogId) -> Claim:
         )
     if claim.is_lost or not claim.is_active:
         raise LockLostError(f"the call was not applied: {claim.what} had ended before it{claim.cause}", False)
-    return claim
 
 
-def fence_of(holding: Holding, log: LogId, core: Core) -> tuple[int, int, int]:
-    """Return the fence for a command that `core` sends: see `engine/command.rs`."""
+def _check_term(claim: TermClaim, log: LogId) -> None:
+    if claim.log != log:
+        raise ConfigError(
+            f"holding: term {claim.number} belongs to another group or node, or to an earlier run of this node, and "
+            "cannot fence this call: make the call on the node or group that has given the term"
+        )
+    if claim.is_lost:
+        raise LockLostError(f"the call was not applied: this node no longer leads in term {claim.number}", False)
+
+
+def fence_of(holding: Holding, log: LogId, core: Core) -> tuple[tuple[int, int, int] | None, int | None]:
+    """Return the arguments `fence` and `term` for a command that `core` sends. One of them is None."""
     claim = claim_of(holding, log)
+    if isinstance(claim, TermClaim):
+        return None, claim.number
     # While a copy of a group comes or goes, locks stay with the copy or session that has taken them.
     owner = claim.claims.core
-    return 0 if owner is core else owner.status()["id"], claim.number, claim.token
+    return (0 if owner is core else owner.status()["id"], claim.number, claim.token), None

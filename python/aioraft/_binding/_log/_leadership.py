@@ -1,4 +1,7 @@
-"""`Leadership`: who leads, and iterators over its changes; `Term`: a term in which this node leads."""
+"""`Leadership`: who leads, and iterators over its changes; `Term`: a term in which this node leads.
+
+`lead` runs the application's work in each such term.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,11 @@ from types import TracebackType
 from typing import TypeVar
 
 from ..._core import Core
+from .._background._loops import LoopTask
+from .._background._supervisor import Handler
 from .._errors import NodeClosedError, RaftError
 from .._runtime._pacing import Body, paced_calls
+from ._fences import LogId, TermClaim
 from ._log import Log
 
 T = TypeVar("T")
@@ -82,8 +88,29 @@ class Leading(AsyncIterator["Term"]):
             version, _, _, leading = core.leadership
             if leading is not None and leading != self._last:
                 self._last = leading
-                return Term(core, leading)
+                return Term(core, leading, self._log.id)
             await core.wait_leadership(version)
+
+
+async def lead(log: Log, terms: Leading, work: Handler) -> None:
+    """See `Node.lead`."""
+
+    async def work_in_next_term(worker: LoopTask) -> None:
+        if (term := await anext(terms, None)) is None:
+            raise NodeClosedError("the node is closed")
+        claim = term._claim
+        async with term:
+            while not worker.is_stopping:
+                call = worker.prepare(work, lambda: claim.is_lost)
+                call.is_expected = claim.explains
+                # The work gets a `Term` of its own, so that it may enter one, as it would under `leading()`.
+                if await call.run(Term(claim.core, claim.number, claim.log)):
+                    return
+                # The node keeps its leadership. If the work needs a service that is down, it fails on every node, and
+                # the leadership would go round in circles.
+                await worker.pause()
+
+    await log.id.home.run("lead()", log.id.group, work_in_next_term)
 
 
 async def wait_until_leader_known(core: Core) -> Leadership:
@@ -108,29 +135,28 @@ class Term:
     The `async with` catches this cancellation, as `asyncio.timeout` does, but raises nothing: the code after it
     continues. Other cancellations are not caught. A node that is closed or has stopped does not lead.
 
-    A term is a hint, not a lock: another node may lead a moment before the body is cancelled, and a body that does not
-    await cannot be cancelled. The body's proposals cannot make replicas differ: if this node no longer leads, it
-    forwards them to the new leader, as any follower does.
+    Another node may lead a moment before the body is cancelled, and a cancelled proposal is still sent to the new
+    leader. So give the term to each write, as `holding=term`: the write then takes effect before any of a later leader,
+    or never. If the term ends first, the call raises `LockLostError`, which the `async with` catches too.
     """
 
-    def __init__(self, core: Core, number: int) -> None:
-        self._core = core
-        self._number = number
+    def __init__(self, core: Core, number: int, log: LogId | None = None) -> None:
+        self._claim = TermClaim(log, core, number)
         self._body: Body | None = None
         self._change: asyncio.Future[None] | None = None
 
     @property
     def number(self) -> int:
         """The term."""
-        return self._number
+        return self._claim.number
 
     @property
     def ended(self) -> bool:
         """Whether this node knows that it no longer leads in this term."""
-        return not self._leads()
+        return self._claim.asks_to_end()
 
     def __repr__(self) -> str:
-        return f"<aioraft.Term {self._number}{' ended' if self.ended else ''}>"
+        return f"<aioraft.Term {self.number}{' ended' if self._claim.is_lost else ''}>"
 
     async def __aenter__(self) -> Term:
         """Begin the body, which is cancelled when the term ends."""
@@ -143,21 +169,20 @@ class Term:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool:
-        """Suppress the cancellation if only the end of the term has caused it. Never waits."""
+        """Suppress the cancellation or the `LockLostError` if only the end of the term has caused it. Never waits."""
         if self._change is not None:
             self._change.cancel()
-        return self._body is not None and self._body.leave(kind)
-
-    def _leads(self) -> bool:
-        return self._core.stopped is None and self._core.leadership[3] == self._number
+        was_cancelled = self._body is not None and self._body.leave(kind)
+        return was_cancelled or (error is not None and self._claim.explains(error))
 
     def _watch_leadership(self, change: asyncio.Future[None] | None = None) -> None:
         """Cancel the body if this node no longer leads. Otherwise check again at the next change of leadership."""
         if self._body is None or self._body.has_ended:
             return
-        if (change is None or change.exception() is None) and self._leads():
+        if (change is None or change.exception() is None) and not self._claim.is_lost:
+            core = self._claim.core
             with contextlib.suppress(RaftError):
-                self._change = self._core.wait_leadership(self._core.leadership[0])
+                self._change = core.wait_leadership(core.leadership[0])
                 self._change.add_done_callback(self._watch_leadership)
                 return
-        self._body.cancel(f"this node no longer leads in term {self._number}")
+        self._body.cancel(f"this node no longer leads in term {self.number}")

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeVar
 from ..._core import Core
 from .._config import DEFAULT_TIMEOUT, Timeout, check_timeout
 from .._errors import (
+    AppliedWithoutResultError,
     ApplyError,
     OutcomeUnknownError,
     ReadTimeoutError,
@@ -17,13 +18,13 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._runtime._pacing import Deadline, pause_after_failures
-from .._wire._entries import APPLICATION, OBJECT, Data
+from .._wire._entries import APPLICATION, OBJECT, Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
 from ._backend import Backend
 from ._claims import JOINING, LISTED_MAX, Claim, Claims, LockHolder, Tokens, holder_from_core
 from ._detour import Detour
-from ._fences import Holding, fence_of
+from ._fences import Holding, fence_of, is_term
 from ._room import propose_slices
 from ._route import Plain, Route
 from ._starts import STARTING, HeldWrites, Start
@@ -31,7 +32,7 @@ from ._starts import STARTING, HeldWrites, Start
 T = TypeVar("T")
 
 _NO_FENCE: Final = 0, 0, 0
-"""For an entry that needs a fence, from a caller without `holding=`. It always holds, and needs the same level as any
+"""For an entry that needs a fence, from a caller without a lock. It always holds, and needs the same level as any
 other (rule R1)."""
 
 
@@ -96,15 +97,16 @@ class Log:
 
     # Proposing
 
-    def propose(self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None) -> Awaitable[Any]:
-        """Send a command to the application's state machine. Await the result at once."""
+    def propose(
+        self, data: Data, timeout: Timeout, key: str | None, holding: Holding | None, wants_copy: bool = False
+    ) -> Awaitable[Any]:
+        """Send a command to the application's state machine. Await the result at once. See `Plain.wants_copy`."""
         core = self.route.core
         if key is None and holding is None and not (core is None or self.can_move or core.full or STARTING):
             # No other step of `send` applies, and its coroutine would cost a tenth of such a proposal.
-            return core.propose_in_task(
-                data, self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            )
-        return self.send(Plain(data, key), timeout, holding)
+            seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+            return core.propose_in_task(data, seconds, copy=True) if wants_copy else core.propose_in_task(data, seconds)
+        return self.send(Plain(data, key, wants_copy), timeout, holding)
 
     async def send(self, request: Any, timeout: Timeout, holding: Holding | None = None) -> Any:
         """Encode a request, propose it, and return its result. If it must wait for anything first, it takes a `Detour`.
@@ -114,14 +116,17 @@ class Log:
         seconds = began = detour = None
         try:
             seconds = self.config.propose_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
-            route = self.current() if self.is_diverted else self.route
+            if holding is not None and is_term(holding):
+                route = self.nearest  # a copy can still lead while it moves away, and other calls go to a session
+            else:
+                route = self.current() if self.is_diverted else self.route
             core, budget = route.core or route.started_core(), route.budget
             began = None if route.clock is None else route.clock()
             outgoing: Any  # an `Outgoing`, or None
             if type(request) is Plain:
-                backend, kind, outgoing = None, APPLICATION, request.prepare()
+                backend, kind, outgoing, wants_copy = None, APPLICATION, request.prepare(), request.wants_copy
             else:
-                backend, kind = route.backend or route.required_backend(), OBJECT
+                backend, kind, wants_copy = route.backend or route.required_backend(), OBJECT, False
                 outgoing = backend.prepare(request)
             left_s, key = seconds, None
             while True:  # again only if the host declines the request
@@ -134,12 +139,18 @@ class Log:
                     detour = detour or Detour(self, route, request, Deadline(seconds, began))
                     outgoing, left_s, key = await detour.wait(outgoing), detour.deadline.seconds(), detour.key
                 data, version, size_bytes, is_unchecked, needs_fence = outgoing
-                fence = fence_of(holding, self.id, core) if holding is not None else _NO_FENCE if needs_fence else None
+                fence, term = (None, None) if holding is None else fence_of(holding, self.id, core)
+                if fence is None and needs_fence:
+                    fence = _NO_FENCE
                 if budget is not None:
                     budget.taken_bytes += size_bytes
                 try:
-                    result = await core.propose_in_task(data, left_s, kind, key, is_unchecked, fence)
+                    result = await core.propose_in_task(data, left_s, kind, key, is_unchecked, fence, term, wants_copy)
                     break
+                except AppliedWithoutResultError as error:
+                    if key is None or detour is None:
+                        raise
+                    return await self._end_repeat(route, key, error, detour.deadline)
                 except DeclinedError:
                     detour = detour or Detour(self, route, request, Deadline(seconds, began))
                     detour.declined, outgoing = bytes(data), None
@@ -163,6 +174,22 @@ class Log:
             error.raise_if_sent()
         self._follow_move()
         return await self.send(request, Deadline(seconds, began).seconds(), holding)
+
+    async def _end_repeat(self, route: Route, key: bytes, error: AppliedWithoutResultError, deadline: Deadline) -> Any:
+        """End a call whose key was used as the first call has ended, if the node has kept that. Else raise `error`."""
+        first = await route.first_call(digest_in(key), error.index, deadline)
+        if first is None:
+            raise error
+        if first.outcome is None:
+            error.accepted = first.is_accepted
+            verdict = "accepted" if first.is_accepted else "refused"
+            error.add_note(f"apply has {verdict} the first command with this key, at index {first.entry_index}")
+            raise error
+        try:
+            return first.end_again(first.outcome)
+        except ApplyError as refusal:
+            self._explain(refusal, None, None)
+            raise
 
     def _explain(self, error: ApplyError, backend: Backend | None, version: Any) -> None:
         """Give the error of a command its declared cause and its group. Raise a cause that has changed nothing."""

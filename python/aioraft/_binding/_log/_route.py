@@ -22,6 +22,7 @@ from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, Proposa
 from .._memory import Budget
 from .._runtime._pacing import Deadline
 from .._wire._entries import Data
+from .._wire._first_calls import FirstCall
 from .._wire._moved import CopyMovedError
 from ._backend import Backend, Outgoing
 from ._claims import Claims, Leftovers, LockCounts
@@ -34,6 +35,8 @@ class Plain:
 
     data: Data
     key: str | None
+    wants_copy: bool = False
+    """Whether the caller has named a type for the result. A node then gives it a `CopiedResult`."""
 
     def prepare(self) -> Outgoing | None:
         """As `Backend.prepare`. To encode a key takes its lifetime, for which a client must ask its host."""
@@ -117,6 +120,13 @@ class Route(abc.ABC):
     @abc.abstractmethod
     async def key_lifetime(self, deadline: Deadline) -> float:
         """Return for how many seconds the cluster is to remember an idempotency key."""
+
+    @abc.abstractmethod
+    async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
+        """Return the call of which the entry at index `repeat` is a repeat, given the digest of their key.
+
+        Return None if it is not known, for whatever reason. This raises no error: the repeat has its outcome already.
+        """
 
     @abc.abstractmethod
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:

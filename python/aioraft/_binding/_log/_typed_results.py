@@ -1,7 +1,8 @@
 """`result=` of `propose` and `query`.
 
 A client gets a state machine's result as builtin types, and a node gets the object itself. Both encode it as a host
-would, and decode that: so a result that fits in a test also fits in a worker, and is equal there.
+would, and decode that: so a result that fits in a test also fits in a worker, and is equal there. A node
+encodes the result of a command at once, as a host does, because the next command may change it.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any
 from .._codec._lowering import unchanged
 from .._codec._values import check_encodable, decoder
 from .._errors import ConfigError, Outcome, UnreadableValueError, safe_repr
-from .._wire._outcomes import encode_result
+from .._wire._outcomes import CopiedResult, copy_result
 
 
 def result_reader(hint: Any, *, is_applied: bool) -> Callable[[object], Any]:
@@ -25,9 +26,12 @@ def result_reader(hint: Any, *, is_applied: bool) -> Callable[[object], Any]:
     except (TypeError, AttributeError, NameError) as error:
         raise ConfigError(f"result={safe_repr(hint)}: give a type, such as a dataclass or a pydantic model") from error
 
-    def read(value: object) -> Any:
+    def read(result: object) -> Any:
+        value, encoded = result if type(result) is CopiedResult else copy_result(result)
         try:
-            return decode(encode_result(value))
+            if isinstance(encoded, Exception):
+                raise encoded
+            return decode(encoded)
         except Exception as cause:  # a hook of the class may raise anything
             what = "the command was applied, so do not repeat it; but its result" if is_applied else "the answer"
             error = UnreadableValueError(f"{what} does not fit result={_name_of(hint)}: {cause}")

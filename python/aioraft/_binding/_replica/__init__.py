@@ -5,6 +5,7 @@
 | `_replica`, `_site` | `Replica` wires a state to a core; what it knows of its node |
 | `_applier` | the interface of what applies the entries |
 | `_compared_machine` | the applier of an application's state machine |
+| `_faults` | which of its exceptions stop the node, as faults of the machine |
 | `_snapshots` | takes and restores snapshots |
 | `_checks` | compares copies, and checks a replay |
 | `_outdated` | hides a state machine whose copy has ended |

@@ -16,14 +16,16 @@ from .._memory import Budget, check_read
 from .._runtime._pacing import Deadline
 from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
 from .._wire._entries import plain_index
+from .._wire._first_calls import FirstCall, keep
 from .._wire._moved import CopyMovedError
-from .._wire._questions import ABOUT_NODE, NodeQuestion, decode_node_question
+from .._wire._questions import ABOUT_NODE, FindFirstCall, NodeQuestion, decode_node_question
 from ._applier import Applier
 from ._checks._comparison import StateComparison
 from ._checks._raised import RaisedEntries
 from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._compared_machine import ComparedMachine
+from ._faults import fault_check
 from ._site import CopySite
 
 
@@ -31,6 +33,7 @@ class NodeParts(NamedTuple):
     """What all copies on a node share."""
 
     id: int
+    data_dir: str | None
     checks: CheckSchedule | None
     """None without a data directory."""
     answer: Callable[[NodeQuestion], object]
@@ -75,6 +78,10 @@ class Replica(Route):
         self.machine = machine
         self.replay: ReplayCheck | None = None
         """Set if the state is checked after a restart. It must not be shown before."""
+        self.is_fault: Callable[[BaseException], bool] | None = None
+        """If set, the core asks it about each exception of `apply`, and stops the node for a fault of the machine."""
+        self.keep_outcome: Callable[[Any, bool], bytes | None] | None = None
+        """If set, the core calls it for each command with a key, and keeps what it returns."""
         self._group = group
         self._is_outdated = False
         self.applier = make_applier(machine, self)
@@ -103,6 +110,8 @@ class Replica(Route):
             self.clock = asyncio.get_running_loop().time
         if own is not None:
             self.copies.raised = RaisedEntries(self.copies, durable_index)
+            self.is_fault = fault_check(own, node.data_dir)
+            self.keep_outcome = keep if own.__keeps_results__ else None
         if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
             snapshot_check = None
             if node.is_in_test and _overrides(self.state_machine, "state_digest"):
@@ -154,6 +163,13 @@ class Replica(Route):
     async def key_lifetime(self, deadline: Deadline) -> float:
         return self.config.key_lifetime
 
+    async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
+        return self._find_first_call(digest, repeat)
+
+    def _find_first_call(self, digest: bytes, repeat: int) -> FirstCall | None:
+        found = self.started_core().first_call(digest, repeat)
+        return None if found is None else FirstCall.from_core(*found)
+
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         self.running_core()
         await self.wait_until_readable(stale, seconds)
@@ -175,9 +191,12 @@ class Replica(Route):
 
     def answer(self, question: bytes) -> object:
         """Answer a client. Called by `_outcomes.ask`."""
-        if question[:1] == ABOUT_NODE:
-            return self.node.answer(decode_node_question(question))
-        return self.applier.answer(question, has_workers=self.node.has_workers)
+        if question[:1] != ABOUT_NODE:
+            return self.applier.answer(question, has_workers=self.node.has_workers)
+        if not isinstance(asked := decode_node_question(question), FindFirstCall):
+            return self.node.answer(asked)
+        first = self._find_first_call(asked.digest, asked.repeat)
+        return None if first is None else (first.entry_index, first.is_accepted, first.outcome)
 
     def check_answer(self, size_bytes: int) -> None:
         """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""

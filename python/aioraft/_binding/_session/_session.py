@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from ..._core import Core, Entry
 from .._codec._values import decoder_of
 from .._config import Config
-from .._errors import ApplyError, NotCommittedError
+from .._errors import ApplyError, NotCommittedError, RaftError
 from .._former.errors import from_node
 from .._log._backend import Backend
 from .._log._log import Log
@@ -19,7 +19,8 @@ from .._runtime._pacing import Deadline, wait_uninterrupted
 from .._wire import _outcomes
 from .._wire._declared_errors import is_declared
 from .._wire._entries import APPLICATION, OBJECT
-from .._wire._questions import NodeQuestion, encode_question
+from .._wire._first_calls import FirstCall
+from .._wire._questions import FindFirstCall, NodeQuestion, encode_question
 from ._key_lifetime import KeyLifetime
 
 
@@ -104,6 +105,14 @@ class Session(Route):
 
     async def key_lifetime(self, deadline: Deadline) -> float:
         return await self._lifetime.seconds(deadline)
+
+    async def first_call(self, digest: bytes, repeat: int, deadline: Deadline) -> FirstCall | None:
+        question, answer_type = encode_question(FindFirstCall(digest, repeat)), tuple[int, bool, bytes | None] | None
+        try:
+            found = await self.ask_encoded(question, answer_type, deadline.seconds(), stale=True)
+        except (RaftError, ValueError):  # a host of 0.2.0 answers with a ValueError
+            return None
+        return None if found is None else FirstCall(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         return await _outcomes.await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))

@@ -23,6 +23,8 @@ NOTE: Final = TIME
 """The kind of a *note*: a `TIME` entry with data, in which a node sends all others its state digests, or the commands
 that its replicated objects have."""
 
+_DIGEST_BYTES: Final = 16
+
 
 def epoch_of(index: int) -> int:
     """Return the upper bits of an index, which grow with each `aioraft recover` and `aioraft restore`."""
@@ -43,11 +45,16 @@ def check_key(key: str) -> str:
     return key
 
 
+def digest_in(encoded_key: bytes) -> bytes:
+    """Return what identifies a key, given the result of `encode_key`."""
+    return encoded_key[:_DIGEST_BYTES]
+
+
 def encode_key(key: str, lifetime: float) -> bytes:
     """Encode an idempotency key: a digest of `key`, and how long the cluster remembers it.
 
     These bytes precede the command in its entry. If two keys had the same digest, the second command
     would be dropped as a duplicate. With 128 bits, that is practically impossible.
     """
-    digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=16).digest()
+    digest = hashlib.blake2b(key.encode("utf-8", "surrogatepass"), digest_size=_DIGEST_BYTES).digest()
     return digest + round(lifetime * 1e9).to_bytes(8, "little")

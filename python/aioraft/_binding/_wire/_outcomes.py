@@ -86,6 +86,22 @@ def encode_result(value: object) -> bytes:
     return value.data if type(value) is Encoded else _encoder()(value)
 
 
+class CopiedResult(NamedTuple):
+    """A result as it was right after its `apply`. The value itself may be a part of the state, and change later."""
+
+    value: object
+    encoded: bytes | Exception
+    """The exception if it cannot be encoded."""
+
+
+def copy_result(value: object) -> CopiedResult:
+    """Called by the core for a proposal with `result=`, before it applies the next entry."""
+    try:
+        return CopiedResult(value, encode_result(value))
+    except Exception as error:
+        return CopiedResult(value, error)
+
+
 # On a node. These functions do not raise: they encode any Exception for the client.
 
 
@@ -95,6 +111,11 @@ def of_result(value: object) -> bytes:
         return _RESULT + encode_result(value)
     except Exception as error:
         return of_error(TypeError(f"the result is a {type(value).__name__}, which cannot be sent to a client: {error}"))
+
+
+def is_result(outcome: bytes) -> bool:
+    """Whether an encoded outcome is a result, and no error."""
+    return outcome[:1] == _RESULT
 
 
 def of_error(error: BaseException) -> bytes:

@@ -52,12 +52,21 @@ class Operate(NamedTuple):
     call: str
 
 
+class FindFirstCall(NamedTuple):
+    """What became of the first command with this key? The host's copy of the log answers by a `FirstCall`, or None."""
+
+    digest: bytes
+    """That of the key."""
+    repeat: int
+    """The index of the entry that has repeated the command."""
+
+
 NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | HasCode | LifetimeOfKeys | ListContents | Operate
 
 ABOUT_NODE: Final = b"\xc1"
 
 
-def encode_question(question: NodeQuestion) -> bytes:
+def encode_question(question: NodeQuestion | FindFirstCall) -> bytes:
     match question:
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
@@ -73,13 +82,18 @@ def encode_question(question: NodeQuestion) -> bytes:
             return ABOUT_NODE + b"c%d" % ticket
         case Operate(call):
             return ABOUT_NODE + b"o" + call.encode()
+        case FindFirstCall(digest, repeat):
+            return ABOUT_NODE + f"f{digest.hex()}/{repeat}".encode()
 
 
-def decode_node_question(data: bytes) -> NodeQuestion:
+def decode_node_question(data: bytes) -> NodeQuestion | FindFirstCall:
     """Raises ValueError for an unknown one."""
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
         return Operate(text[1:])
+    if text.startswith("f"):
+        digest, _, repeat = text[1:].partition("/")
+        return FindFirstCall(bytes.fromhex(digest), int(repeat))
     if text.startswith("h"):
         return HasCode(msgspec().json.decode(text[1:], type=dict[str, str]))
     if text.startswith("c"):

@@ -24,6 +24,11 @@ impl Engine {
         }
     }
 
+    /// Queues a command that takes effect while this node leads in `term`, or never (rule L9).
+    pub fn handle_proposal_in_term(&mut self, token: Token, command: Command, deadline_ns: u64, term: u64) {
+        self.calls.proposals.add_in_term(Waiter { token, deadline_ns }, command, term);
+    }
+
     /// This many groups of the node are active. They write to the same disks, and share the minimum of the budget for
     /// commands in flight.
     pub fn share_send_budget(&mut self, groups: usize) {
@@ -91,7 +96,13 @@ impl Engine {
 
     /// Appends commands as the leader, or forwards them to it.
     pub(super) fn send_proposals(&mut self, now: Now) -> Result<(), Fault> {
-        if self.raw.raft.state == StateRole::Leader {
+        let own_term = (self.raw.raft.state == StateRole::Leader).then_some(self.raw.raft.term);
+        if !self.calls.proposals.is_own_term(own_term) {
+            // The application learns that its term has ended before the calls that are fenced by it fail.
+            self.publish_leadership();
+            self.calls.proposals.set_own_term(own_term);
+        }
+        if own_term.is_some() {
             let new = || Box::new(LeaderState::new(&self.settings));
             let mut leading = self.leader_state.take().unwrap_or_else(new);
             let result = self.append_as_leader(&mut leading, now);

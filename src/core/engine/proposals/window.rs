@@ -43,10 +43,20 @@ impl Attempt {
     }
 }
 
+/// In which terms a command may be appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Terms {
+    /// In any, by whichever node leads then.
+    Any,
+    /// Only in the term in which this node led when the command was proposed (rule L9).
+    OwnOnly,
+}
+
 #[derive(Debug)]
 pub(super) struct NumberedProposal {
     pub token: Token,
     pub command: Command,
+    pub terms: Terms,
     pub deadline_ns: u64,
     pub times: RequestTimes,
     /// See [`Command::is_urgent`].
@@ -115,7 +125,7 @@ impl Window {
         self.floor..self.floor + self.slots.len() as u64
     }
 
-    pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command, now_ns: u64) {
+    pub fn push(&mut self, Waiter { token, deadline_ns }: Waiter, command: Command, terms: Terms, now_ns: u64) {
         self.first_due = self.first_due.min(self.numbers().end);
         let is_urgent = command.is_urgent();
         if is_urgent {
@@ -125,6 +135,7 @@ impl Window {
         let pending = NumberedProposal {
             token,
             command,
+            terms,
             deadline_ns,
             times: RequestTimes { made_ns: now_ns, sent_ns: now_ns },
             is_urgent,

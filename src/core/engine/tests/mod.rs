@@ -27,6 +27,7 @@ mod replays;
 mod routes;
 mod snapshots;
 mod starting;
+mod term_fence;
 mod time;
 mod transfer;
 

@@ -95,26 +95,34 @@ async def test_keys_survive_a_crash_and_log_compaction(tmp_path: pathlib.Path) -
 
 @pytest.mark.asyncio
 @pytest.mark.real_time
-async def test_a_repeated_http_request_creates_one_order() -> None:
+async def test_a_repeated_http_request_creates_one_order(tmp_path) -> None:
     """The program in docs/reference/ways.md."""
     (program,) = blocks("docs/reference/ways.md", "python")
     names: dict[str, Any] = {}
     exec(program, names)
-    async with Cluster(3, Adder) as cluster:
-        apps = [web.Application(), web.Application()]
-        for app, node in zip(apps, cluster.nodes, strict=False):
+    async with Cluster(3, Kept, data_dir=tmp_path) as cluster:
+        apps = [web.Application() for _ in cluster.nodes]
+        for app, node in zip(apps, cluster.nodes, strict=True):
             app[NODE] = node
             app.router.add_post("/{customer}/orders", names["order"])
         async with TestClient(TestServer(apps[0])) as one, TestClient(TestServer(apps[1])) as other:
-            for client, customer, headers, expected in (
-                (one, "ann", {"Idempotency-Key": "a"}, (201, "order 1\n")),
-                (other, "ann", {"Idempotency-Key": "a"}, (200, "ordered already\n")),
-                (other, "bob", {"Idempotency-Key": "a"}, (201, "order 2\n")),
-                (other, "ann", {}, (201, "order 3\n")),
-                (other, "ann", {}, (201, "order 4\n")),
-            ):
-                async with client.post(f"/{customer}/orders", data=b"1", headers=headers) as answer:
-                    assert (answer.status, await answer.text()) == expected
+
+            async def order(client, customer, key, command=b"1"):
+                headers = {"Idempotency-Key": key} if key else {}
+                async with client.post(f"/{customer}/orders", data=command, headers=headers) as answer:
+                    return answer.status, await answer.text()
+
+            assert await order(one, "ann", "a") == (201, "order 1\n")
+            assert await order(other, "ann", "a") == (200, "ordered already\n")
+            assert await order(other, "bob", "a") == (201, "order 2\n")
+            assert [await order(other, "ann", None) for _ in range(2)] == [(201, "order 3\n"), (201, "order 4\n")]
+            assert await order(one, "ann", "b", b"fail") == (409, "refused: told to fail\n")
+            assert await order(other, "ann", "b", b"fail") == (409, "refused already\n")
+            await cluster.nodes[2].read_barrier()
+            await cluster.nodes[2].snapshot()
+            apps[2][NODE] = await cluster.restart(3)
+            async with TestClient(TestServer(apps[2])) as restarted:
+                assert (await order(restarted, "ann", "b"))[0] == 202
 
 
 @pytest.mark.asyncio

@@ -1,5 +1,6 @@
 """`result=` of `propose` and `query` gives the same value, or the same error, on every way."""
 
+import asyncio
 import contextlib
 import dataclasses
 import datetime
@@ -10,6 +11,7 @@ import pytest
 
 import aioraft
 import aioraft.sync
+from aioraft.objects import Counter
 from aioraft.testing import Cluster
 
 
@@ -94,6 +96,39 @@ async def test_a_wrong_type_is_refused_before_sending_and_a_misfit_says_that_it_
         with pytest.raises(aioraft.UnreadableValueError, match="Invoice") as misfit:
             await till.query(b"0", result=Invoice)
         assert misfit.value.outcome is None
+
+
+@dataclasses.dataclass
+class Invoices:
+    last_number: int = 0
+
+
+class Numbering(Till):
+    """Its result is a part of its state."""
+
+    def __init__(self):
+        self.invoices = Invoices()
+
+    def apply(self, entry):
+        self.invoices.last_number += 1
+        return self.invoices
+
+
+@pytest.mark.virtual
+@pytest.mark.asyncio
+@pytest.mark.parametrize("objects", [False, True], ids=["alone", "beside objects"])
+@pytest.mark.parametrize("way", ["node", "client", "group"])
+async def test_a_typed_result_shows_the_state_right_after_its_own_command(way, objects):
+    def make():
+        return aioraft.objects.Objects({"hits": Counter()}, Numbering()) if objects else Numbering()
+
+    async with Cluster(1, make) as cluster, cluster.connect() as client:
+        [node] = cluster.nodes
+        home = {"node": node, "client": client, "group": await node.groups("numbers", make).open("a")}[way]
+        calls = [home.propose(b"", result=Invoices, key=f"{it}" if it % 2 else None) for it in range(20)]
+        assert sorted(it.last_number for it in await asyncio.gather(*calls)) == list(range(1, 21))
+        if way != "client":
+            assert await home.propose(b"") is home.state_machine.invoices
 
 
 def test_blocking_calls_take_a_type(tmp_path):

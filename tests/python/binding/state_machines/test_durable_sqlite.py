@@ -70,11 +70,13 @@ def test_effect_and_position_are_stored_together(opened, tmp_path: pathlib.Path)
     assert (again.durable_applied(), balances(tmp_path / "db")) == ((7, 1), {"alice": 2})
 
 
-def test_a_failing_database_stops_the_node(opened, tmp_path: pathlib.Path) -> None:
+@pytest.mark.asyncio
+async def test_a_failing_database_stops_the_node(opened, tmp_path: pathlib.Path) -> None:
     accounts = opened("db")
-    accounts.db.execute("DROP TABLE position")
-    with pytest.raises(OSError, match="no such table"):
-        accounts.apply(entry(1, "alice", 1))
+    async with aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, state_machine=accounts) as node:
+        accounts.db.execute("DROP TABLE position")
+        with pytest.raises(aioraft.FatalError, match="no such table"):
+            await node.propose(entry(1, "alice", 1).data)
     assert balances(tmp_path / "db") == {}
 
 

@@ -1,0 +1,78 @@
+"""Tells which exceptions of `apply` are faults of this machine, besides those that stop every state machine (rule E17).
+
+An exception is normally the result of its command. If only one node gets it, that node has skipped a command which the
+others have applied. So a fault stops the node, which applies the entry again at its next start. The opposite mistake is
+as bad: if a command causes the exception, every node stops at its entry, after every start.
+"""
+
+from __future__ import annotations
+
+import functools
+import shutil
+from collections.abc import Callable
+from typing import Any, Final, cast
+
+from .._state_machine import StateMachine, declared_classes, is_durable
+
+# The result codes of https://sqlite.org/rescode.html. An extended code has its primary one in the lowest byte.
+_SQLITE_BUSY: Final = 5
+_SQLITE_NOMEM: Final = 7
+_SQLITE_IOERR: Final = 10
+_SQLITE_CORRUPT: Final = 11
+_SQLITE_FULL: Final = 13
+_SQLITE_NOTADB: Final = 26
+
+_NEARLY_FULL_BYTES: Final = 1 << 30
+_NEARLY_FULL_SHARE: Final = 0.1
+"""A volume is nearly full if it has less room than both of these. It may not be quite full when the error arrives:
+SQLite has rolled the transaction back, and the node has given up its own reserve."""
+
+
+def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[BaseException], bool] | None:
+    """Return the function that says whether an exception of `machine.apply` is a fault; None if none can be."""
+    if not is_durable(machine) and not declared_classes(type(machine), "__faults__"):
+        return None
+    return functools.partial(_is_fault, machine, data_dir)
+
+
+def _is_fault(machine: StateMachine[Any], data_dir: str | None, raised: BaseException) -> bool:
+    """A library such as SQLAlchemy wraps the errors of its database, so their causes count too."""
+    faults, refusals = declared_classes(type(machine), "__faults__"), declared_classes(type(machine), "__raises__")
+    to_check, seen = [raised], set[int]()
+    while to_check:
+        if id(error := to_check.pop()) in seen:
+            continue
+        seen.add(id(error))
+        # If both keywords name a class of the error, the more specific one decides.
+        declared = next((kind for kind in type(error).__mro__ if kind in faults or kind in refusals), None)
+        if declared in faults or (is_durable(machine) and _is_fault_of_sqlite(error, data_dir)):
+            return True
+        if declared is None:  # otherwise the application has refused the command on purpose, whatever the cause
+            to_check += () if error.__cause__ is None else [error.__cause__]
+            if isinstance(error, BaseExceptionGroup):
+                to_check += cast("BaseExceptionGroup[BaseException]", error).exceptions
+    return False
+
+
+def _is_fault_of_sqlite(error: BaseException, data_dir: str | None) -> bool:
+    """All other codes are results, because a command can cause them: CANTOPEN by `ATTACH`, READONLY by `query_only`."""
+    code = getattr(error, "sqlite_errorcode", None)
+    if not isinstance(code, int):
+        return False
+    primary_code = code & 0xFF
+    if primary_code == _SQLITE_BUSY:
+        # With another text, a statement of the same connection is unfinished, such as a half-read `RETURNING`.
+        return "database is locked" in str(error)
+    if primary_code == _SQLITE_FULL:
+        # `max_page_count` and `AUTOINCREMENT` raise it too, on every node.
+        return data_dir is not None and _is_nearly_full(data_dir)
+    # Not the extended codes of CORRUPT: a command can leave a virtual table inconsistent.
+    return code == _SQLITE_CORRUPT or primary_code in (_SQLITE_IOERR, _SQLITE_NOMEM, _SQLITE_NOTADB)
+
+
+def _is_nearly_full(data_dir: str) -> bool:
+    try:
+        volume = shutil.disk_usage(data_dir)
+    except FileNotFoundError:  # the directory is simulated; a real node that has lost it stops anyway (rule D4)
+        return False
+    return volume.free < min(_NEARLY_FULL_BYTES, _NEARLY_FULL_SHARE * volume.total)

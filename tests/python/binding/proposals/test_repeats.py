@@ -1,0 +1,201 @@
+"""The repeat of a command with a key learns what became of the first call (rule S6)."""
+
+import asyncio
+import contextlib
+import dataclasses
+import pickle
+from decimal import Decimal
+
+import pydantic
+import pytest
+
+import aioraft
+import aioraft.sync
+from aioraft.objects import Counter, Objects
+from aioraft.testing import TEST_CONFIG, Cluster
+
+pytestmark = pytest.mark.virtual
+
+
+class OutOfStock(Exception):
+    def __init__(self, missing: int):
+        super().__init__(f"{missing} too few")
+        self.missing = missing
+
+
+class Sales(pydantic.BaseModel):
+    count: int = 0
+    turnover: Decimal = Decimal(0)
+
+
+class Shop(aioraft.StateMachine, raises=OutOfStock):
+    """It has two items. Its result is a part of its state, which later commands change."""
+
+    def __init__(self):
+        self.sales = Sales()
+
+    def apply(self, entry):
+        if entry.data in UNKEPT:
+            return UNKEPT[entry.data]
+        if (missing := self.sales.count + int(entry.data) - 2) > 0:
+            raise OutOfStock(missing)
+        self.sales.count += int(entry.data)
+        self.sales.turnover += Decimal("1.50") * int(entry.data)
+        return self.sales
+
+    def query(self, question):
+        return self.sales.count
+
+    def snapshot(self):
+        return self.sales.model_dump_json().encode()
+
+    def restore(self, data):
+        self.sales = Sales.model_validate_json(data)
+
+
+class KeepingShop(Shop, keeps_results=True):
+    pass
+
+
+class BranchShop(KeepingShop):
+    pass
+
+
+UNKEPT = {b"long": "x" * (64 << 10), b"unencodable": object()}
+ONE_SALE = Sales(count=1, turnover=Decimal("1.50"))
+WAYS = [
+    "node",
+    "client",
+    "group",
+    "remote group",
+    "beside objects",
+    pytest.param("from_env", marks=pytest.mark.real_time),
+]
+
+
+@contextlib.asynccontextmanager
+async def two_callers(way, kind, folder):
+    """Yield one caller for the first calls, and another one for the repeats."""
+    if way == "from_env":
+        async with aioraft.Node.from_env(state_machine=kind, data_dir=folder) as worker:
+            yield worker, worker
+        return
+    make = (lambda: Objects({"hits": Counter()}, kind())) if way == "beside objects" else kind
+    async with Cluster(2, make) as cluster, cluster.connect() as client:
+        if "group" not in way:
+            yield cluster.nodes[0], client if way == "client" else cluster.nodes[1]
+            return
+        kinds = [node.groups("shops", kind) for node in cluster.nodes]
+        yield await kinds[0].open("a"), await (kinds[1] if way == "group" else client.groups("shops", kind)).open("a")
+
+
+async def accepted_of(call):
+    with pytest.raises(aioraft.AppliedWithoutResultError) as repeat:
+        await call
+    assert pickle.loads(pickle.dumps(repeat.value)).accepted is repeat.value.accepted
+    return repeat.value.accepted
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("way", WAYS)
+async def test_a_repeat_raises_and_says_whether_the_first_call_was_accepted(way, tmp_path):
+    async with two_callers(way, Shop, tmp_path) as (first, other):
+        await first.propose(b"1", key="ann")
+        with pytest.raises(aioraft.ApplyError):
+            await first.propose(b"5", key="bob")
+        for caller in first, other:
+            assert await accepted_of(caller.propose(b"1", key="ann")) is True
+            assert await accepted_of(caller.propose(b"1", key="bob")) is False
+        assert await other.query(b"") == 1
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("way", WAYS)
+async def test_with_kept_results_a_repeat_ends_as_the_first_call_did(way, tmp_path):
+    async with two_callers(way, BranchShop, tmp_path) as (first, other):
+        with pytest.raises(aioraft.ApplyError) as refusal:
+            await first.propose(b"5", key="bob")
+        await asyncio.gather(first.propose(b"1", key="ann"), first.propose(b"1"))  # the second changes the result
+
+        assert await other.propose(b"1", key="ann", result=Sales) == ONE_SALE
+        has_copy = way in ("node", "group", "beside objects")
+        assert await other.propose(b"1", key="ann") == (ONE_SALE if has_copy else {"count": 1, "turnover": "1.50"})
+        with pytest.raises(aioraft.ApplyError) as repeat:
+            await other.propose(b"5", key="bob")
+        cause = repeat.value.__cause__
+        assert (type(cause), str(cause), cause.missing) == (OutOfStock, "3 too few", 3)
+        assert repeat.value.index == refusal.value.index
+        assert await other.query(b"") == 2
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("command", UNKEPT)
+async def test_a_result_that_cannot_be_kept_leaves_that_it_was_accepted(command):
+    async with Cluster(1, KeepingShop) as cluster, cluster.connect() as client:
+        assert await cluster.nodes[0].propose(command, key="ann") is UNKEPT[command]
+        for caller in cluster.nodes[0], client:
+            assert await accepted_of(caller.propose(command, key="ann")) is True
+
+
+@pytest.mark.asyncio
+async def test_a_restarted_node_does_not_know_what_its_snapshot_contains(tmp_path):
+    async with Cluster(3, KeepingShop, data_dir=tmp_path) as cluster:
+        await cluster.nodes[2].propose(b"1", key="ann")
+        await cluster.nodes[2].snapshot()
+        restarted = await cluster.restart(3)
+        assert await accepted_of(restarted.propose(b"1", key="ann")) is None
+        assert await cluster.nodes[0].propose(b"1", key="ann") == ONE_SALE
+
+
+@pytest.mark.asyncio
+async def test_a_key_that_is_used_again_never_gets_the_outcome_of_its_earlier_use():
+    config = dataclasses.replace(TEST_CONFIG, key_lifetime=60, snapshot_trail=0)
+    async with Cluster(3, Shop, config=config) as cluster:
+        leader = await cluster.leader()
+        away = next(node for node in cluster.nodes if node is not leader)
+        await away.propose(b"1", key="ann")
+        await cluster.advance(61)
+        cluster.isolate(away.id)
+        with pytest.raises(aioraft.ApplyError):
+            await leader.propose(b"5", key="ann")
+        await leader.snapshot()
+        cluster.heal()
+        await away.read_barrier()
+        assert await accepted_of(leader.propose(b"5", key="ann")) is False
+        assert await accepted_of(away.propose(b"5", key="ann")) is None
+
+
+@pytest.mark.asyncio
+async def test_equal_keys_in_two_logs_have_their_own_outcomes():
+    async with Cluster(1, Shop) as cluster:
+        [node] = cluster.nodes
+        shops = node.groups("shops", Shop)
+        homes = {node: b"1", await shops.open("a"): b"5", await shops.open("b"): b"1"}
+        await asyncio.gather(*(it.propose(command, key="ann") for it, command in homes.items()), return_exceptions=True)
+        assert [await accepted_of(home.propose(b"0", key="ann")) for home in homes] == [True, False, True]
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_the_oldest_outcomes_are_forgotten_beyond_32_mib():
+    class Verbose(aioraft.StateMachine, keeps_results=True):
+        def apply(self, entry):
+            return bytes(60_000)
+
+    async with Cluster(1, Verbose) as cluster:
+        [node] = cluster.nodes
+        for number in range(600):
+            await node.propose(b"", key=f"{number}")
+        assert await accepted_of(node.propose(b"", key="30")) is None
+        assert await node.propose(b"", key="50") == bytes(60_000)
+
+
+def test_a_blocking_repeat_gets_the_kept_result():
+    with aioraft.sync.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, state_machine=KeepingShop()) as node:
+        assert [node.propose(b"1", key="ann", result=Sales) for _ in range(2)] == [ONE_SALE] * 2
+
+
+def test_the_keyword_takes_a_bool():
+    with pytest.raises(aioraft.ConfigError, match="True or False"):
+
+        class Wrong(Shop, keeps_results="no"): ...
