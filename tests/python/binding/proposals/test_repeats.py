@@ -3,7 +3,9 @@
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import pickle
+import re
 from decimal import Decimal
 
 import pydantic
@@ -11,6 +13,9 @@ import pytest
 
 import aioraft
 import aioraft.sync
+from aioraft import _cli
+from aioraft._binding._runtime._pacing import Deadline
+from aioraft._binding._wire._entries import digest_in, encode_key
 from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster
 
@@ -163,6 +168,40 @@ async def test_a_key_that_is_used_again_never_gets_the_outcome_of_its_earlier_us
         await away.read_barrier()
         assert await accepted_of(leader.propose(b"5", key="ann")) is False
         assert await accepted_of(away.propose(b"5", key="ann")) is None
+
+
+@pytest.mark.asyncio
+async def test_a_host_that_is_behind_the_repeat_does_not_answer():
+    """A client can get its verdict from one host and ask the next, which has yet to see the key's second use."""
+    async with Cluster(1, Shop) as cluster, cluster.connect() as client:
+        await client.propose(b"1", key="ann")
+        ask = functools.partial(client._log.route.first_call, digest_in(encode_key("ann", 1)), deadline=Deadline(5))
+        applied = cluster.nodes[0].status().applied
+        assert (await ask(applied)).is_accepted
+        assert await ask(applied + 100) is None
+
+
+@pytest.mark.real_time
+@pytest.mark.asyncio
+async def test_an_entry_that_is_passed_over_may_have_used_any_key_again(tmp_path):
+    class Fragile(aioraft.StateMachine):
+        def apply(self, entry):
+            if entry.data == b"poison":
+                raise OSError(f"entry {entry.index}.")
+
+    def make_node():
+        return aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=tmp_path, state_machine=Fragile())
+
+    with pytest.raises(aioraft.FatalError) as stopped:
+        async with make_node() as node:
+            await node.propose(b"1", key="ann")
+            await node.propose(b"poison")
+    (index,) = set(re.findall(r"entry (\d+)\.", str(stopped.value.__cause__)))
+    assert await asyncio.to_thread(_cli.main, ["replay", str(tmp_path), "--skip", index]) == 0
+    async with make_node() as node:
+        assert await accepted_of(node.propose(b"1", key="ann")) is None
+        await node.propose(b"1", key="bob")
+        assert await accepted_of(node.propose(b"1", key="bob")) is True
 
 
 @pytest.mark.asyncio
