@@ -7,7 +7,10 @@ as bad: if a command causes the exception, every node stops at its entry, after 
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import functools
+import os
 import shutil
 from collections.abc import Callable
 from typing import Any, Final, cast
@@ -20,7 +23,11 @@ _SQLITE_NOMEM: Final = 7
 _SQLITE_IOERR: Final = 10
 _SQLITE_CORRUPT: Final = 11
 _SQLITE_FULL: Final = 13
+_SQLITE_CANTOPEN: Final = 14
 _SQLITE_NOTADB: Final = 26
+_SQLITE_READONLY_DBMOVED: Final = 1032
+
+_FEW_DESCRIPTORS: Final = 8
 
 _NEARLY_FULL_BYTES: Final = 1 << 30
 _NEARLY_FULL_SHARE: Final = 0.1
@@ -55,7 +62,7 @@ def _is_fault(machine: StateMachine[Any], data_dir: str | None, raised: BaseExce
 
 
 def _is_fault_of_sqlite(error: BaseException, data_dir: str | None) -> bool:
-    """All other codes are results, because a command can cause them: CANTOPEN by `ATTACH`, READONLY by `query_only`."""
+    """All other codes are results, because a command can cause them, such as a plain READONLY by `query_only`."""
     code = getattr(error, "sqlite_errorcode", None)
     if not isinstance(code, int):
         return False
@@ -66,8 +73,24 @@ def _is_fault_of_sqlite(error: BaseException, data_dir: str | None) -> bool:
     if primary_code == _SQLITE_FULL:
         # `max_page_count` and `AUTOINCREMENT` raise it too, on every node.
         return data_dir is not None and _is_nearly_full(data_dir)
+    if primary_code == _SQLITE_CANTOPEN:
+        # Each transaction opens a journal. But `ATTACH` raises it too, on every node.
+        return _is_out_of_descriptors()
     # Not the extended codes of CORRUPT: a command can leave a virtual table inconsistent.
-    return code == _SQLITE_CORRUPT or primary_code in (_SQLITE_IOERR, _SQLITE_NOMEM, _SQLITE_NOTADB)
+    if code in (_SQLITE_CORRUPT, _SQLITE_READONLY_DBMOVED):
+        return True
+    return primary_code in (_SQLITE_IOERR, _SQLITE_NOMEM, _SQLITE_NOTADB)
+
+
+def _is_out_of_descriptors() -> bool:
+    """Whether this process can open only a few more files. SQLite may have closed some since it has failed."""
+    with contextlib.ExitStack() as opened:
+        try:
+            for _ in range(_FEW_DESCRIPTORS):
+                opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        except OSError as error:
+            return error.errno in (errno.EMFILE, errno.ENFILE)
+    return False
 
 
 def _is_nearly_full(data_dir: str) -> bool:

@@ -94,6 +94,38 @@ async def test_a_node_whose_file_is_locked_stops_and_applies_the_entry_after_its
         machine.db.close()
 
 
+@contextlib.contextmanager
+def without_descriptors(path):
+    resource = pytest.importorskip("resource")
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+
+@contextlib.contextmanager
+def moved_away(path):
+    moved = path.rename(path.with_name("moved"))
+    try:
+        yield
+    finally:
+        moved.rename(path)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize(
+    ("fault", "name"), [(without_descriptors, "SQLITE_CANTOPEN"), (moved_away, "SQLITE_READONLY_DBMOVED")]
+)
+async def test_a_node_that_cannot_open_its_journal_stops(fault, name, tmp_path):
+    async with node_with(Ledger(tmp_path / "db"), tmp_path) as node:
+        await node.propose(b"a")
+        with pytest.raises(aioraft.FatalError) as stopped, fault(tmp_path / "db"):
+            await node.propose(b"b")
+        assert stopped.value.__cause__.sqlite_errorname == name
+
+
 @pytest.mark.asyncio
 @pytest.mark.parametrize(
     ("script", "name"),
