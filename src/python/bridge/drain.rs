@@ -28,6 +28,7 @@ use super::group_rows;
 use super::lifecycle::Phase;
 use super::locks;
 use super::machine::{self, ApplyFailed, ApplyOutcome};
+use super::result_copies::{ResultCopies, ResultCopy, Wants};
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
 use crate::engine::command::Key;
@@ -389,16 +390,17 @@ impl Drain<'_> {
         };
         let Some(applied) = batch.entries.next() else { return Ok(()) };
         self.port.cursor.set_applied(applied.index);
-        self.resolve_proposal(py, &applied, outcome);
+        self.resolve_proposal(py, &applied, outcome, None);
         Ok(())
     }
 
     fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
         let most = self.core.machine.replay.batch_len(rest.first().map_or(0, |applied| applied.index));
-        let mut part = machine::within_batch_bytes(&rest[..rest.len().min(most)]);
-        if self.core.machine.is_beside_objects {
-            part = self.through_first_copied(part);
+        let part = machine::within_batch_bytes(&rest[..rest.len().min(most)]);
+        let copies = self.core.machine.result_copies.as_ref();
+        if let Some(copies) = copies {
+            self.want_copies(py, copies, part);
         }
         let apply_guard = self.core.enter_apply();
         let outcomes = self.core.machine.apply_batch(py, part)?;
@@ -408,7 +410,8 @@ impl Drain<'_> {
         for outcome in outcomes {
             let Some(applied) = batch.entries.next() else { break };
             self.port.cursor.set_applied(applied.index);
-            self.resolve_proposal(py, &applied, outcome);
+            let copy = copies.and_then(|copies| self.reported(py, copies.take(py, &applied)).flatten());
+            self.resolve_proposal(py, &applied, outcome, copy);
         }
         // Rule C8: the readers that have waited for this entry run before the next one can pause, or they might starve.
         if was_midway && self.core.state.lock().cursor_waiters.has_reached(self.port.cursor.applied()) {
@@ -417,26 +420,28 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// The first of `entries`, up to a command of the user's state machine whose result gets encoded. That result may
-    /// be a part of the state, which the next command changes.
-    fn through_first_copied<'e>(&self, entries: &'e [AppliedCommand]) -> &'e [AppliedCommand] {
+    /// Says which results of `entries` [`Self::resolve_proposal`] is going to encode.
+    fn want_copies(&mut self, py: Python<'_>, copies: &ResultCopies, entries: &[AppliedCommand]) {
         let mut state = self.core.state.lock();
-        let last = entries.iter().position(|AppliedCommand { command, token, .. }| {
-            command.header().kind.is_for_application()
-                && (command.client_header().is_some()
-                    || self.core.machine.keeps_outcomes() && command.key().is_some()
-                    || token.and_then(|token| state.calls.waiters.get_mut(token)).is_some_and(|it| it.wants_copy()))
+        let wants = entries.iter().map(|AppliedCommand { command, token, .. }| Wants {
+            client: command.client_header().is_some(),
+            typed_call: token.and_then(|token| state.calls.waiters.get_mut(token)).is_some_and(|it| it.wants_copy()),
+            repeats: self.core.machine.keeps_outcomes() && command.key().is_some(),
         });
-        last.map_or(entries, |last| &entries[..=last])
+        let wants = wants.collect::<Vec<_>>();
+        drop(state);
+        let asked = copies.want(py, entries, &wants);
+        self.reported(py, asked);
+    }
+
+    /// Reports the error of something that fails only if memory is exhausted, or if a signal handler raises.
+    fn reported<T>(&mut self, py: Python<'_>, result: PyResult<T>) -> Option<T> {
+        result.map_err(|error| self.report_error(py, error)).ok()
     }
 
     /// Remembers what became of a command with an idempotency key, for its repeats (rule S6).
-    fn remember_first_call(&mut self, py: Python<'_>, applied: &AppliedCommand, key: Key, outcome: &ApplyOutcome<'_>) {
-        let kept = self.core.machine.keep_outcome(py, outcome).unwrap_or_else(|error| {
-            self.report_error(py, error);
-            None
-        });
-        let call = FirstCall { index: epoch::qualify(applied.index, applied.term), is_accepted: outcome.is_ok(), kept };
+    fn remember_first_call(&self, applied: &AppliedCommand, key: Key, is_accepted: bool, kept: Option<Box<[u8]>>) {
+        let call = FirstCall { index: epoch::qualify(applied.index, applied.term), is_accepted, kept };
         let state = self.core.state.lock();
         if applied.index > state.last_skip {
             state.first_calls.lock().insert(state.stretch, key, call, self.slice.now_ns);
@@ -444,12 +449,20 @@ impl Drain<'_> {
     }
 
     /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
-    /// receives.
-    fn resolve_proposal(&mut self, py: Python<'_>, applied: &AppliedCommand, outcome: ApplyOutcome<'_>) {
+    /// receives. Where the result is needed in encoded form, `copy` replaces it.
+    fn resolve_proposal<'py>(
+        &mut self,
+        py: Python<'py>,
+        applied: &AppliedCommand,
+        outcome: ApplyOutcome<'py>,
+        copy: Option<ResultCopy<'py>>,
+    ) {
+        let (for_caller, kept) = copy.filter(|_| outcome.is_ok()).map(|copy| (copy.for_caller, copy.kept)).unzip();
         let (index, token) = (applied.index, applied.token);
         self.core.machine.replay.add(py, index, &outcome, self.core.machine.is_batch);
         if let Some(key) = applied.command.key() {
-            self.remember_first_call(py, applied, key, &outcome);
+            let kept = kept.or_else(|| self.reported(py, self.core.machine.keep_outcome(py, &outcome))).flatten();
+            self.remember_first_call(applied, key, outcome.is_ok(), kept);
         }
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
@@ -458,9 +471,12 @@ impl Drain<'_> {
             }
             // Encoding fails only if memory is exhausted, or a signal handler raises. If it fails twice, the client
             // gets an empty answer, which means that its result is lost.
-            let encoded = self.core.machine.encode(py, &outcome).or_else(|error| {
+            let machine = &self.core.machine;
+            let encode =
+                || for_caller.as_ref().map_or_else(|| machine.encode(py, &outcome), |it| machine.limit_length(it));
+            let encoded = encode().or_else(|error| {
                 self.report_error(py, error);
-                self.core.machine.encode(py, &outcome)
+                encode()
             });
             self.port.results.insert(client, index, encoded.unwrap_or_default());
             self.client_answers.extend(token.map(|token| ApplicationAnswer { token, index, answer: None }));
@@ -476,11 +492,10 @@ impl Drain<'_> {
         let Some(waiter) = waiter else { return };
         self.resolved_count += 1;
         let outcome = match outcome {
-            // Copying fails only if memory is exhausted, or a signal handler raises. The caller then encodes it later.
-            Ok(result) if waiter.wants_copy() => Ok(self.core.machine.copy_result(&result).unwrap_or_else(|error| {
-                self.report_error(py, error);
-                result
-            })),
+            // Without a copy, the caller encodes the result itself.
+            Ok(result) if waiter.wants_copy() => {
+                Ok(for_caller.or_else(|| self.reported(py, self.core.machine.copy_result(&result))).unwrap_or(result))
+            }
             outcome => outcome,
         };
         match (waiter.future().and_then(|future| future.bind(py).cast_exact::<TaskFuture>().ok()), outcome) {

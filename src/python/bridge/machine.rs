@@ -20,6 +20,7 @@ use super::errors::{refuses_build, ApplyError};
 use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::replay::Replay;
+use super::result_copies::ResultCopies;
 use super::tail::Tail;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
@@ -68,9 +69,8 @@ pub struct Machine {
     outcomes: Py<PyModule>,
     // `collections.abc.Coroutine`
     coroutine: Py<PyAny>,
-    /// Whether the user's state machine is one part of `object`, which applies many entries in a call of its own
-    /// accord. See [`Self::is_batch`] for the other reason: that the user's class asks for batches.
-    pub is_beside_objects: bool,
+    /// Set if the user's state machine is one part of `object`, beside replicated objects.
+    pub result_copies: Option<ResultCopies>,
     /// `Replica.is_fault`, if the state machine has exceptions of its own that are no results.
     is_fault: Option<Py<PyAny>>,
     /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
@@ -137,7 +137,7 @@ impl Machine {
             None => Ok(None),
         };
         Ok(Self {
-            is_beside_objects: object.hasattr(APPLIES_IN_STEPS)? && optional_attribute(object, "own")?.is_some(),
+            result_copies: ResultCopies::of(object)?,
             is_fault: of_replica("is_fault")?,
             keep_outcome: of_replica("keep_outcome")?,
             object: object.clone().unbind(),
@@ -513,6 +513,7 @@ impl Machine {
         visit.call(&self.object)?;
         self.replay.traverse(&visit)?;
         visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
+        self.result_copies.iter().try_for_each(|copies| copies.traverse(&visit))?;
         visit.call(&self.is_fault)?;
         visit.call(&self.keep_outcome)?;
         visit.call(&self.apply_method)

@@ -8,6 +8,7 @@
 //! | [`share`] | how long those slices are on a busy loop |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
 //! | [`first_calls`] | what became of the commands with an idempotency key, for their repeats |
+//! | [`result_copies`] | has the results of a state machine beside objects encoded in time |
 //! | [`replay`] | lets Python check the state that a replay gives |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
 //! | [`tail`] | the commands that follow the state in a backup of an earlier moment |
@@ -94,6 +95,7 @@ pub mod rare_calls;
 pub mod recover;
 pub mod replay;
 pub mod restore;
+pub mod result_copies;
 pub mod rows;
 pub mod settings;
 pub mod share;

@@ -6,6 +6,7 @@
 | `_applier` | the interface of what applies the entries |
 | `_compared_machine` | the applier of an application's state machine |
 | `_faults` | which of its exceptions stop the node, as faults of the machine |
+| `_result_copies` | encodes its results in time, if it runs beside objects |
 | `_snapshots` | takes and restores snapshots |
 | `_checks` | compares copies, and checks a replay |
 | `_outdated` | hides a state machine whose copy has ended |

@@ -6,17 +6,16 @@ The core remembers these (src/python/bridge/first_calls.rs), and calls `keep` if
 from __future__ import annotations
 
 import contextlib
+import io
 import pickle
 from typing import Any, Final, NamedTuple
 
 from .._codec._hints import msgspec
 from .._errors import ApplyError, safe_repr
-from ._outcomes import decode, is_result, of_error, of_result
+from ._outcomes import IMMUTABLE, decode, is_result, of_error, of_result
 
 KEPT_BYTES_MAX: Final = 64 << 10
 """A longer result or exception is not kept. Transactions have the same limit."""
-
-_UNCHANGED_BY_ENCODING: Final = (type(None), bool, int, float, str, bytes)
 
 
 class FirstCall(NamedTuple):
@@ -50,15 +49,26 @@ class FirstCall(NamedTuple):
             ) from cause
 
 
+class _ShortFile(io.BytesIO):
+    """Ends a pickle early. Unlike the encoded result, it has private attributes, which may lead to the whole state."""
+
+    def write(self, data: Any) -> int:
+        if self.tell() + memoryview(data).nbytes > KEPT_BYTES_MAX:
+            raise OverflowError
+        return super().write(data)
+
+
 def keep(value: Any, is_accepted: bool) -> bytes | None:
     """Encode what `apply` has returned, or else raised. Return None if it is too long, or cannot be encoded."""
     outcome = of_result(value) if is_accepted else of_error(value)
     if len(outcome) > KEPT_BYTES_MAX or is_result(outcome) != is_accepted:
         return None
     pickled = None
-    if is_accepted and type(value) not in _UNCHANGED_BY_ENCODING:
+    if is_accepted and type(value) not in IMMUTABLE:
         # A plain node has returned the object itself, so its repeat must not get a dict for a dataclass.
-        with contextlib.suppress(Exception):  # such as a class that is local to a function
-            pickled = pickle.dumps(value)
+        with contextlib.suppress(Exception):  # a class that is local to a function, or too many bytes
+            file = _ShortFile()
+            pickle.dump(value, file)
+            pickled = file.getvalue()
     encoded: bytes = msgspec().msgpack.encode((outcome, pickled))
     return encoded

@@ -51,6 +51,9 @@ _TRUNCATED_CHARS: Final = 10_000
 _PROCESS_LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError, BaseExceptionGroup)
 """Errors of the node's process. If a client raised them as they are, they would look like errors of its own process."""
 
+IMMUTABLE: Final = frozenset({type(None), bool, int, float, str, bytes})
+"""Results of these types need no copy, and a client gets them as they are."""
+
 NO_OBJECTS: Final = "these nodes have no replicated objects"
 """Every release answers a wait with these words, so they must stay."""
 

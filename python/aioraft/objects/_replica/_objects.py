@@ -16,6 +16,7 @@ from ..._binding._log._route import Route
 from ..._binding._replica._checks._comparison import Digests, StateComparison
 from ..._binding._replica._checks._raised import RaisedEntries
 from ..._binding._replica._checks._replay import ReplayCheck
+from ..._binding._replica._result_copies import ResultCopies
 from ..._binding._replica._site import CopySite
 from ..._binding._runtime import runtime
 from ..._binding._state_machine import (
@@ -29,7 +30,7 @@ from ..._binding._state_machine import (
     is_refusal,
 )
 from ..._binding._wire._entries import OBJECT, TIME
-from ..._binding._wire._outcomes import Encoded
+from ..._binding._wire._outcomes import IMMUTABLE, Encoded
 from ..._core import Entry
 from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_objects, check_target
@@ -112,6 +113,7 @@ class Objects(StateMachine[Any]):
         if state_machine is not None:
             _check_state_machine(state_machine)
         self.own = state_machine
+        self._result_copies = None if state_machine is None else ResultCopies()
         self._progress = progress = Progress()
         self._running: RunningCopy | None = None
         """Set when the node starts."""
@@ -484,13 +486,16 @@ class Objects(StateMachine[Any]):
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
         try:
             if not has_batch(self.own):
-                return self.own.apply(entry)
-            [result] = self.own.apply_batch([entry])
-            if isinstance(result, Exception):
-                raise result
+                result = self.own.apply(entry)
+            else:
+                [result] = self.own.apply_batch([entry])
+                if isinstance(result, Exception):
+                    raise result
         except Exception:
             self.copies.note_raised(entry)
             raise
+        if type(result) not in IMMUTABLE and self._result_copies is not None:
+            self._result_copies.make(entry.index, result)
         return result
 
     def _receive(self, entry: Entry) -> None:

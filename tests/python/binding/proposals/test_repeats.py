@@ -142,6 +142,19 @@ async def test_a_result_that_cannot_be_kept_leaves_that_it_was_accepted(command)
             assert await accepted_of(caller.propose(command, key="ann")) is True
 
 
+class LinkedSales(Sales):
+    _whole_state: list[bytes] = pydantic.PrivateAttr(default_factory=lambda: [bytes(1 << 20)])
+
+
+@pytest.mark.asyncio
+async def test_a_short_result_with_a_long_pickle_is_kept_without_it():
+    async with Cluster(1, KeepingShop) as cluster:
+        [node] = cluster.nodes
+        node.state_machine.sales = LinkedSales()
+        await node.propose(b"1", key="ann")
+        assert await node.propose(b"1", key="ann") == {"count": 1, "turnover": "1.50"}
+
+
 @pytest.mark.asyncio
 async def test_a_restarted_node_does_not_know_what_its_snapshot_contains(tmp_path):
     async with Cluster(3, KeepingShop, data_dir=tmp_path) as cluster:
