@@ -7,7 +7,6 @@ each such step which results it will encode, and takes those from here (src/pyth
 
 from __future__ import annotations
 
-import contextlib
 from typing import Final
 
 from .._wire._first_calls import keep
@@ -31,7 +30,8 @@ class ResultCopies:
         """Copy the result of the entry at `index`, if that is wanted. One that is `IMMUTABLE` needs no copy."""
         if not (wants := self.wanted.get(index)):
             return
-        # An error here must not become the command's result. Without these copies, the core makes its own.
-        with contextlib.suppress(Exception):
+        try:
             for_caller = of_result(result) if wants & _CLIENT else copy_result(result) if wants & _TYPED_CALL else None
             self.made[index] = for_caller, keep(result, True) if wants & _REPEATS else None
+        except Exception:  # it must not become the command's result; the core then makes its own copies
+            return
