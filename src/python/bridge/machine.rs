@@ -328,8 +328,8 @@ impl Machine {
     ///
     /// If `apply` raises an `Exception`, that is the entry's result, because it is the same on every replica. Some
     /// exceptions leave the entry unapplied instead: those that depend on the replica (no memory, no stack, a failed
-    /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply` (KeyboardInterrupt). If
-    /// `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
+    /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply`
+    /// (KeyboardInterrupt). If `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
         let entry = Entry::from_applied(py, applied)
             .and_then(|entry| Bound::new(py, entry))

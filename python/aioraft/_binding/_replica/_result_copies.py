@@ -31,7 +31,12 @@ class ResultCopies:
         if not (wants := self.wanted.get(index)):
             return
         try:
-            for_caller = of_result(result) if wants & _CLIENT else copy_result(result) if wants & _TYPED_CALL else None
-            self.made[index] = for_caller, keep(result, True) if wants & _REPEATS else None
+            for_caller: object = None
+            if wants & _CLIENT:
+                for_caller = of_result(result)
+            elif wants & _TYPED_CALL:
+                for_caller = copy_result(result)
+            for_repeats = keep(result, True) if wants & _REPEATS else None
+            self.made[index] = for_caller, for_repeats
         except Exception:  # it must not become the command's result; the core then makes its own copies
             return
