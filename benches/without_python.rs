@@ -57,6 +57,7 @@ async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
         durable_applied: None,
         has_durable_state: false,
         takes_bookmarks: false,
+        known_version: 1,
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

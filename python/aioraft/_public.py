@@ -42,6 +42,7 @@ from ._binding._errors import (
     TransferTimeoutError,
     UnknownFieldError,
     UnreadableValueError,
+    UpgradeError,
     UsageWarning,
     WrongLoopError,
 )
@@ -188,6 +189,7 @@ __all__ = [
     "UnknownFieldError",
     "UnreadableValueError",
     "UpdateMember",
+    "UpgradeError",
     "UsageWarning",
     "Worker",
     "WrongLoopError",

@@ -54,5 +54,6 @@ pub(crate) fn added<'a, T: Default>(fields: &mut Fields<'a>, read: fn(&mut Field
 /// A flag in a node's Hello. Without it, a client of f1f607db or an earlier release opens no group at that node.
 pub(crate) const SERVES_GROUPS: u8 = 1;
 
-/// The two flags that end a node's Hello. Without them, such a client would share no connection, and would poll.
+/// The two flags that follow the levels in a node's Hello. Without them, such a client would share no connection, and
+/// would poll.
 pub(crate) const HAS_CHANNELS_AND_CHECKS: [u8; 2] = [1, 1];

@@ -163,13 +163,13 @@ impl World {
                 self.end_transfer(token, false);
             }
             Completion::Ended(token, CallEnd::Failed(failure)) => self.end_call(token, call_outcome_of(&failure)),
-            Completion::Range { token: COMMITS_TOKEN, result: Ok((entries, through)) } => {
+            Completion::Range { token: COMMITS_TOKEN, result: Ok((entries, through)), .. } => {
                 let after = process.application.read_through;
                 self.report(machine, &MachineEvent::Commits { after, through, entries: &entries });
                 process.application.read_through = through;
                 process.application.is_reading_commits = false;
             }
-            Completion::Range { token: COMMITS_TOKEN, result: Err(begin) } => {
+            Completion::Range { token: COMMITS_TOKEN, result: Err(begin), .. } => {
                 // These entries are compacted: the reader continues where the log begins.
                 self.figures.compacted += 1;
                 process.application.read_through = begin;

@@ -169,6 +169,7 @@ impl World {
             durable_applied: kept.as_ref().map(|kept| kept.through),
             has_durable_state: self.plan.has_durable_state,
             takes_bookmarks: self.plan.takes_bookmarks,
+            known_version: crate::engine::versions::FIRST,
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),

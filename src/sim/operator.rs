@@ -499,7 +499,13 @@ impl World {
 fn join_request(member: &Member) -> Join {
     let mut metadata = member.metadata.clone();
     let name = metadata.remove(NAME_KEY).expect("it joins by name");
-    Join { name, identity: member.identity.to_be_bytes().to_vec(), address: member.address.clone(), metadata }
+    Join {
+        name,
+        identity: member.identity.to_be_bytes().to_vec(),
+        address: member.address.clone(),
+        metadata,
+        known_version: 0,
+    }
 }
 
 /// The member that a change concerns; 0 if the cluster chooses its id.

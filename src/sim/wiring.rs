@@ -129,7 +129,7 @@ impl World {
                 self.trace_refusal(id, hello.from, &refusal.reason);
                 // The node may have learned that it is no longer a member.
                 self.wake_soon(to);
-                let (code, reason) = (refusal.code, String::new());
+                let (code, reason) = (refusal.code, refusal.reason);
                 let refused = NetworkEvent::Refused { peer, by_us: false, dialled: true, code, reason };
                 self.schedule(self.now + latency, ScheduledEvent::Arrival(from, Box::new(refused)));
                 self.redial(from, peer, latency);

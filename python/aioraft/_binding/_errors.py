@@ -11,6 +11,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  │    │    ├── ProposalTimeoutError     the deadline passed before it left this process          (also TimeoutError)
  │    │    ├── MemoryLimitError         a voter has no memory for it, or `Config.max_state_bytes` is reached
  │    │    ├── UnknownFieldError        it would erase what another build has stored in a value
+ │    │    ├── UpgradeError             it `needs` a version, and `upgrade` raised: that is the `__cause__`
  │    │    └── ProposalTooLargeError    longer than `Config.max_entry_bytes`                       (also ValueError)
  │    ├── OutcomeUnknownError      the deadline passed while it was under way: it may be applied  (also TimeoutError)
  │    ├── AppliedWithoutResultError     applied exactly once, but its result is not known here
@@ -79,6 +80,7 @@ __all__ = [
     "TransferTimeoutError",
     "UnknownFieldError",
     "UnreadableValueError",
+    "UpgradeError",
     "UsageWarning",
     "WrongLoopError",
     "contains_pem",
@@ -234,6 +236,13 @@ class ProposalTimeoutError(NotCommittedError, TimeoutError):
 
 class ProposalTooLargeError(NotCommittedError, ValueError):
     """The command is longer than `Config.max_entry_bytes` here or on the leader, or a client's query is too long."""
+
+
+class UpgradeError(NotCommittedError):
+    """The call `needs` a higher version of the state machine, whose `upgrade` has raised the exception in `__cause__`.
+
+    The version has stayed, and the call was not made. The next such call tries the rise again.
+    """
 
 
 class MemoryLimitError(NotCommittedError):

@@ -25,6 +25,12 @@ SnapshotData: TypeAlias = Chunk | Iterable[Chunk] | Callable[[], Chunk | Iterabl
 """What `StateMachine.snapshot` returns: the whole state, its chunks, or a function that returns either, called in a
 thread."""
 
+ScheduledCommand: TypeAlias = tuple[float, Chunk] | tuple[float, Chunk, int]
+"""What `StateMachine.scheduled_command` returns: a time, a command, and perhaps the version that the command needs."""
+
+_VERSION_MAX: Final = 1000
+"""Each version takes an entry and an fsync, also when a new cluster begins with it."""
+
 LOCAL_ERRORS: Final = (OSError, MemoryError, RecursionError)
 """Errors that may occur on one replica only. If `apply` raises one, the node stops."""
 
@@ -35,6 +41,17 @@ declared_errors: Final[dict[type[Exception], None]] = {}
 """The classes that any `raises=` of this process has named. Nodes send their attributes to clients."""
 refusals: Final[dict[type[Exception], None]] = {}
 """Those of `declared_errors` that a state machine has named."""
+
+_PLAIN_METHODS: Final = (
+    "apply",
+    "apply_batch",
+    "query",
+    "scheduled_command",
+    "snapshot",
+    "restore",
+    "durable_applied",
+    "make_durable",
+)
 
 _REPLICATED_HINT: Final = (
     "a replicated object, of which a node can have several, by their names: Node(objects={{'its name': {0}()}}), and "
@@ -65,7 +82,16 @@ class StateMachine(abc.ABC, Generic[R]):
     the more specific class decides.
 
     With `keeps_results=True`, a call that repeats an idempotency key ends as the first call did, with a copy of its
-    result or of its exception: see `Node.propose`. Subclasses inherit these two keywords as well.
+    result or of its exception: see `Node.propose`.
+
+    `version` is the newest version that this build knows: 1, 2, 3 and so on. Count it up for a new command, and propose
+    that command with `needs=2`. The cluster's version rises when a call first needs that and all members know it. At
+    that entry each node calls `upgrade(version)`, if the class has such a method, once for each version. Like `apply`,
+    it must be deterministic, and may raise before it changes anything: the version then stays. If `upgrade` has a
+    parameter `entry`, it also gets the entry of the rise. After the rise, an older build does not start any more
+    (docs/guide/growing.md).
+
+    Subclasses inherit `faults`, `keeps_results` and `version` as well.
 
     An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
     snapshot and applies the later entries; docs/advanced/changing-code.md says what that means for edited code. A state
@@ -76,11 +102,18 @@ class StateMachine(abc.ABC, Generic[R]):
     __raises__: ClassVar[tuple[type[Exception], ...]] = ()
     __faults__: ClassVar[tuple[type[Exception], ...]] = ()
     __keeps_results__: ClassVar[bool] = False
+    __known_version__: int = 1
 
     def __init_subclass__(
-        cls, *, raises: Raises = (), faults: Raises = (), keeps_results: bool | None = None, **options: Any
+        cls,
+        *,
+        raises: Raises = (),
+        faults: Raises = (),
+        keeps_results: bool | None = None,
+        version: int | None = None,
+        **options: Any,
     ) -> None:
-        """Raises `ConfigError` if `raises` or `faults` is not a class of exceptions, or a tuple of them."""
+        """Raises `ConfigError` for a wrong value of one of these keywords."""
         super().__init_subclass__(**options)
         if own := check_raises(raises):
             cls.__raises__ = own
@@ -94,6 +127,8 @@ class StateMachine(abc.ABC, Generic[R]):
             if not isinstance(keeps_results, bool):
                 raise ConfigError(f"keeps_results={safe_repr(keeps_results)}: it must be True or False")
             cls.__keeps_results__ = keeps_results
+        if version is not None:
+            cls.__known_version__ = check_version("version", version)
 
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
@@ -126,6 +161,19 @@ class StateMachine(abc.ABC, Generic[R]):
         it as builtin types. The caller gets an `Exception` that this raises; other BaseExceptions stop this node.
         """
         raise NotImplementedError(f"{type(self).__name__} has no query()")
+
+    def scheduled_command(self) -> ScheduledCommand | None:
+        """Override to let something happen at a time: return `(time, command)` for what is due next, or None.
+
+        `time` is on the clock of `Entry.timestamp`, such as the timestamp of an earlier entry plus 60 seconds. When it
+        has come, the leader proposes `command`, which `apply` gets like any other. A third item names the version that
+        the command needs, for which it then waits as a call with `needs=` does.
+
+        The leader calls this after each batch of entries, so keep it quick, and change nothing. The command is never
+        early. But it may come twice, or after the schedule has changed: let `apply` check `entry.timestamp`. If `apply`
+        raises for it, or a hundred in a row leave the schedule as it was, the node logs that and slows down.
+        """
+        return None
 
     def snapshot(self) -> SnapshotData:
         """Override, with `restore`, so that the node can compact its log: return the state after the last `apply`.
@@ -181,6 +229,8 @@ class StateMachine(abc.ABC, Generic[R]):
         together with that effect, atomically. `Node.start` calls this. The node then applies only the entries
         after that one, but first restores a snapshot if that is newer. It does not start if its log has no such entry,
         because then the state belongs to another log.
+
+        `upgrade` must store its position too, so it needs the parameter `entry`.
         """
         return None
 
@@ -212,6 +262,45 @@ def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
             )
         declared_errors[kind] = None
     return kinds
+
+
+def check_version(what: str, version: object) -> int:
+    """Return a version of a state machine. Raises `ConfigError`."""
+    if type(version) is not int or not 1 <= version <= _VERSION_MAX:
+        raise ConfigError(f"{what} = {safe_repr(version)}: it must be a whole number from 1 to {_VERSION_MAX}")
+    return version
+
+
+def call_upgrade(machine: StateMachine[Any], rise: Entry) -> object:
+    """Call `upgrade`, if the state machine has it. That is no method of the base class, where it would hide that of a
+    mixin, and allow only one of its two signatures.
+    """
+    if (upgrade := getattr(machine, "upgrade", None)) is None:
+        return None
+    return upgrade(rise.version, entry=rise) if _takes_entry(upgrade) else upgrade(rise.version)
+
+
+def _takes_entry(upgrade: Callable[..., object]) -> bool:
+    return "entry" in inspect.signature(upgrade).parameters
+
+
+def _check_upgrade(machine: StateMachine[Any]) -> None:
+    # Without a version, a method of this name is the application's own business.
+    if machine.__known_version__ == 1 or (upgrade := getattr(machine, "upgrade", None)) is None:
+        return
+    try:
+        inspect.signature(upgrade).bind(2, **({"entry": None} if _takes_entry(upgrade) else {}))
+    except (TypeError, ValueError) as error:
+        raise ConfigError(
+            "state_machine.upgrade must be a method upgrade(self, version), or upgrade(self, version, entry)"
+        ) from error
+    if _is_async(upgrade) or inspect.isgeneratorfunction(upgrade):
+        raise ConfigError("state_machine.upgrade must be a plain method, without async and yield, as apply is")
+    if is_durable(machine) and not _takes_entry(upgrade):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} is durable by itself, so a restart could run its upgrade twice: "
+            "define upgrade(self, version, entry), and store entry.index and entry.term with its effect, as apply does"
+        )
 
 
 def _check_classes(keyword: str, given: Raises) -> tuple[type[Exception], ...]:
@@ -266,7 +355,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         raise ConfigError(
             f"state_machine = {safe_repr(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
         )
-    for method in ("apply", "apply_batch", "query", "snapshot", "restore", "durable_applied", "make_durable"):
+    for method in _PLAIN_METHODS:
         if _is_async(getattr(machine, method)):
             raise ConfigError(
                 f"state_machine.{method} is async: it must be a plain method, since every node runs it at the same "
@@ -284,6 +373,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         )
     if inspect.isgeneratorfunction(machine.restore):
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
+    _check_upgrade(machine)
 
 
 def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
@@ -304,6 +394,10 @@ def _is_replicated(kind: type) -> bool:
 
 def has_batch(machine: StateMachine[Any]) -> bool:
     return _overrides(machine, "apply_batch")
+
+
+def has_schedule(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "scheduled_command")
 
 
 def has_snapshot(machine: StateMachine[Any]) -> bool:

@@ -34,6 +34,7 @@ from .._binding._errors import (
     TransferError,
     TransferTimeoutError,
     UnknownFieldError,
+    UpgradeError,
 )
 
 RETRY_AFTER_S: Final = 1
@@ -62,6 +63,7 @@ STATUSES: Final[tuple[tuple[type[RaftError], int, str], ...]] = (
     (MembershipError, 409, "the members cannot be changed like that now"),
     (LockTimeoutError, 503, "a lock that this request needs is held: try again"),
     (UnknownFieldError, 503, "this version of the application cannot change this data"),
+    (UpgradeError, 503, "this request needs an upgrade of the data, which has failed"),
     (NotCommittedError, 503, _TRY_AGAIN),
     (ReadTimeoutError, 503, _TRY_AGAIN),
     (NodeClosedError, 503, _TRY_AGAIN),

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, T
 
 from .. import objects
 from .._binding._cluster import _calls, _client, _groups, _node, _workers
-from .._binding._cluster._calls import ProposeOptions
+from .._binding._cluster._calls import ProposeOptions, QueryOptions
 from .._binding._cluster._changes import ChangesMembers
 from .._binding._cluster._node import _ById, _ByName, _JoinSettings
 from .._binding._cluster._start import founder_count
@@ -271,30 +271,49 @@ class Calls(ReachedProxy, Generic[R]):
         def propose(self, data: Data, **options: Any) -> Any: ...
 
         @overload
-        def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: None = ...) -> Any: ...
+        def query(self, question: Data, *, result: None = ..., **options: Unpack[QueryOptions]) -> Any: ...
         @overload
-        def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: type[T]) -> T: ...
+        def query(self, question: Data, *, result: type[T], **options: Unpack[QueryOptions]) -> T: ...
         @overload
-        def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: object) -> Any: ...
+        def query(self, question: Data, *, result: object, **options: Unpack[QueryOptions]) -> Any: ...
         def query(self, question: Data, **options: Any) -> Any: ...
 
         @overload
         def propose_many(
-            self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: Literal[False] = ...
+            self,
+            items: Iterable[Data],
+            *,
+            timeout: Timeout = ...,
+            needs: int | None = ...,
+            return_exceptions: Literal[False] = ...,
         ) -> list[R]: ...
         @overload
         def propose_many(
-            self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: Literal[True]
+            self,
+            items: Iterable[Data],
+            *,
+            timeout: Timeout = ...,
+            needs: int | None = ...,
+            return_exceptions: Literal[True],
         ) -> list[R | RaftError]: ...
         @overload
         def propose_many(
-            self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: bool
+            self, items: Iterable[Data], *, timeout: Timeout = ..., needs: int | None = ..., return_exceptions: bool
         ) -> list[R] | list[R | RaftError]: ...
-        def propose_many(self, items: Any, *, timeout: Any = ..., return_exceptions: Any = ...) -> Any: ...
+        def propose_many(self, items: Any, **options: Any) -> Any: ...
+
+        @overload
+        def watch(self, question: Data, *, result: None = ...) -> Steps[Any]: ...
+        @overload
+        def watch(self, question: Data, *, result: type[T]) -> Steps[T]: ...
+        @overload
+        def watch(self, question: Data, *, result: object) -> Steps[Any]: ...
+        def watch(self, question: Data, *, result: Any = ...) -> Any: ...
     else:
         propose = proposing(_Calls.propose)
         query = wrapped(_Calls.query)
         propose_many = wrapped(_Calls.propose_many)
+        watch = wrapped(_Calls.watch)
 
     def transact(
         self,

@@ -11,9 +11,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
 from .._binding._replica._applier import begin_test_checks
+from .._binding._replica._schedule import as_scheduled
 from .._binding._replica._snapshots import _as_bytes, _as_iterator
-from .._binding._state_machine import StateMachine, has_batch, has_snapshot
-from .._binding._wire._entries import APPLICATION, OBJECT, TIME
+from .._binding._state_machine import StateMachine, call_upgrade, has_batch, has_snapshot
+from .._binding._wire._entries import APPLICATION, OBJECT, RISE, TIME
+from .._binding._wire._versions import encode_rise
 from .._core import Entry
 from ..objects._replica._lost_changes import LostChange
 from ..objects._replica._objects import Objects
@@ -21,6 +23,8 @@ from ..objects._wire._headers import ObjectCommand, split_header
 from ._clocks import Clock, Clocks
 from ._sets import reorder_sets
 from ._texts import format_difference, format_result
+
+R = TypeVar("R")
 
 ENTRIES_PER_TIME_ENTRY: Final = 16
 """One in this many entries has no command, and only a new timestamp. A real leader appends such an entry when a
@@ -41,19 +45,17 @@ def as_command(command: bytes, rng: random.Random, objects: Objects) -> bytes:
     return bytes([OBJECT]) + head + arguments
 
 
-def as_entry(entry: Entry) -> Entry:
-    """Return an entry of the simulated log as a node would apply it."""
-    return Entry(
-        entry.index,
-        entry.term,
-        entry.data[1:],
-        wall_time=entry.wall_time,
-        timestamp_ns=entry.timestamp_ns,
-        kind=entry.data[0],
-    )
+def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
+    """Return the application's state machine, also if it runs beside objects."""
+    return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
 
-R = TypeVar("R")
+def rise_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
+    """Do what a new cluster does before its first command, and return `machine`."""
+    for version in range(2, machine.__known_version__ + 1):
+        call_upgrade(own_machine(machine), Entry(1, 1, encode_rise(version), kind=RISE, version=version))
+    return machine
+
 
 BYTES_PER_ENTRY: Final = 4096
 """States smaller than this are compared after every entry, and larger ones less often."""
@@ -184,6 +186,7 @@ class SimulatedReplica(StateMachine[R]):
         self._clock = clock
         self._apply = machine.apply
         self._has_objects = isinstance(machine, Objects)
+        self._version = machine.__known_version__
         begin_test_checks(machine)
         self._rng = rng
         self._next_reordering = 0
@@ -192,6 +195,8 @@ class SimulatedReplica(StateMachine[R]):
     def apply(self, entry: Entry) -> R:
         """Apply an entry, with the clock of this node."""
         self._reorder_sets()
+        if self._version > 1:
+            entry = self._as_on_node(entry)
         self._pending.append(entry)
         self._clock.set(self.now)
         self._clocks.current = self._clock
@@ -203,12 +208,34 @@ class SimulatedReplica(StateMachine[R]):
     def apply_batch(self, entries: Sequence[Entry]) -> Sequence[R | Exception]:
         """Apply several entries, with the clock of this node."""
         self._reorder_sets()
-        if self._has_objects:
-            entries = [as_entry(entry) for entry in entries]
+        if self._has_objects or self._version > 1:
+            entries = [self._as_on_node(entry) for entry in entries]
         self._pending.extend(entries)
         self._clock.set(self.now)
         with self._clocks.at(self._clock):
             return self.machine.apply_batch(entries)
+
+    def _as_on_node(self, entry: Entry) -> Entry:
+        """Give an entry of the simulated log its version, and the kind that `as_command` has put in front of it."""
+        kind, data = (entry.data[0], entry.data[1:]) if self._has_objects else (APPLICATION, entry.data)
+        return Entry(
+            entry.index,
+            entry.term,
+            data,
+            wall_time=entry.wall_time,
+            timestamp_ns=entry.timestamp_ns,
+            kind=kind,
+            version=self._version,
+        )
+
+    def due_command(self) -> bytes | None:
+        """Return the scheduled command, if this replica would propose it now as the leader."""
+        if not self.position:
+            return None
+        with self._clocks.at(self._clock):
+            scheduled = as_scheduled(own_machine(self.machine).scheduled_command())
+        now = self._judge.log[self.position - 1].entry.timestamp
+        return scheduled.command if scheduled is not None and scheduled.at <= now else None
 
     def _reorder_sets(self) -> None:
         if self.position >= self._next_reordering:

@@ -9,8 +9,17 @@ from typing import Any, Final, cast
 from .._binding._replica._checks._snapshot_check import lost_state_text, state_digest_of
 from .._binding._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
 from .._core import Entry
-from ..objects._replica._objects import Objects
-from ._replicas import BYTES_TYPES, LIKELY_CAUSES, Disagreement, Record, chunks_of, compare_outcome, snapshot_bytes
+from ._replicas import (
+    BYTES_TYPES,
+    LIKELY_CAUSES,
+    Disagreement,
+    Record,
+    chunks_of,
+    compare_outcome,
+    own_machine,
+    rise_to_known_version,
+    snapshot_bytes,
+)
 from ._texts import format_difference, format_result
 
 SNAPSHOTS_PER_CLUSTER: Final = 6
@@ -60,7 +69,7 @@ def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record],
     """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`."""
     if not log:
         return 0
-    replayer = Replayer(factory(), log, "a replica that applied the log again")
+    replayer = Replayer(rise_to_known_version(factory()), log, "a replica that applied the log again")
     if not has_snapshot(replayer.machine):
         return 0
     positions = sorted({rng.randint(1, len(log)) for _ in range(SNAPSHOTS_PER_CLUSTER)})
@@ -83,7 +92,7 @@ def _round_trip(
     position = replayer.position
     entry = log[position - 1].entry
     expected = snapshot_bytes(replayer.machine, entry)
-    expected_digest = state_digest_of(_own_machine(replayer.machine))
+    expected_digest = state_digest_of(own_machine(replayer.machine))
     chunks, is_single_chunk = _take_interleaved_snapshot(replayer, entry)
     if (found := b"".join(chunks)) != expected:
         raise Disagreement(
@@ -99,7 +108,8 @@ def _round_trip(
     lag = rng.choice(
         [position, 1 + rng.randrange(position), *(1 + rng.randrange(min(position, max_lag)) for max_lag in (8, 32))]
     )
-    Replayer(restored, log, "").advance_to(position - lag)
+    if lag < position:  # a node that starts from a snapshot calls no `upgrade` before it
+        Replayer(rise_to_known_version(restored), log, "").advance_to(position - lag)
     try:
         restored.restore(chunks[0] if is_single_chunk else iter(chunks))
     except LOCAL_ERRORS:
@@ -108,8 +118,8 @@ def _round_trip(
         raise _restore_failure(entry, "There is a snapshot(), and no restore().", error) from error
     except Exception as error:
         raise _restore_failure(entry, f"restore() raised {error!r}.", error) from error
-    if state_digest_of(_own_machine(restored)) != expected_digest:
-        raise _restore_failure(entry, f"{lost_state_text(_own_machine(restored))}.")
+    if state_digest_of(own_machine(restored)) != expected_digest:
+        raise _restore_failure(entry, f"{lost_state_text(own_machine(restored))}.")
     has_equality = type(restored).__eq__ is not object.__eq__
     if not has_equality and (restored_state := snapshot_bytes(restored, entry)) != expected:
         raise _restore_failure(
@@ -123,11 +133,6 @@ def _round_trip(
     replayer.advance_to(end)
     if has_equality and restored != replayer.machine:
         raise _restore_failure(entry, "By its own == the restored state machine differs from the replica.")
-
-
-def _own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
-    """Return the application's state machine, also if it runs beside objects."""
-    return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
 
 def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[bytes], bool]:

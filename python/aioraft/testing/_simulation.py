@@ -14,12 +14,26 @@ from typing import Any, Final, Generic, TypeVar
 
 from .._binding._config import Duration, as_seconds
 from .._binding._errors import RaftError, safe_repr
-from .._binding._state_machine import StateMachine, already_claimed_error, check_state_machine, has_snapshot
+from .._binding._state_machine import (
+    StateMachine,
+    already_claimed_error,
+    check_state_machine,
+    has_schedule,
+    has_snapshot,
+)
 from .._core import Entry, World
 from .._importing import publish_errors
 from ..objects._replica._objects import Objects
 from ._clocks import Clock, Clocks
-from ._replicas import AgreementChecker, Disagreement, Record, SimulatedReplica, as_command
+from ._replicas import (
+    AgreementChecker,
+    Disagreement,
+    Record,
+    SimulatedReplica,
+    as_command,
+    own_machine,
+    rise_to_known_version,
+)
 from ._round_trips import check_snapshots
 from ._states import GivenObjects, state_factory
 from ._texts import digest
@@ -167,6 +181,8 @@ class Simulation(Generic[R]):
     each start of a node. `command` returns the next command, and may choose it only with the `random.Random` that it
     gets; or it is a sequence of commands to choose from. docs/reference/testing.md says what is checked.
 
+    Each cluster begins at the `version` of the state machine, and also gets the scheduled commands that are due.
+
     `objects` are replicated objects as for `Cluster`, with commands like `Counter.add.encode("hits", 5)`.
 
     Exceptions in `apply` have the same effect as in a `Node`: an Exception is a result; OSError, MemoryError,
@@ -308,7 +324,7 @@ class _Program(Generic[R]):
         self._command = command
         self._clocks = Clocks()
         self._starts: dict[int, int] = {}
-        self._machines: dict[int, StateMachine[R]] = {}
+        self._replicas: dict[int, SimulatedReplica[R]] = {}
         self._rng = random.Random(seed)
         self._command_rng = random.Random(self._rng.getrandbits(64))
         self._client_clock = Clock(START_TIME_S)
@@ -330,11 +346,19 @@ class _Program(Generic[R]):
     def command(self, now: int) -> bytes:
         """Return the next command. Called by `World`."""
         self._client_clock.set(now)
-        with self._clocks.at(self._client_clock):
-            command = self._command(self._command_rng)
+        if (command := self._due_command()) is None:
+            with self._clocks.at(self._client_clock):
+                command = self._command(self._command_rng)
         if not isinstance(command, bytes):
             raise TypeError(f"command returned {type(command).__name__}: a command is bytes")
         return command if self._objects is None else as_command(command, self._command_rng, self._objects)
+
+    def _due_command(self) -> bytes | None:
+        """Sometimes return a scheduled command that is due. It comes from any replica, so it may be outdated."""
+        replicas = [it for it in self._replicas.values() if has_schedule(own_machine(it.machine))]
+        if not replicas or self._command_rng.random() < 0.5:
+            return None
+        return self._command_rng.choice(replicas).due_command()
 
     def start(self, now: int, node: int) -> SimulatedReplica[R]:
         """Start a replica on `node`. Called by `World`."""
@@ -346,12 +370,15 @@ class _Program(Generic[R]):
         check_state_machine(machine)
         # `_state_machine.claim` makes the same check, but keeps a weak reference. A Ctrl-C during the callback of that
         # reference would be lost, because Python ignores exceptions there.
-        if any(machine is other for other in self._machines.values()):
+        if any(machine is other.machine for other in self._replicas.values()):
             raise already_claimed_error(machine)
-        self._machines[node] = machine
+        with self._clocks.at(clock):
+            rise_to_known_version(machine)
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))
-        return SimulatedReplica(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        replica = SimulatedReplica(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        self._replicas[node] = replica
+        return replica
 
     def _make_clock(self, node: int) -> Clock:
         return Clock(

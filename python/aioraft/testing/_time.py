@@ -116,7 +116,7 @@ class ClusterTime:
                 raise
             raise TimeoutError(
                 f"advance({seconds:g}) has not ended within {timeout:g} s: the cluster and each group need a majority, "
-                "and all ticks and jobs that become due must have run"
+                "and all ticks, jobs and scheduled commands that become due must have run"
             ) from None
 
     async def _advance(self, seconds: float) -> None:
@@ -194,7 +194,11 @@ class ClusterTime:
                 with contextlib.suppress(NotCommittedError):  # it no longer leads
                     await self._propose_skip(self._leader(group) or await self._catch_up(group), group, by_s)
                     break
-        await self._catch_up(group)
+        while (schedule := (await self._catch_up(group)).schedule) is not None:
+            if schedule.is_settled:
+                await self._catch_up(group)  # the last scheduled command may have followed the catching up
+                break
+            await asyncio.sleep(POLL_S)
 
     async def _propose_skip(self, leader: Replica, group: int, seconds: float) -> None:
         live: list[int] = []

@@ -10,6 +10,7 @@ use super::roaming::{judge_trial, says_no_copy, CATCH_UP};
 use super::session::{Client, HEARTBEAT};
 use super::sessionless::SESSIONLESS;
 use crate::engine::command::{Command, CommandKind};
+use crate::engine::versions;
 use crate::engine::{epoch, NodeId};
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
@@ -266,7 +267,11 @@ impl<C: Connection> Client<C> {
         let token = call.token;
         let completion = match call.question {
             Question::Barrier => Some(Completion::Ended(token, CallEnd::Barrier(index))),
-            Question::Range { .. } => decode_range(answer).map(|result| Completion::Range { token, result }),
+            Question::Range { .. } => decode_range(answer).map(|(result, versions)| Completion::Range {
+                token,
+                result,
+                versions: Box::new(versions),
+            }),
             Question::WatchClaim { .. } | Question::WatchHolders { .. } => {
                 decode_claims(answer).map(|answer| Completion::Ended(token, CallEnd::Answered { index, answer }))
             }
@@ -376,9 +381,19 @@ impl<C: Connection> Client<C> {
 
     fn refresh_status(&mut self, host: NodeId, from: Status) {
         let log_counters = from.log_counters();
-        let peer = |id, address: String| PeerStatus { id, address, connected: id == host, ..PeerStatus::default() };
-        let others = from.peers.into_iter().map(|ListedPeer { id, address, .. }| peer(id, address));
-        let mut peers: Vec<_> = others.chain([peer(host, from.address)]).collect();
+        let peer = |id, address, known_version| PeerStatus {
+            id,
+            address,
+            connected: id == host,
+            known_version,
+            ..PeerStatus::default()
+        };
+        let others = from
+            .peers
+            .into_iter()
+            .map(|ListedPeer { id, address, known_version, .. }| peer(id, address, known_version));
+        let known_version = from.known_version.max(versions::FIRST);
+        let mut peers: Vec<_> = others.chain([peer(host, from.address, Some(known_version))]).collect();
         peers.sort_by_key(|peer| peer.id);
         let status = self.status.edit();
         status.term = from.term;
@@ -395,6 +410,7 @@ impl<C: Connection> Client<C> {
         (status.snapshot_index, status.snapshot_bytes) = (from.snapshot_index, from.snapshot_bytes);
         status.log_counters = log_counters;
         status.timestamp_ns = from.timestamp_ns;
+        (status.version, status.known_version) = (from.machine_version, known_version);
         status.peers = peers;
     }
 }

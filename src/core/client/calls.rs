@@ -7,6 +7,7 @@ use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
 use super::sessionless::SESSIONLESS;
 use crate::engine::command::CommandKind;
 use crate::engine::send_budget::RequestTimes;
+use crate::messages::client::answers::WANTS_VERSIONS;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::port::{ClaimId, Token, WatchUntil};
 
@@ -27,7 +28,9 @@ impl Question {
     fn ask(&self) -> ClientRead<'_> {
         match self {
             Self::Barrier => ClientRead::Barrier,
-            Self::Range { after, max_bytes } => ClientRead::Range { after: *after, max_bytes: *max_bytes },
+            Self::Range { after, max_bytes } => {
+                ClientRead::Range { after: *after, max_bytes: *max_bytes | WANTS_VERSIONS }
+            }
             Self::WatchClaim { claim, until } => ClientRead::WatchClaim { claim: *claim, until: *until },
             Self::WatchHolders { name, seen } => ClientRead::WatchHolders { name, seen: seen.clone() },
             Self::Query { kind, is_stale, payload } => ClientRead::Query { kind: *kind, is_stale: *is_stale, payload },

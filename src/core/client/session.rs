@@ -250,6 +250,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }
+            | Request::StateKindVersion { .. }
             | Request::OpenGroup { .. } => return,
             Request::KeepSession => {
                 self.session.outlives_client = true;

@@ -76,6 +76,11 @@ pub struct ApplicationQueue {
     pub marker: Option<SnapshotMarker>,
     /// A snapshot that the application gets before anything else.
     restore: PendingRestore,
+    /// The indexes of the rises in the log, ascending. Each is delivered in a batch of its own.
+    rises: Vec<u64>,
+    /// A delivered rise whose outcome is not stored yet. Nothing else is delivered until then: a durable state that
+    /// went on would not get the rise again after a crash, and nothing would tell its version (rule E19).
+    undecided_rise: Option<u64>,
 }
 
 /// A snapshot that replaces the application's state.
@@ -119,7 +124,7 @@ impl ApplicationQueue {
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
         self.buffer.clear();
         self.tokens.clear();
-        (self.applied, self.buffered_bytes, self.alarm_ns) = (index, 0, u64::MAX);
+        (self.applied, self.buffered_bytes, self.alarm_ns, self.undecided_rise) = (index, 0, u64::MAX, None);
         // A snapshot of another node has replaced the log, but is not durable yet. The new application must wait for
         // that snapshot, and begin with it.
         if let PendingRestore::WhenDurable(name) = self.restore {
@@ -152,7 +157,7 @@ impl ApplicationQueue {
         let lost = buffered.chain(std::mem::take(&mut self.tokens).into_values()).collect();
         self.buffered_bytes = 0;
         self.buffered_through = name.index;
-        self.marker = None;
+        (self.marker, self.undecided_rise) = (None, None);
         self.restore = match mutants::on(Mutant::RestoreTooEarly) {
             true => PendingRestore::Ready(name),
             false => PendingRestore::WhenDurable(name),
@@ -230,6 +235,38 @@ impl ApplicationQueue {
         }
     }
 
+    /// The entry at `index`, which is pushed next, is a rise.
+    pub fn note_rise(&mut self, index: u64) {
+        self.rises.push(index);
+    }
+
+    /// The log no longer has the entries through `index`.
+    pub fn forget_rises_through(&mut self, index: u64) {
+        self.rises.retain(|rise| *rise > index);
+    }
+
+    /// Delivers nothing more until the outcome of the rise at `index` is stored.
+    pub fn pause_after_rise(&mut self, index: u64) {
+        self.undecided_rise = Some(index);
+    }
+
+    /// The outcomes of all rises through `index` are stored.
+    pub fn continue_after_rise(&mut self, index: u64) {
+        self.undecided_rise.take_if(|rise| *rise <= index);
+    }
+
+    /// Returns where the next batch ends, which is `end` unless there is a rise up to there.
+    fn end_at_rise(&mut self, end: u64) -> u64 {
+        match self.rises.iter().copied().find(|rise| *rise > self.delivered) {
+            Some(rise) if rise == self.delivered + 1 => {
+                self.pause_after_rise(rise);
+                rise
+            }
+            Some(rise) => end.min(rise - 1),
+            None => end,
+        }
+    }
+
     pub fn push(&mut self, applied: AppliedCommand) {
         let index = applied.index;
         // The application's durable state contains this entry already (rule D2).
@@ -253,8 +290,8 @@ impl ApplicationQueue {
         max_bytes: usize,
     ) -> Result<Option<ApplicationStep>, Fault> {
         match self.restore {
-            PendingRestore::None => {}
-            PendingRestore::WhenDurable(_) => return Ok(None),
+            PendingRestore::None if self.undecided_rise.is_none() => {}
+            PendingRestore::None | PendingRestore::WhenDurable(_) => return Ok(None),
             PendingRestore::Held => {
                 self.restore = PendingRestore::None;
                 let batch = AppliedBatch { entries: Vec::new(), through: self.delivered, bytes: 0 };
@@ -274,6 +311,7 @@ impl ApplicationQueue {
             return Ok(marker.map(ApplicationStep::Capture));
         }
         let end = if self.delivered < self.checked { end.min(self.checked) } else { end };
+        let end = self.end_at_rise(end);
         if self.buffer.is_empty() && self.buffered_through == self.delivered {
             return self.batch_from_log(state, log, end, max_bytes).map(ApplicationStep::Apply).map(Some);
         }
@@ -314,6 +352,7 @@ impl ApplicationQueue {
 
     /// Whether commands of this kind are for the application.
     pub fn accepts(&self, kind: CommandKind) -> bool {
-        kind.is_for_application() || (self.has_objects && (kind.is_for_objects() || kind == CommandKind::Note))
+        let is_of_objects = || kind.is_for_objects() || kind == CommandKind::Note;
+        kind.is_for_application() || kind == CommandKind::Rise || (self.has_objects && is_of_objects())
     }
 }

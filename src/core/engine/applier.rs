@@ -139,6 +139,7 @@ impl Applier {
     pub fn handle_compacted(&mut self, index: u64) {
         let compacted_count = self.state.skipped.partition_point(|skipped| *skipped <= index);
         self.state.skipped.drain(..compacted_count);
+        self.queue.forget_rises_through(index);
     }
 
     /// Carries out a command about locks and timers that [`Self::admit`] has accepted.
@@ -341,6 +342,9 @@ impl Applier {
                 if let Some(level) = level::of_gate_entry(command.body()) {
                     self.state.gate_level = self.state.gate_level.max(level);
                 }
+            } else if header.kind == CommandKind::Rise {
+                self.state.gate_level = self.state.gate_level.max(level::VERSIONS);
+                self.queue.note_rise(index);
             }
             let token = waiter(&header);
             self.queue.push(AppliedCommand { index, term, command, token });
@@ -364,7 +368,8 @@ impl Applier {
         self.applied_bytes += command.as_bytes().len() as u64;
         self.applied_commands += 1;
         self.state.timestamp_ns = self.state.timestamp_ns.max(header.timestamp_ns);
-        if header.kind == CommandKind::Note && header.number == 0 {
+        // The leader appends time entries and the rises of a new cluster by itself, outside of any session.
+        if header.number == 0 && matches!(header.kind, CommandKind::Note | CommandKind::Rise) {
             return Ok(Verdict::Apply);
         }
         let is_member = self.state.membership.members.contains_key(&header.origin);

@@ -88,6 +88,8 @@ pub enum CommandKind {
     FencedKeyed = 10,
     /// [`Self::Object`] with a fence.
     FencedObject = 11,
+    /// The next version of the application's state machine ([`super::versions`]).
+    Rise = 12,
 }
 
 impl CommandKind {
@@ -143,7 +145,7 @@ impl CommandKind {
 
     /// Whether the application returns a result when it applies such a command. Snapshots do not contain results.
     pub fn has_result(self) -> bool {
-        self.is_for_application() || self.is_for_objects()
+        self.is_for_application() || self.is_for_objects() || self == Self::Rise
     }
 
     /// Whether it concerns only the engine's replicated state. Membership changes do not: they also concern raft-rs.

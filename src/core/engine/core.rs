@@ -18,6 +18,7 @@ mod replays;
 mod rest;
 mod retained;
 mod revival;
+mod rises;
 mod shortening;
 mod status;
 #[cfg(test)]
@@ -52,6 +53,7 @@ use super::replay::ReplayRecord;
 use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
+use super::versions::Version;
 use super::{epoch, AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
@@ -150,6 +152,8 @@ pub struct Engine {
     earlier_runs: Option<EarlierRuns>,
     carried_time: CarriedTime,
     retained_since: RetainedSince,
+    /// See [`Self::set_founding_version`].
+    founding_version: Version,
     /// [`APPLIED_BYTES_PER_POLL`], or less in the simulator.
     applied_bytes_per_poll: u64,
     has_more: bool,

@@ -22,6 +22,7 @@
 //! | `election_timeout`, `succession`, `slow_votes`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots`, `snapshot_phase` | when a snapshot is taken, and which one the node uses |
 //! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
+//! | [`versions`] | the versions of the application's state machine, and the entries at which they rise |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
 
@@ -67,6 +68,7 @@ mod tests;
 mod time;
 pub mod tokens;
 mod transfer;
+pub mod versions;
 mod watches;
 
 use raft::eraftpb::Message;
@@ -259,6 +261,11 @@ impl AppliedCommand {
     pub fn may_change_state(&self) -> bool {
         self.command.header().may_change_state()
     }
+
+    /// Whether it asks for the next version of the state machine.
+    pub fn is_rise(&self) -> bool {
+        command::CommandKind::Rise.is_kind_of(self.command.as_bytes())
+    }
 }
 
 /// Why a call ended without a result, and what that means for its proposal (rules S4 and S5).
@@ -422,6 +429,17 @@ pub enum Fault {
     NoObjects {
         /// Index of the entry.
         index: u64,
+    },
+    /// The state machine has a version that this build does not know (rule E20).
+    #[error(transparent)]
+    OlderBuild(#[from] versions::OlderBuild),
+    /// A peer has refused this node for that reason.
+    #[error("node {peer} refuses this node: {reason}")]
+    RefusedAsOlderBuild {
+        /// The peer.
+        peer: NodeId,
+        /// Its words.
+        reason: String,
     },
     /// No snapshot contains the entries that were removed from the log.
     #[error(

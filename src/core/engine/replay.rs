@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
+use super::versions::VersionHistory;
 use super::NodeId;
 use crate::storage::GroupState;
 
@@ -34,6 +35,9 @@ pub struct ReplayRecord {
     /// depends on one: a release that lacks this field drops them all.
     #[prost(btree_map = "string, bytes", tag = "6")]
     pub memos: BTreeMap<String, Vec<u8>>,
+    /// What became of the rises in the log (rule E19). No release that lacks this field opens a log with a rise.
+    #[prost(message, required, tag = "7")]
+    pub versions: VersionHistory,
 }
 
 /// What the application's state was after an entry.

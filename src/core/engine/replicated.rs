@@ -14,6 +14,7 @@ use super::level::{self, Level};
 use super::log_view::LogView;
 use super::membership::{Membership, StoredMembership};
 use super::session::{Sessions, StoredSession};
+use super::versions::VersionHistory;
 use super::{AppliedCommand, Fault};
 use crate::former::{self, VERSION_OF_FOUNDERS};
 use crate::mutants::{self, Mutant};
@@ -52,9 +53,13 @@ pub struct ReplicatedState {
     pub groups: GroupTable,
     /// What a fencing token adds to the index, if [`tokens`](super::tokens) are dated; otherwise 0.
     pub dated_offset: u64,
-    /// The highest level that an applied [gate entry](level::of_gate_entry) has named; 0 without one. A node that gets
-    /// this state in a snapshot never sees that entry (rule R3). f1f607db ignores this field, and does not store it.
+    /// The highest level that an applied rise or [gate entry](level::of_gate_entry) has needed; 0 without one. A node
+    /// that gets this state in a snapshot never sees that entry (rule R3). f1f607db ignores this field, and does not
+    /// store it.
     pub gate_level: Level,
+    /// The versions of the application's state in a snapshot. Only the application can keep them up to date, so it
+    /// replaces this field in each snapshot that it takes.
+    pub versions: VersionHistory,
     /// Set only in a snapshot that lacks the application's state. It is this node's own, and not replicated.
     pub bookmark: Option<Bookmark>,
 }
@@ -90,6 +95,9 @@ struct StoredState {
     dated_offset: u64,
     #[prost(uint64, tag = "14")]
     gate_level: u64,
+    /// An encoded [`VersionHistory`].
+    #[prost(bytes = "vec", tag = "15")]
+    versions: Vec<u8>,
     #[prost(message, optional, tag = "20")]
     bookmark: Option<Bookmark>,
 }
@@ -156,6 +164,7 @@ impl ReplicatedState {
             former_groups: self.groups.former.to_stored(),
             dated_offset: self.dated_offset,
             gate_level: self.gate_level,
+            versions: self.versions.encode_to_vec(),
             bookmark: self.bookmark,
         };
         stored.encode_to_vec()
@@ -200,6 +209,7 @@ impl ReplicatedState {
             groups,
             dated_offset: stored.dated_offset,
             gate_level: stored.gate_level,
+            versions: VersionHistory::decode(stored.versions.as_slice()).map_err(|_| MetaError::Damaged)?,
             bookmark: stored.bookmark,
         })
     }
@@ -324,7 +334,8 @@ mod tests {
         let mut groups = GroupTable::default();
         groups.create(8, Group::new("rooms", "lobby", vec![1]), 1, &[1].into());
         groups.begin_removal(8);
-        let (timestamp_ns, skipped) = (77, vec![3, 9]);
+        let (timestamp_ns, skipped, mut versions) = (77, vec![3, 9], VersionHistory::default());
+        versions.decide(4, true);
         let state = ReplicatedState {
             index: 0,
             conf_state,
@@ -338,6 +349,7 @@ mod tests {
             groups,
             dated_offset: 1 << 52,
             gate_level: level::OWN,
+            versions,
             bookmark: Some(Bookmark { index: 7, term: 2 }),
         };
         assert_eq!(ReplicatedState::decode(&state.encode()), Ok(state));

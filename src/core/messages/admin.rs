@@ -235,6 +235,9 @@ pub struct Join {
     /// The metadata that its application has set.
     #[prost(btree_map = "string, string", tag = "4")]
     pub metadata: BTreeMap<String, String>,
+    /// The newest version of the state machine that its build knows; 0 if it states none (rule E20).
+    #[prost(uint64, tag = "5")]
+    pub known_version: u64,
 }
 
 /// The answer to a request.
@@ -439,6 +442,9 @@ pub struct Problem {
     /// Whether the id that a request to join has asked about was removed. Older releases know no such kind.
     #[prost(bool, tag = "5")]
     pub is_retired: bool,
+    /// Whether a request to join comes from a build that is older than the state machine's version (rule E20).
+    #[prost(bool, tag = "6")]
+    pub is_older_build: bool,
 }
 
 impl Problem {
@@ -545,6 +551,12 @@ crate::counter_table!(message_with_counters {
         /// The timestamp that the leader wrote into the last applied entry.
         #[prost(uint64, tag = "16")]
         pub timestamp_ns: u64,
+        /// The version of the state machine that is in effect; 0 from older builds.
+        #[prost(uint64, tag = "48")]
+        pub machine_version: u64,
+        /// The newest version of the state machine that this node's build knows; 0 from older builds.
+        #[prost(uint64, tag = "49")]
+        pub known_version: u64,
         /// The boot number, which grows each time that the node is started (rule S2).
         #[prost(uint64, tag = "17")]
         pub boot: u64,
@@ -590,6 +602,9 @@ pub struct ListedPeer {
     /// As [`Status::impairment`], for the peer.
     #[prost(string, optional, tag = "7")]
     pub impairment: Option<String>,
+    /// As [`Status::known_version`], for the peer; `None` unless it is connected, and from older builds.
+    #[prost(uint64, optional, tag = "8")]
+    pub known_version: Option<u64>,
 }
 
 /// The members, in the state that the answering node has applied.
@@ -720,7 +735,13 @@ mod tests {
                 AdminOperation::Release(Release { name, token, with_others })
             )),
             (".{0,20}", any::<[u8; 16]>(), ".{0,20}", texts()).prop_map(|(name, identity, address, metadata)| {
-                Some(AdminOperation::Join(Join { name, identity: identity.to_vec(), address, metadata }))
+                Some(AdminOperation::Join(Join {
+                    name,
+                    identity: identity.to_vec(),
+                    address,
+                    metadata,
+                    known_version: 2,
+                }))
             }),
         ]
     }
@@ -729,6 +750,7 @@ mod tests {
         let peer = (any::<[u64; 2]>(), ".{0,20}", any::<bool>(), proptest::option::of(".{0,20}"));
         let peers = proptest::collection::vec(peer, 0..4).prop_map(|peers| {
             let peer = |([id, matched], address, connected, trouble): ([u64; 2], _, bool, Option<String>)| ListedPeer {
+                known_version: connected.then_some(id),
                 id,
                 address,
                 connected,
@@ -754,7 +776,14 @@ mod tests {
         prop_oneof![
             Just(None),
             (any::<i32>(), ".{0,20}", any::<u64>(), ".{0,20}").prop_map(|(kind, reason, leader, leader_address)| {
-                Some(Answer::Problem(Problem { kind, reason, leader, leader_address, is_retired: kind % 2 == 0 }))
+                Some(Answer::Problem(Problem {
+                    kind,
+                    reason,
+                    leader,
+                    leader_address,
+                    is_retired: kind % 2 == 0,
+                    is_older_build: kind % 3 == 0,
+                }))
             }),
             (any::<[u64; 4]>(), ".{0,20}", peers).prop_map(|([id, term, leader, commit], cluster, peers)| {
                 let status = Status { id, term, leader, commit, cluster, peers, ..Status::default() };

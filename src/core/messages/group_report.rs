@@ -1,9 +1,12 @@
 //! What a node tells its peers about its replicas, so that each node can speak for all groups.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 
 use super::admin::groups::GroupLockList;
 use super::wire::{FrameKind, WireError};
+use crate::engine::versions::Version;
 use crate::engine::{GroupId, NodeId};
 
 /// The state of a node's replicas. It is sent when it changes, and to each peer that connects.
@@ -33,6 +36,9 @@ pub struct GroupReport {
     /// The failed jobs in the groups that the sender leads, as far as those are not on all members.
     #[prost(uint64, tag = "8")]
     pub failed_jobs: u64,
+    /// The versions above the first that the sender's build knows, by the kind of groups (rule E18).
+    #[prost(btree_map = "string, uint64", tag = "9")]
+    pub kind_versions: BTreeMap<String, Version>,
 }
 
 /// Asks all peers where their logs of a group end.
@@ -128,7 +134,8 @@ impl GroupReport {
     pub fn weight(&self) -> usize {
         let ReplicaHealth { failed, leaderless, empty, growing, lagging, storing_peers, .. } = &self.health;
         let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len() + storing_peers.len();
-        size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>()
+        let kinds = self.kind_versions.len() * size_of::<(String, Version)>();
+        size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>() + kinds
     }
 
     /// Reads [`Self::put`].

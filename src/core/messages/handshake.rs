@@ -12,6 +12,7 @@ use super::wire::{
     HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
 use crate::engine::level::{self, KnownLevels, Level};
+use crate::engine::versions::Version;
 use crate::engine::NodeId;
 use crate::former;
 use crate::storage::snapshot::SnapshotName;
@@ -93,6 +94,8 @@ pub struct Hello {
     pub process: Option<ProcessMark>,
     /// What the sender can read, and what it knows of the other nodes (rule R1). Empty if it is not a node.
     pub levels: KnownLevels,
+    /// The newest version of the state machine that this run of the sender knows (rule E18); 0 if it states none.
+    pub known_version: Version,
 }
 
 impl Hello {
@@ -162,12 +165,14 @@ pub enum RefusalCode {
     Busy,
     /// One side has no TLS, or does not trust the other's certificate.
     Certificate,
+    /// The other side does not know the version to which the state machine has risen (rule E20).
+    OlderBuild,
     /// Any other reason.
     Other(u16),
 }
 
 impl RefusalCode {
-    const NAMED: [Self; 17] = [
+    const NAMED: [Self; 18] = [
         Self::Malformed,
         Self::Version,
         Self::Cluster,
@@ -185,6 +190,7 @@ impl RefusalCode {
         Self::Removed,
         Self::Busy,
         Self::Certificate,
+        Self::OlderBuild,
     ];
 
     /// Whether the refused node's data directory is a copy or outdated, or its member was removed. Other refusals are
@@ -347,6 +353,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         }
         put_words(buffer, &hello.levels.to_words());
         buffer.extend_from_slice(&former::HAS_CHANNELS_AND_CHECKS);
+        buffer.extend_from_slice(&hello.known_version.to_le_bytes());
     })
 }
 
@@ -391,6 +398,11 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 false => None,
             },
             levels: KnownLevels::from_words(&former::added(&mut fields, Fields::words)?),
+            known_version: {
+                let _has_channels = former::added(&mut fields, Fields::u8)?;
+                let _has_checks = former::added(&mut fields, Fields::u8)?;
+                former::added(&mut fields, Fields::u64)?
+            },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
     };
@@ -552,6 +564,7 @@ mod tests {
                 found_batches: vec![term, vote],
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
                 levels: KnownLevels::from_words(&[from, boot, level::OWN]),
+                known_version: term,
             },
         )
     }
@@ -566,7 +579,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -575,6 +588,7 @@ mod tests {
                 found_batches: Vec::new(),
                 process: None,
                 levels: KnownLevels::default(),
+                known_version: 0,
                 ..offer.hello.clone()
             };
             prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));
@@ -605,8 +619,8 @@ mod tests {
     #[test]
     fn a_hello_has_the_flags_that_clients_of_earlier_releases_look_for() {
         let frame = encode_offer(FrameKind::Welcome, &HandshakeOffer::new(peer_hello(1, 0))).unwrap();
-        // Groups; no batches, no process and no levels; channels, and checks.
-        assert!(frame.ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
+        // Groups; no batches, no process and no levels; channels, and checks. The version follows them.
+        assert!(frame[..frame.len() - 8].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
     }
 
     #[test]

@@ -98,6 +98,10 @@ impl Node {
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
             Request::OfferGroups { kind, replicas } if is_first => self.offer_groups(kind, replicas),
+            Request::StateKindVersion { kind, version } if is_first => {
+                self.groups.survey.set_kind_version(kind, version);
+                self.reporting.is_status_changed = true;
+            }
             Request::WatchDrain { token, recorded } if is_first => self.watch_drain(token, recorded),
             Request::HandOver { token, departure, deadline_ns, goes_on, lends_vote } if is_first => {
                 self.roles.lends_vote |= lends_vote;

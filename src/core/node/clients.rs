@@ -18,7 +18,7 @@ use crate::engine::clients::{SessionAction, CLIENTS_MAX};
 use crate::engine::command::{ClientHeader, Command, CommandKind};
 use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
 use crate::ids::CLIENT_TOKEN;
-use crate::messages::client::answers::{encode_claims, encode_range};
+use crate::messages::client::answers::{encode_claims, encode_range, WANTS_VERSIONS};
 use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests};
 use crate::mutants::{self, Mutant};
 use crate::port::measures::Limit;
@@ -601,8 +601,11 @@ impl HostedClients {
                 context.replica.engine.handle_read(Reader { token, deadline_ns });
             }
             ClientRead::Range { after, max_bytes } => {
-                match context.replica.engine.read_applied(after, max_bytes.min(APPLY_BATCH_BYTES as u64)) {
-                    Ok(range) => context.answer_call(connection, call, encode_range(&range)),
+                let engine = &context.replica.engine;
+                let versions = (max_bytes & WANTS_VERSIONS != 0).then(|| engine.versions());
+                let range = engine.read_applied(after, (max_bytes & !WANTS_VERSIONS).min(APPLY_BATCH_BYTES as u64));
+                match range.map(|range| encode_range(&range, versions)) {
+                    Ok(range) => context.answer_call(connection, call, range),
                     Err(fault) => context.fail_call(connection, call, ReadFailure::Elsewhere, fault.to_string()),
                 }
             }

@@ -6,7 +6,7 @@ use super::{Node, Output, Packet, Routes};
 use crate::engine::command::Command;
 use crate::engine::formation::{FormationReport, FormationStage};
 use crate::engine::snapshot::Meta;
-use crate::engine::{lets_leader_rest, DropReason, GroupId, NodeId, Rejection, FIRST_GROUP};
+use crate::engine::{lets_leader_rest, DropReason, Fault, GroupId, NodeId, Rejection, FIRST_GROUP};
 use crate::ids::{LED_GROUPS, WHOLE_LOG};
 use crate::messages::{NetworkEvent, RefusalCode, Rejected, Source};
 use crate::node::peer_record::DiskClaim;
@@ -98,6 +98,8 @@ impl Node {
                 self.groups.balance.set_peer_load(from, load)
             }
             NetworkEvent::Groups { from, report } => {
+                let stated = self.kind_versions(from);
+                self.reporting.is_status_changed |= stated.is_none_or(|stated| *stated != report.kind_versions);
                 self.groups.survey.handle_report(from, *report, self.now.uptime);
                 self.note_first_reports(from);
             }
@@ -173,6 +175,11 @@ impl Node {
             }
             NetworkEvent::Refused { by_us: false, dialled: true, code: RefusalCode::Incarnation, .. } => {
                 self.members.borrow_mut().set_excluded(Exclusion::Superseded);
+            }
+            NetworkEvent::Refused {
+                by_us: false, dialled: true, code: RefusalCode::OlderBuild, peer, reason, ..
+            } => {
+                self.fault = Some(Fault::RefusedAsOlderBuild { peer, reason });
             }
             // The network has logged refusals.
             NetworkEvent::Refused { .. } | NetworkEvent::Raft { .. } => {}

@@ -12,6 +12,7 @@ use super::peer_record::PeerRecord;
 use crate::engine::formation::{ClusterMismatch, Formation, FormationReport, Identities};
 use crate::engine::level::{self, Level};
 use crate::engine::membership::Membership;
+use crate::engine::versions::{self, OlderBuild, Version};
 use crate::engine::{GroupId, NodeId};
 use crate::messages::wire::printable;
 use crate::messages::{self, Addresses, DurableState, Hello, Refusal, RefusalCode, Role, Source};
@@ -34,6 +35,12 @@ pub struct Members {
     pub groups: BTreeSet<GroupId>,
     /// The level that a peer needs to read the logs of this node (rule R1).
     level_in_use: Level,
+    /// The newest version of the state machine that this build knows, which peers learn in the handshake (rule E18).
+    pub known_version: Version,
+    /// The version that a peer's build must know (rule E20).
+    pub(super) version_in_effect: Version,
+    /// What each peer has stated in its last handshake. This is not stored: a statement counts for one run only.
+    stated_versions: BTreeMap<NodeId, Version>,
     /// The stage of forming the cluster, and the members.
     pub formation: Formation,
     /// The id and address of the last member of a formed cluster that has reached this node (rule M5).
@@ -73,6 +80,9 @@ impl Members {
             keepalive_interval: std::time::Duration::ZERO,
             groups: BTreeSet::new(),
             level_in_use: level::FIRST,
+            known_version: versions::FIRST,
+            version_in_effect: versions::FIRST,
+            stated_versions: BTreeMap::new(),
             living_member: None,
             durable_state,
             last_submitted_write: 0,
@@ -202,12 +212,21 @@ impl Members {
         self.reported_addresses.retain(|id, _| !after.retired.contains(*id));
         self.record.reached_addresses.retain(|id, _| !after.retired.contains(*id));
         self.record.levels.retain(|id| !after.retired.contains(id));
+        self.stated_versions.retain(|id, _| !after.retired.contains(*id));
         gone
     }
 
     /// From now on, a peer with a lower level is refused.
     pub fn require_level(&mut self, level: Level) {
         self.level_in_use = self.level_in_use.max(level);
+    }
+
+    /// The version that `member`, which may be this node, has stated last.
+    pub(super) fn stated_version(&self, member: NodeId) -> Version {
+        match member == self.record.id {
+            true => self.known_version,
+            false => self.stated_versions.get(&member).copied().unwrap_or(versions::FIRST),
+        }
     }
 
     /// Why this node no longer belongs to the cluster; `None` if it does.
@@ -280,8 +299,18 @@ impl Members {
             );
             return Err(Refusal::new(RefusalCode::Version, reason));
         }
+        let known_version = hello.known_version.max(versions::FIRST);
+        OlderBuild::check(known_version, self.version_in_effect).map_err(|OlderBuild { in_effect, known }| {
+            let reason = format!(
+                "the state machine has risen to version {in_effect}, and the build of node {} knows only version \
+                 {known}: start it with a build whose class has version={in_effect}",
+                hello.from
+            );
+            Refusal::new(RefusalCode::OlderBuild, reason)
+        })?;
         let peer_record = self.record.peers.entry(hello.from).or_default();
         peer_record.check(self.record.id, hello)?;
+        self.stated_versions.insert(hello.from, known_version);
         let (levels, retired) = (&mut self.record.levels, &self.formation.membership().retired);
         let mut heard = hello.levels.clone();
         heard.retain(|id| !retired.contains(id));
@@ -342,6 +371,7 @@ impl messages::Gate for Gate {
             process: None,
             found_batches: record.found_batches.clone(),
             levels,
+            known_version: members.known_version,
         }
     }
 

@@ -8,6 +8,7 @@ use prost::Message;
 use super::peer_record::PeerRecord;
 use crate::engine::formation::{decode_identity, FormationStage, Identity};
 use crate::engine::level::KnownLevels;
+use crate::engine::versions::Version;
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
 
@@ -52,6 +53,9 @@ pub struct NodeRecord {
     pub levels: KnownLevels,
     /// Work under the locks of this node's runs up to this boot number may go on after the run has ended (rule L4).
     pub lingering_boot: u64,
+    /// The lowest version of the state machine among the founders, when this node agreed to form the cluster; 0 if it
+    /// has not, or an older release has written the record since.
+    pub founding_version: Version,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -84,6 +88,8 @@ struct WireRecord {
     levels: Vec<u64>,
     #[prost(uint64, tag = "14")]
     lingering_boot: u64,
+    #[prost(uint64, tag = "15")]
+    founding_version: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -187,6 +193,7 @@ impl NodeRecord {
                 reached_addresses,
                 levels: KnownLevels::default(),
                 lingering_boot: 0,
+                founding_version: 0,
             });
         };
         let record = Self::read(stored)?;
@@ -234,6 +241,7 @@ impl NodeRecord {
             found_batches: self.found_batches.clone(),
             levels: self.levels.to_words(),
             lingering_boot: self.lingering_boot,
+            founding_version: self.founding_version,
         };
         record.encode_to_vec()
     }
@@ -250,6 +258,7 @@ impl NodeRecord {
             cluster,
             levels: KnownLevels::from_words(&record.levels),
             lingering_boot,
+            founding_version: record.founding_version,
             identity,
             boot,
             nonce,

@@ -29,6 +29,7 @@
 //! | `members` | changes of the members, and which peers to dial and to inform |
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
 //! | `roles` | which members vote, lead and are forgotten, if the cluster chooses that; a closing node's hand-over |
+//! | `versions` | which versions of the state machine the members know |
 //! | `hangs` | which nodes have an application that hangs |
 //! | `disk_watch` | which nodes have a disk that hangs |
 //! | [`impairments`] | which members could carry the cluster, and why the others could not |
@@ -75,6 +76,7 @@ pub mod round;
 mod snapshot_files;
 mod ticks;
 pub mod tuning;
+mod versions;
 
 use self::admin::AdminCalls;
 use self::clients::HostedClients;
@@ -176,6 +178,8 @@ pub struct Node {
     snapshot_files: SnapshotFiles,
     closing: Closing,
     reporting: Reporting,
+    /// Why the node must stop at its next poll, after an event of the network.
+    fault: Option<Fault>,
 }
 
 /// What a node keeps for the clients that it serves (as their *host*).
@@ -273,7 +277,9 @@ impl Node {
                 log_limiter: LogLimiter::default(),
                 refusing_peers: BTreeSet::new(),
             },
+            fault: None,
         };
+        node.share_versions();
         // The first report says that the application is starting.
         node.groups.survey.request();
         let holds_back = node.restraint().is_some();
@@ -395,7 +401,7 @@ impl Node {
     pub fn handle_durable(&mut self, DurableWrites { groups, node_record, removed, tasks }: DurableWrites) {
         self.note_durable_writes(tasks);
         let has_snapshot = !removed.is_empty() || groups.values().any(|readies| readies.snapshot.is_some());
-        for (group, DurableReadies { through, snapshot }) in groups {
+        for (group, DurableReadies { through, snapshot, rises_through }) in groups {
             // An idle replica may begin to rest (rule G3) before its last write is durable. `poll_soon` does not wake
             // it.
             let replica =
@@ -405,6 +411,7 @@ impl Node {
                 replica.engine.handle_snapshot_recorded(name);
             }
             replica.engine.handle_persisted(through);
+            replica.engine.handle_rises_stored(rises_through);
         }
         removed.into_iter().for_each(|group| self.groups.handle_log_removed(group));
         if has_snapshot {
@@ -421,8 +428,12 @@ impl Node {
     /// # Errors
     /// The node cannot continue.
     pub(crate) fn poll(&mut self, now: ClockReading, routes: &dyn Routes) -> Result<bool, Fault> {
+        if let Some(fault) = self.fault.take() {
+            return Err(fault);
+        }
         let has_ticked = self.tick(routes);
         if has_ticked {
+            self.share_versions();
             self.tick_clients(routes);
             self.remove_unused_snapshots();
         }

@@ -179,6 +179,7 @@ mod tests {
 
     fn hello(boot: u64, nonce: u64, durable_state: DurableState) -> Hello {
         Hello {
+            known_version: 1,
             cluster: "shop".into(),
             lineage: 1,
             incarnation: 1,

@@ -53,9 +53,15 @@ impl Node {
         let Some(stage) = stage.filter(|_| self.records.stages.is_empty()) else { return };
         let (number, record) = {
             let mut members = self.members.borrow_mut();
+            if let (FormationStage::Unformed, Some(founders)) = (&members.record.stage, stage.identities()) {
+                // A founder leaves this stage only once all founders have connected, and stated their versions.
+                let lowest = founders.keys().map(|founder| members.stated_version(*founder)).min();
+                members.record.founding_version = lowest.unwrap_or(0);
+            }
             members.record.stage = stage.clone();
             members.next_record()
         };
+        self.share_versions();
         self.push_output(Output::Write(WriteTask::NodeRecord { number, record }));
         self.records.stages.insert(number, stage);
     }

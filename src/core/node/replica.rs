@@ -170,7 +170,8 @@ impl Replica {
     /// Informs a new application, before it gets any entry, what its replay must reach (rule E2).
     pub(super) fn announce_replay(&self, outputs: &mut VecDeque<Output>) {
         let (record, snapshot) = (Box::new(self.engine.replay_record().clone()), self.engine.pending_restore());
-        outputs.push_back(Output::Deliver(self.group, Completion::Replay { record, snapshot }));
+        let version = self.engine.delivered_version();
+        outputs.push_back(Output::Deliver(self.group, Completion::Replay { record, snapshot, version }));
     }
 
     /// Removes the results of clients whose sessions have ended.
@@ -213,7 +214,7 @@ impl Replica {
             }
             Request::ReadApplied { token, after, max_bytes } => {
                 let result = self.engine.read_applied(after, max_bytes)?;
-                deliver(Completion::Range { token, result });
+                deliver(Completion::Range { token, result, versions: Box::new(self.engine.versions().clone()) });
             }
             Request::Snapshot { token, deadline_ns } => {
                 self.engine.handle_snapshot_call(token, deadline_ns.unwrap_or(u64::MAX));
@@ -227,6 +228,13 @@ impl Replica {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }
             Request::Replay(ReplayRequest::Memo { name, memo }) => self.engine.handle_memo(name, memo),
+            Request::Replay(ReplayRequest::Rise { index, versions, has_failed }) => {
+                let (group, version) = (self.group, versions.newest());
+                if version > self.engine.versions().newest() {
+                    tracing::info!(group, index, "the state machine has risen to version {version} at entry {index}");
+                }
+                self.engine.handle_rise(index, &versions, has_failed);
+            }
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
             Request::Replay(ReplayRequest::Failed { cause }) => self.failure_cause = Some(cause),
             Request::TransferLeader { token, to, deadline_ns } => {
@@ -254,6 +262,7 @@ impl Replica {
             // node always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
+            | Request::StateKindVersion { .. }
             | Request::Client(_)
             | Request::PrepareToClose
             | Request::Close { .. }

@@ -15,6 +15,7 @@ use crate::engine::coordination::{ClaimId, HeldClaim, ListedTimer};
 use crate::engine::membership::Change;
 use crate::engine::policy::Departure;
 use crate::engine::replay::{ReplayRecord, Stop};
+use crate::engine::versions::{Version, VersionHistory};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
@@ -257,6 +258,13 @@ pub enum Request {
         /// How many members are to have a replica of each; 0 for all.
         replicas: u64,
     },
+    /// State to the peers which version this build knows for the groups of a kind (rule E18).
+    StateKindVersion {
+        /// The kind.
+        kind: String,
+        /// The version of its state machine.
+        version: Version,
+    },
     /// Let this node's replica of a group apply its entries. The group's application receives them through the queues
     /// in `port` ([`Port::of_group`]).
     OpenGroup {
@@ -317,6 +325,15 @@ pub enum ReplayRequest {
         name: String,
         /// Its content.
         memo: Vec<u8>,
+    },
+    /// Store what became of a rise. The application gets further entries only after that (rule E19).
+    Rise {
+        /// The index of its entry.
+        index: u64,
+        /// The outcomes of all rises so far.
+        versions: VersionHistory,
+        /// Whether `upgrade` has raised.
+        has_failed: bool,
     },
     /// Store where and why the application has stopped.
     Stopped(Stop),
@@ -389,9 +406,11 @@ pub enum Completion {
         record: Box<ReplayRecord>,
         /// The index of the snapshot with which the application begins; 0 for none.
         snapshot: u64,
+        /// The version of the state with which it begins.
+        version: Version,
     },
     /// Apply these commands in order, then set the application's cursor to `through` ([`Cursor::set_applied`]). Indexes
-    /// without a command belong to entries of the engine or to duplicates.
+    /// without a command belong to entries of the engine or to duplicates. A rise comes alone.
     Apply {
         /// The commands, in the order of the log.
         entries: Vec<AppliedCommand>,
@@ -409,6 +428,8 @@ pub enum Completion {
         /// The commands in the order of the log, and the index up to which they are complete. If `after` is too low,
         /// the error is the lowest `after` that the log can still answer.
         result: Result<(Vec<AppliedCommand>, u64), u64>,
+        /// Tells the version at each of these commands.
+        versions: Box<VersionHistory>,
     },
     /// Take a snapshot of the application's state exactly as of now (rules C2, C3). This directly follows the
     /// [`Completion::Apply`] whose `through` is the capture's index.

@@ -1,9 +1,12 @@
 //! The status of a node, with its metrics.
 
+use std::collections::BTreeMap;
+
 use super::measures::{Histogram, Refusals};
 use super::{EngineCounters, LogCounters};
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
+use crate::engine::versions::Version;
 use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::Address;
@@ -83,6 +86,10 @@ pub struct Status {
     pub snapshot_bytes: u64,
     /// The timestamp that the leader wrote into the last applied entry (replicated time), in nanoseconds.
     pub timestamp_ns: u64,
+    /// The version of the state machine that is in effect; 0 until that is known.
+    pub version: Version,
+    /// The newest version that this node's build knows; 0 until that is known.
+    pub known_version: Version,
     /// The identity of the data directory.
     pub identity: Identity,
     /// The boot number: how many times the node was started with this data directory.
@@ -148,6 +155,10 @@ pub struct Status {
 pub struct PeerStatus {
     /// What its release can read (rule R1); 0 if that is not known.
     pub level: u64,
+    /// The newest version of the state machine that its build knows; `None` unless it is connected (rule E18).
+    pub known_version: Option<Version>,
+    /// The versions above the first that it knows for its kinds of groups. Only a node's own status has them.
+    pub kind_versions: BTreeMap<String, Version>,
     /// The peer's id.
     pub id: NodeId,
     /// The peer's address.

@@ -315,7 +315,8 @@ impl EntryCounts {
                     | CommandKind::Object
                     | CommandKind::Fenced
                     | CommandKind::FencedKeyed
-                    | CommandKind::FencedObject => &mut self.application,
+                    | CommandKind::FencedObject
+                    | CommandKind::Rise => &mut self.application,
                     CommandKind::Membership => &mut self.membership,
                     CommandKind::Coordination | CommandKind::Note | CommandKind::Client | CommandKind::Group => {
                         &mut self.coordination

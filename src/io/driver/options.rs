@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use super::faults::InjectedFaults;
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
+use crate::engine::versions::Version;
 use crate::engine::NodeId;
 use crate::node::{NodeSettings, Tuning, LOAD_WARM_UP, SESSION_TTL_MIN};
 use crate::transport::tls::TlsFiles;
@@ -42,6 +43,8 @@ pub struct NodeOptions {
     pub has_durable_state: bool,
     /// Whether it can make that state durable on request, so that snapshots need not contain it (rule D5).
     pub takes_bookmarks: bool,
+    /// The newest version of the state machine that this build knows (rule E18).
+    pub known_version: Version,
     /// See [`NodeSettings::checks_replays`].
     pub checks_replays: bool,
     /// The logger of raft-rs.

@@ -341,7 +341,7 @@ mod tests {
         rig.write([of(1, 7), of(2, 3), of(1, 8)]);
         assert_eq!(rig.next_batch().groups.iter().map(|write| write.group).collect::<Vec<_>>(), [1, 2, 1]);
         rig.outcomes.send(Ok(())).unwrap();
-        let durable = |through| DurableReadies { through, snapshot: None };
+        let durable = |through| DurableReadies { through, ..DurableReadies::default() };
         assert_eq!(rig.report().durable.groups, [(1, durable(8)), (2, durable(3))].into());
     }
 

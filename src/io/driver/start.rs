@@ -10,6 +10,7 @@ use super::options::{Listen, NodeOptions};
 use super::work_mark::WorkMark;
 use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::{Meta, MetaError};
+use crate::engine::versions::OlderBuild;
 use crate::engine::{
     Engine, EngineSettings, Fault, InitialState, NodeId, PersistRequest, SnapshotPolicy, BOOTSTRAP, FIRST_GROUP,
 };
@@ -226,6 +227,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
         is_new_cluster,
     };
     let mut engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
+    OlderBuild::check(options.known_version, engine.versions().newest()).map_err(Fault::from)?;
     engine.admit_application(options.takes_bookmarks)?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
@@ -234,6 +236,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let advertise = options.advertise.clone().or_else(|| options.members.get(&options.id).cloned());
     let mut members = Members::new(record, held, advertise.unwrap_or_default(), options.members.clone());
     members.max_entry_bytes = options.tuning.max_entry_bytes;
+    members.known_version = options.known_version;
     members.keepalive_interval = options.tuning.keepalive_interval();
     members.groups.insert(engine.group());
     if members.formation.is_formed() {

@@ -138,7 +138,7 @@ impl TestNode {
                 Completion::Ended(token, CallEnd::Barrier(index)) => {
                     self.barriers.insert(token, index);
                 }
-                Completion::Range { token, result } => {
+                Completion::Range { token, result, .. } => {
                     self.ranges.insert(token, result.unwrap().0.len());
                 }
                 Completion::Leadership(leadership) => self.leadership = leadership,
@@ -216,6 +216,7 @@ pub(super) fn options(
         durable_applied: None,
         has_durable_state: false,
         takes_bookmarks: false,
+        known_version: 1,
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),
@@ -440,6 +441,7 @@ fn join(members: &BTreeMap<u64, String>, name: &str, identity: u128, address: &s
         identity: identity.to_be_bytes().to_vec(),
         address: address.into(),
         metadata: BTreeMap::new(),
+        known_version: 1,
     });
     let deadline = Instant::now() + DEADLINE;
     while Instant::now() < deadline {
@@ -486,6 +488,7 @@ fn a_node_that_joins_by_name_becomes_a_voter_and_replaces_the_stopped_member_of_
             identity: vec![7; 16],
             address: "elsewhere:1".into(),
             metadata: BTreeMap::new(),
+            known_version: 1,
         });
         if id == 4 {
             // After a restart, the node knows its id. While it runs, no other node can take its name.

@@ -379,7 +379,12 @@ impl AdminClient {
 
     /// Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
     /// The future has the node's id, and the addresses of the members by id. Repeated requests give the same id.
-    #[pyo3(signature = (name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float"))]
+    /// `known_version` is that of its state machine.
+    #[pyo3(signature = (
+        name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float",
+        known_version: "int" = 1
+    ))]
+    #[allow(clippy::too_many_arguments)] // they are the fields of the request
     fn join<'py>(
         &self,
         py: Python<'py>,
@@ -388,8 +393,9 @@ impl AdminClient {
         address: String,
         metadata: Metadata,
         timeout: f64,
+        known_version: u64,
     ) -> PyResult<FutureOf<'py, (NodeId, BTreeMap<NodeId, String>)>> {
-        let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata };
+        let join = Join { name, identity: identity.to_be_bytes().to_vec(), address, metadata, known_version };
         let (call, cancelled) = (self.prepare_call(AdminOperation::Join(join), timeout)?, self.is_cancelled.clone());
         if machines::is_simulated() {
             return machines::request(py, call).map(FutureOf::from);
@@ -508,6 +514,7 @@ fn to_exception(error: CallError) -> PyErr {
             let kind = match problem.kind() {
                 ProblemKind::Unknown => "unknown",
                 ProblemKind::Refused if problem.is_retired => "retired",
+                ProblemKind::Refused if problem.is_older_build => "older-build",
                 ProblemKind::Refused => "refused",
                 ProblemKind::NotLeader => "not-leader",
                 ProblemKind::TimedOut => "timed-out",

@@ -10,6 +10,7 @@ use pyo3::types::{PyBytes, PyIterator};
 use super::errors::FatalError;
 use super::payload::to_bytes;
 use super::tail::Tail;
+use crate::engine::versions::VersionHistory;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 use crate::storage::tail::{self, Parts, State};
 
@@ -19,6 +20,8 @@ pub struct Restoring {
     pub file: Arc<dyn SnapshotFile>,
     /// The peer that has sent it, or 0.
     pub source: u64,
+    /// The versions of its state. A tail may have further rises.
+    pub versions: VersionHistory,
     chunks: Option<Py<Chunks>>,
     /// The result of `aioraft._binding._replica._snapshots.restore`, between two steps.
     steps: Option<Py<PyIterator>>,
@@ -31,7 +34,8 @@ pub struct Restoring {
 impl Restoring {
     /// Reads nothing before the first step.
     pub fn new(file: Arc<dyn SnapshotFile>, source: u64) -> Self {
-        Self { file, source, chunks: None, steps: None, read_error: None, tail: None }
+        let versions = VersionHistory::of_snapshot(&file.head().meta);
+        Self { file, source, versions, chunks: None, steps: None, read_error: None, tail: None }
     }
 
     /// Takes a step in restoring the state. Returns whether this was the last one. `snapshots` is

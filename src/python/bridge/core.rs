@@ -39,15 +39,16 @@ use super::state::{CursorResult, CursorWaiter, State};
 use super::{drain, payload, status};
 use crate::driver::client::{self, Address, ClientDialer};
 use crate::engine::command::{Command, CommandKind};
-use crate::engine::epoch;
 use crate::engine::policy::Departure;
+use crate::engine::{epoch, versions};
 use crate::exit::PythonCall;
 use crate::hints::{AnyDict, AwaitableOf, Data, EventLoop, FutureOf, Items, Nothing};
 use crate::ids::{GroupId, NodeId};
 use crate::logging::Loggers;
 use crate::port::measures::Limit;
 use crate::port::{
-    ApplicationAnswer, Fatal, Port, Proposal, ReplayRequest, Request, Roaming, Status, Token, Wake, UNCHECKED_TOKEN,
+    ApplicationAnswer, Fatal, PeerStatus, Port, Proposal, ReplayRequest, Request, Roaming, Status, Token, Wake,
+    UNCHECKED_TOKEN,
 };
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -190,6 +191,7 @@ impl Core {
             durable_applied: durable_applied.map(|(index, term)| (epoch::plain(index), term)),
             has_durable_state: durable,
             takes_bookmarks: bookmarks,
+            known_version: core.machine.versions.known,
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),
@@ -735,15 +737,51 @@ impl Core {
     }
 
     /// Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
-    /// `at` nanoseconds, even if nothing is proposed. None cancels this. All nodes must set the same alarm, so compute
-    /// the time in `apply`, which may call this.
-    #[pyo3(signature = (at: "int | None"))]
-    fn set_alarm(&self, py: Python<'_>, at: Option<u64>) -> PyResult<()> {
+    /// `at` seconds, even if nothing is proposed. None cancels this. `apply` may call it. The replicated objects have
+    /// one alarm, and the state machine's scheduled command has another, `of_schedule`.
+    #[pyo3(signature = (at: "float | None", *, of_schedule: "bool" = false))]
+    fn set_alarm(&self, py: Python<'_>, at: Option<f64>, of_schedule: bool) -> PyResult<()> {
+        // The engine counts nanoseconds in 64 bits. This is some 285 years.
+        const LATEST_S: f64 = 9e9;
+        // `Entry.timestamp` is a rounded float, and could be before `at` otherwise.
+        const MARGIN_NS: u64 = 1000;
         self.check_loop(py)?;
+        let at_ns = {
+            let alarms_ns = &mut self.state.lock().alarms_ns;
+            alarms_ns[usize::from(of_schedule)] = at.map(|at| (at.min(LATEST_S) * 1e9) as u64 + MARGIN_NS);
+            alarms_ns.iter().flatten().copied().min().unwrap_or(u64::MAX)
+        };
         if let Some(port) = self.port.get() {
-            port.inbox.request(Request::Alarm { at_ns: at.unwrap_or(u64::MAX) });
+            port.inbox.request(Request::Alarm { at_ns });
         }
         Ok(())
+    }
+
+    /// For a node whose state machine has `scheduled_command`: the `Entry.timestamp` of the last entry that it has been
+    /// given in this run, or 0. No later entry has an earlier one.
+    #[getter]
+    fn timestamp(&self) -> PyResult<f64> {
+        self.check_owner()?;
+        Ok(self.state.lock().timestamp_ns as f64 / 1e9)
+    }
+
+    /// For nodes: the version of the state machine, as of `applied`.
+    #[getter]
+    fn version(&self) -> PyResult<u64> {
+        self.check_owner()?;
+        Ok(self.machine.versions.current())
+    }
+
+    /// For each peer: its id, whether it votes, and the newest version that it knows of the node's own state machine,
+    /// or of those of the groups of this `kind`. The version is None unless the peer is connected. Never waits.
+    #[pyo3(signature = (kind: "str | None"))]
+    fn peers_versions(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, bool, Option<u64>)>> {
+        self.check_process()?;
+        let row = |peer: &PeerStatus| {
+            let of_kind = kind.map(|kind| peer.kind_versions.get(kind).copied().unwrap_or(versions::FIRST));
+            (peer.id, peer.votes, peer.known_version.map(|of_node| of_kind.unwrap_or(of_node)))
+        };
+        Ok(self.last_status().peers.iter().map(row).collect())
     }
 
     /// Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
@@ -933,6 +971,8 @@ impl Core {
         let state = self.state.lock();
         let application = status::ApplicationStatus {
             python_applied: self.port.get().map_or(0, |port| port.cursor.applied()),
+            version: self.machine.versions.current(),
+            known_version: self.machine.versions.known,
             pending_proposals: state.calls.pending,
             longest_drain_ns: state.stats.longest_drain_ns,
         };

@@ -33,6 +33,8 @@ use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
 use crate::engine::command::Key;
 use crate::engine::epoch;
+use crate::engine::versions::VersionHistory;
+use crate::messages::client::answers::CommandRange;
 use crate::port::capture::Capture;
 use crate::port::{
     ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request, Token,
@@ -256,6 +258,9 @@ impl Drain<'_> {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
                     if !self.core.has_stopped_applying() {
+                        if let Some(last) = entries.last().filter(|_| self.core.machine.has_schedule) {
+                            self.core.state.lock().timestamp_ns = last.command.header().timestamp_ns;
+                        }
                         backlog.batch =
                             Some(UnappliedEntries { entries: entries.into_iter(), through, bytes, is_midway: false });
                     }
@@ -267,7 +272,7 @@ impl Drain<'_> {
                     self.lock_answers += 1;
                     self.slice.is_over |= self.lock_answers == ANSWERS_PER_SLICE;
                 }
-                Completion::Range { token, result } => self.handle_range(py, token, result),
+                Completion::Range { token, result, versions } => self.handle_range(py, token, result, &versions),
                 Completion::Leadership(newest) => {
                     let applied = self.port.cursor.applied();
                     let before = self.core.qualify(1);
@@ -285,7 +290,9 @@ impl Drain<'_> {
                         self.core.futures.resolve(py, future.bind(py), address.to_string());
                     }
                 }
-                Completion::Replay { record, snapshot } => {
+                Completion::Replay { record, snapshot, version } => {
+                    self.core.machine.check_version(&record.versions)?;
+                    self.core.machine.versions.continue_with(&record.versions, version);
                     self.core.state.lock().last_skip = record.skips.iter().copied().max().unwrap_or(0);
                     replay.begin(py, *record, snapshot)?;
                 }
@@ -357,11 +364,15 @@ impl Drain<'_> {
     }
 
     fn apply(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+        // On a client, such an entry is only the result of its rise.
+        let is_rise = matches!(batch.entries.as_slice(), [only] if only.is_rise()) && !self.core.identity.is_client;
         while !self.slice.is_over && batch.entries.len() > 0 {
             // Checked for each entry, because `apply` may have closed the node.
             if self.core.has_stopped_applying() {
                 batch.entries = Vec::new().into_iter();
                 batch.through = self.port.cursor.applied();
+            } else if is_rise {
+                self.apply_rise(py, batch)?;
             } else if self.core.machine.is_batch {
                 self.apply_next_batch(py, batch)?;
             } else {
@@ -391,6 +402,19 @@ impl Drain<'_> {
         let Some(applied) = batch.entries.next() else { return Ok(()) };
         self.port.cursor.set_applied(applied.index);
         self.resolve_proposal(py, &applied, outcome, None);
+        Ok(())
+    }
+
+    fn apply_rise(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+        let Some(applied) = batch.entries.next() else { return Ok(()) };
+        let apply_guard = self.core.enter_apply();
+        let decided = self.core.machine.rise(py, &applied)?;
+        drop(apply_guard);
+        self.slice.read_clock();
+        self.port.cursor.set_applied(applied.index);
+        self.port.inbox.request(Request::Replay(self.core.machine.versions.report(applied.index, decided.has_failed)));
+        // Its outcome is no part of the check of a replay, which does not try a failed rise again.
+        self.answer_caller(py, &applied, decided.outcome, None);
         Ok(())
     }
 
@@ -448,8 +472,8 @@ impl Drain<'_> {
         }
     }
 
-    /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
-    /// receives. Where the result is needed in encoded form, `copy` replaces it.
+    /// Records the `outcome` of a command, and answers its caller. Where the result is needed in encoded form, `copy`
+    /// replaces it.
     fn resolve_proposal<'py>(
         &mut self,
         py: Python<'py>,
@@ -458,12 +482,25 @@ impl Drain<'_> {
         copy: Option<ResultCopy<'py>>,
     ) {
         let (for_caller, kept) = copy.filter(|_| outcome.is_ok()).map(|copy| (copy.for_caller, copy.kept)).unzip();
-        let (index, token) = (applied.index, applied.token);
-        self.core.machine.replay.add(py, index, &outcome, self.core.machine.is_batch);
+        self.core.machine.replay.add(py, applied.index, &outcome, self.core.machine.is_batch);
         if let Some(key) = applied.command.key() {
             let kept = kept.or_else(|| self.reported(py, self.core.machine.keep_outcome(py, &outcome))).flatten();
             self.remember_first_call(applied, key, outcome.is_ok(), kept);
         }
+        self.answer_caller(py, applied, outcome, for_caller);
+    }
+
+    /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
+    /// receives. `for_caller` is a copy of the result, if one was made.
+    #[inline(always)]
+    fn answer_caller<'py>(
+        &mut self,
+        py: Python<'py>,
+        applied: &AppliedCommand,
+        outcome: ApplyOutcome<'py>,
+        for_caller: Option<Bound<'py, PyAny>>,
+    ) {
+        let (index, token) = (applied.index, applied.token);
         if let Some(client) = applied.command.client_header() {
             // Every node keeps a client's result, because the client may ask any of them for it again.
             if let (Err(error), None) = (&outcome, token) {
@@ -531,6 +568,7 @@ impl Drain<'_> {
         }
         self.core.machine.replay.on_capture(this.py(), capture.index())?;
         capture.set_extra_meta(self.port.results.encode_for_snapshot());
+        capture.set_extra_meta(self.core.machine.versions.encode_for_snapshot(capture.index()));
         let apply_guard = self.core.enter_apply();
         let taken = self.core.machine.capture(this, capture);
         drop(apply_guard);
@@ -560,7 +598,9 @@ impl Drain<'_> {
         self.core.state.lock().begin_stretch();
         self.port.cursor.set_applied(head.index);
         if rest.tail.is_some() {
-            self.port.inbox.request(Request::Replay(ReplayRequest::TailApplied));
+            let reports =
+                self.core.machine.versions.report_after_tail().into_iter().chain([ReplayRequest::TailApplied]);
+            reports.for_each(|report| self.port.inbox.request(Request::Replay(report)));
         }
         self.core.machine.replay.on_restore(py, head.index, rest.source).map(|()| None)
     }
@@ -665,13 +705,15 @@ impl Drain<'_> {
     }
 
     /// Resolves a call of `Core.read_applied`. An `Err` has the index after which the compacted log begins.
-    fn handle_range(&self, py: Python<'_>, token: Token, result: Result<(Vec<AppliedCommand>, u64), u64>) {
+    fn handle_range(&self, py: Python<'_>, token: Token, result: CommandRange, versions: &VersionHistory) {
         let waiter = self.core.state.lock().calls.take(token);
         let Some(waiter) = waiter else { return };
         let answer = match result {
             Ok((entries, through)) => {
-                let entries: PyResult<Vec<_>> =
-                    entries.iter().map(|applied| Entry::from_applied(py, applied)).collect();
+                let entries: PyResult<Vec<_>> = entries
+                    .iter()
+                    .map(|applied| Entry::from_applied(py, applied, versions.at(applied.index)))
+                    .collect();
                 entries.and_then(|entries| (PyList::new(py, entries)?, through).into_bound_py_any(py))
             }
             Err(begin) => {
@@ -767,7 +809,8 @@ impl Core {
     /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
     /// refusal.
     fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
-        if self.machine.is_refusal(py, applied, error) {
+        // `Replica.upgrade` logs for a rise.
+        if applied.is_rise() || self.machine.is_refusal(py, applied, error) {
             return;
         }
         let index = applied.index;

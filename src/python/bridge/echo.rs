@@ -239,7 +239,7 @@ impl Echo {
                 }
                 Request::ReadApplied { token, after, max_bytes } => {
                     let result = self.read_applied(after, max_bytes);
-                    self.outputs.push(Completion::Range { token, result });
+                    self.outputs.push(Completion::Range { token, result, versions: Box::default() });
                 }
                 Request::Snapshot { token, deadline_ns } => {
                     self.commit();
@@ -281,7 +281,10 @@ impl Echo {
                 | Request::PrepareToClose
                 | Request::ApplicationAnswers(_) => {}
                 // The echo has no groups.
-                Request::OpenGroup { .. } | Request::OfferGroups { .. } | Request::Client(_) => {}
+                Request::OpenGroup { .. }
+                | Request::OfferGroups { .. }
+                | Request::StateKindVersion { .. }
+                | Request::Client(_) => {}
                 Request::TransferLeader { token, deadline_ns, .. }
                 | Request::HandOver { token, deadline_ns, .. }
                 | Request::Change { token, deadline_ns, .. } => {

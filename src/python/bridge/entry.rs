@@ -9,6 +9,7 @@ use pyo3::types::{PyBytes, PyDict, PyTuple};
 use super::payload::to_bytes;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
+use crate::engine::versions::{self, Version};
 use crate::port::AppliedCommand;
 
 const NANOS_PER_SECOND: f64 = 1e9;
@@ -40,14 +41,18 @@ pub struct Entry {
     wall_time: Option<f64>,
     /// 1 for a proposal of `Node.propose`, the only kind that a plain state machine gets. Replicated objects also use 4
     /// for their calls, and 5 for their internal messages. An entry of kind 5 without data only says that time has
-    /// passed.
+    /// passed. The entry that `upgrade` gets has the kind 12.
     #[pyo3(get)]
     kind: u8,
+    /// The version of the state machine that is in effect at this entry: 1 until the first rise. The entry that
+    /// `upgrade` gets has the new version.
+    #[pyo3(get)]
+    version: Version,
 }
 
 impl Entry {
     /// Converts a command that the engine has committed.
-    pub fn from_applied(py: Python<'_>, applied: &AppliedCommand) -> PyResult<Self> {
+    pub fn from_applied(py: Python<'_>, applied: &AppliedCommand, version: Version) -> PyResult<Self> {
         let header = applied.command.header();
         Ok(Self {
             index: epoch::qualify(applied.index, applied.term),
@@ -56,6 +61,7 @@ impl Entry {
             timestamp_ns: header.timestamp_ns,
             wall_time: (header.wall_ns != 0).then(|| header.wall_ns as f64 / NANOS_PER_SECOND),
             kind: header.kind.bare() as u8,
+            version,
         })
     }
 
@@ -64,9 +70,9 @@ impl Entry {
         self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
     }
 
-    fn key<'a>(&'a self, py: Python<'a>) -> (u64, u64, u64, Option<u64>, u8, &'a [u8]) {
+    fn key<'a>(&'a self, py: Python<'a>) -> (u64, u64, u64, Option<u64>, u8, Version, &'a [u8]) {
         let wall_time = self.wall_time.map(f64::to_bits);
-        (self.index, self.term, self.timestamp_ns, wall_time, self.kind, self.data.as_bytes(py))
+        (self.index, self.term, self.timestamp_ns, wall_time, self.kind, self.version, self.data.as_bytes(py))
     }
 }
 
@@ -81,8 +87,10 @@ impl Entry {
     #[new]
     #[pyo3(signature = (
         index: "int", term: "int", data: "bytes", timestamp: "float" = 0.0,
-        *, wall_time: "float | None" = None, timestamp_ns: "int | None" = None, kind: "int" = 1
+        *, wall_time: "float | None" = None, timestamp_ns: "int | None" = None, kind: "int" = 1,
+        version: "int" = 1
     ))]
+    #[allow(clippy::too_many_arguments)] // one for each field
     fn new(
         index: u64,
         term: u64,
@@ -91,6 +99,7 @@ impl Entry {
         wall_time: Option<f64>,
         timestamp_ns: Option<u64>,
         kind: u8,
+        version: Version,
     ) -> PyResult<Self> {
         let timestamp_ns = match timestamp_ns {
             Some(exact) => exact,
@@ -104,7 +113,7 @@ impl Entry {
         if wall_time.is_some_and(|seconds| !seconds.is_finite()) {
             return Err(PyValueError::new_err("wall_time must be seconds since the Unix epoch, or None"));
         }
-        Ok(Self { index, term, data, timestamp_ns, wall_time, kind })
+        Ok(Self { index, term, data, timestamp_ns, wall_time, kind, version })
     }
 
     /// Replicated time in seconds: the same on every node, and never less than that of an earlier entry. Only the
@@ -140,6 +149,10 @@ impl Entry {
         keywords.set_item("timestamp_ns", self.timestamp_ns)?;
         keywords.set_item("wall_time", self.wall_time)?;
         keywords.set_item("kind", self.kind)?;
+        if self.version != versions::FIRST {
+            // Only then, so that 0.2.0 can read the pickle.
+            keywords.set_item("version", self.version)?;
+        }
         Ok(((self.index, self.term, &self.data).into_pyobject(py)?, keywords))
     }
 }

@@ -193,6 +193,13 @@ impl Groups {
         Ok(())
     }
 
+    /// State to the other members that this build knows `version` for the groups of this kind.
+    #[pyo3(signature = (kind: "str", version: "int"))]
+    fn state_version(&self, py: Python<'_>, kind: String, version: u64) -> PyResult<()> {
+        self.core.get().running_port(py)?.inbox.request(Request::StateKindVersion { kind, version });
+        Ok(())
+    }
+
     /// Create the group of this kind and name. The future resolves with its id, even if it already exists, or with 0 if
     /// there are too many groups. `replicas` members get a copy; 0 means all. Raises ValueError if `kind` or `name` is
     /// empty or longer than 255 bytes.

@@ -1,5 +1,7 @@
 //! Calls the user's state machine.
 
+mod rises;
+
 use std::any::Any;
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,6 +14,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 use pyo3::{ffi, IntoPyObjectExt, PyTraverseError};
 
+use self::rises::Versions;
 use super::capture::Capture;
 use super::chunks::Restoring;
 use super::core::Core;
@@ -25,6 +28,7 @@ use super::tail::Tail;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
 use crate::engine::replay::Stop;
+use crate::engine::versions;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::once::{intern, FirstValue};
 use crate::port::capture;
@@ -61,6 +65,8 @@ pub struct Machine {
     apply_method: Py<PyAny>,
     takes_steps: bool,
     fast_path: Option<FastPath>,
+    /// Whether the state machine has `scheduled_command`.
+    pub has_schedule: bool,
     /// Whether one call applies several entries.
     pub is_batch: bool,
     // `aioraft._binding._replica._snapshots`
@@ -75,6 +81,8 @@ pub struct Machine {
     is_fault: Option<Py<PyAny>>,
     /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
     keep_outcome: Option<Py<PyAny>>,
+    /// The version of the state, and the one that this build knows.
+    pub versions: Versions,
     /// Checks the state that a replay gives.
     pub replay: Replay,
     /// The name of the group whose state this is; `None` for the state of the node itself.
@@ -136,8 +144,11 @@ impl Machine {
             Some(replica) => PyResult::Ok(optional_attribute(replica, name)?.map(Bound::unbind)),
             None => Ok(None),
         };
+        let known_version = of_replica("known_version")?.map(|known| known.extract(object.py())).transpose()?;
         Ok(Self {
+            versions: Versions::new(known_version.unwrap_or(versions::FIRST), of_replica("upgrade")?),
             result_copies: ResultCopies::of(object)?,
+            has_schedule: of_replica("schedule")?.is_some(),
             is_fault: of_replica("is_fault")?,
             keep_outcome: of_replica("keep_outcome")?,
             object: object.clone().unbind(),
@@ -278,7 +289,13 @@ impl Machine {
     /// Whether the application has declared `error` with `raises=`, as a possible result of this entry.
     pub fn is_refusal(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
         let ask = |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, error.value(py)));
-        Entry::from_applied(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
+        self.entry(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
+    }
+
+    /// A command as `apply` gets it.
+    #[inline]
+    fn entry(&self, py: Python<'_>, applied: &AppliedCommand) -> PyResult<Entry> {
+        Entry::from_applied(py, applied, self.versions.current())
     }
 
     fn not_converted_error(&self, index: u64, error: PyErr) -> ApplyFailed {
@@ -331,7 +348,8 @@ impl Machine {
     /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply`
     /// (KeyboardInterrupt). If `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
-        let entry = Entry::from_applied(py, applied)
+        let entry = self
+            .entry(py, applied)
             .and_then(|entry| Bound::new(py, entry))
             .map_err(|error| self.not_converted_error(applied.index, error))?;
         let may_bypass =
@@ -361,7 +379,8 @@ impl Machine {
     /// Whether every replica gets `error` for this entry, as far as this one can tell. If it cannot tell, it must stop.
     fn is_result(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
         let is_fault = |ask: &Py<PyAny>| ask.bind(py).call1((error.value(py),))?.is_truthy();
-        let ask = self.is_fault.as_ref().filter(|_| applied.command.header().kind.is_for_application());
+        let kind = applied.command.header().kind;
+        let ask = self.is_fault.as_ref().filter(|_| kind.is_for_application() || kind == CommandKind::Rise);
         is_deterministic(py, error) && ask.is_none_or(|ask| matches!(is_fault(ask), Ok(false)))
     }
 
@@ -381,7 +400,7 @@ impl Machine {
         batch: &[AppliedCommand],
     ) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
         let first = batch.first().map_or(0, |applied| applied.index);
-        let entries: PyResult<Vec<_>> = batch.iter().map(|applied| Entry::from_applied(py, applied)).collect();
+        let entries: PyResult<Vec<_>> = batch.iter().map(|applied| self.entry(py, applied)).collect();
         let entries = entries
             .and_then(|entries| PyList::new(py, entries))
             .map_err(|error| self.not_converted_error(first, error))?;
@@ -438,6 +457,8 @@ impl Machine {
             return self.apply_tail(py, tail);
         }
         let index = restoring.file.head().index;
+        // `restore` must not get the state of a version that it does not know.
+        self.check_version(&restoring.versions)?;
         let error = match restoring.step(self.snapshots.bind(py), &self.object) {
             Ok(false) => return Ok(false),
             ended => ended.err(),
@@ -447,6 +468,7 @@ impl Machine {
         let (stopped, to_restart) = self.stop_phrases();
         let (message, cause) = match restored {
             (None, None) => {
+                self.versions.continue_with(&restoring.versions, restoring.versions.newest());
                 restoring.tail = Tail::of(&restoring.file);
                 return Ok(restoring.tail.is_none());
             }
@@ -476,8 +498,10 @@ impl Machine {
             ApplyFailed { message, cause: None, stop: None }
         })?;
         let Some(first) = commands.first() else { return Ok(true) };
+        let before_rise = commands.iter().take(BATCH).take_while(|applied| !applied.is_rise()).count();
         let applied_count = match self.is_batch {
-            true => self.apply_batch(py, within_batch_bytes(&commands[..commands.len().min(BATCH)])).map(|it| it.len()),
+            _ if first.is_rise() => self.rise(py, first).map(|_| 1),
+            true => self.apply_batch(py, within_batch_bytes(&commands[..before_rise])).map(|it| it.len()),
             false => self.apply(py, first).map(|_| 1),
         };
         // The usual remedies are for entries in the log, which these are not.
@@ -515,6 +539,7 @@ impl Machine {
         visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
         self.result_copies.iter().try_for_each(|copies| copies.traverse(&visit))?;
         visit.call(&self.is_fault)?;
+        visit.call(&self.versions.upgrade)?;
         visit.call(&self.keep_outcome)?;
         visit.call(&self.apply_method)
     }

@@ -96,6 +96,10 @@ pub struct State {
     pub room_waiters: VecDeque<Future>,
     /// Calls that wait for the application's applied index.
     pub cursor_waiters: CursorWaiters<CursorWaiter>,
+    /// See `Core.timestamp`.
+    pub timestamp_ns: u64,
+    /// The alarm of the replicated objects, and that of the scheduled command. The driver has the earlier one.
+    pub alarms_ns: [Option<u64>; 2],
     /// The last known leadership.
     pub leadership: ObservedLeadership,
     /// Calls that wait for a change of the leadership. Each change gives `Core.leadership` a new version number, and

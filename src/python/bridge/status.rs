@@ -6,6 +6,7 @@ use pyo3::types::PyDict;
 use super::clock;
 use super::dicts::AsDict;
 use crate::engine::epoch;
+use crate::engine::versions::Version;
 use crate::hints::dict;
 use crate::node::impairments::Impairment;
 use crate::port::PeerTraffic;
@@ -15,6 +16,10 @@ use crate::port::{PeerStatus, Status};
 pub struct ApplicationStatus {
     /// The application's applied index.
     pub python_applied: u64,
+    /// The version of the application's state. The driver learns it a moment later.
+    pub version: Version,
+    /// The newest version that its build knows.
+    pub known_version: Version,
     /// Pending proposals.
     pub pending_proposals: usize,
     /// The longest time for which handling the driver's messages has blocked the event loop.
@@ -57,6 +62,8 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         snapshot_index: qualify(status.snapshot_index),
         snapshot_bytes: status.snapshot_bytes,
         timestamp_ns: status.timestamp_ns,
+        machine_version: status.version.max(application.version),
+        known_version: status.known_version.max(application.known_version),
         identity: format!("{:032x}", status.identity),
         boot: status.boot,
         address: &status.address,
@@ -102,6 +109,7 @@ fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus, term: u64) -> PyResult<
         trouble: peer.trouble.as_deref(),
         matched: peer.matched.map(|index| epoch::qualify(index, term)),
         state: peer.state,
+        known_version: peer.known_version,
         impairment: peer.impairment.map(Impairment::name),
     }))
 }

@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 
 use super::entry::Entry;
 use super::errors::RaftError;
+use crate::engine::versions;
 use crate::port::AppliedCommand;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 use crate::storage::tail::{read_commands, Parts};
@@ -60,7 +61,8 @@ impl TailEntries {
         slf
     }
 
-    /// The next entry. Raises `RaftError` if the file cannot be read.
+    /// The next entry, whose `version` is always 1: only a state machine can decide a rise. Raises `RaftError` if the
+    /// file cannot be read.
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Entry>> {
         let next = {
             let mut tail = self.0.lock();
@@ -69,6 +71,6 @@ impl TailEntries {
             next
         };
         let next = next.map_err(|error| RaftError::new_err(error.to_string()))?;
-        next.map(|applied| Entry::from_applied(py, &applied)).transpose()
+        next.map(|applied| Entry::from_applied(py, &applied, versions::FIRST)).transpose()
     }
 }

@@ -89,10 +89,11 @@ class AdminClient:
         log, bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on
         this node).
         """
-    def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float") -> Future[tuple[int, dict[int, str]]]:
+    def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float", known_version: "int" = 1) -> Future[tuple[int, dict[int, str]]]:
         """
         Ask the cluster to admit the node with this name, whose new data directory has this identity (a random number).
         The future has the node's id, and the addresses of the members by id. Repeated requests give the same id.
+        `known_version` is that of its state machine.
         """
     def locks(self, /, most: "int", name: "str", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[list[tuple[str, int, int, int | None, int, str]], bool]:
         """
@@ -503,6 +504,11 @@ class Core:
         Return for each peer a dict with "id", "votes", "connected" and "memory": the fields of the
         `aioraft.MemoryStatus` that it has reported last, or None. Never waits.
         """
+    def peers_versions(self, /, kind: "str | None") -> list[tuple[int, bool, int | None]]:
+        """
+        For each peer: its id, whether it votes, and the newest version that it knows of the node's own state machine,
+        or of those of the groups of this `kind`. The version is None unless the peer is connected. Never waits.
+        """
     def prepare_to_close(self, /) -> None:
         """
         Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
@@ -583,11 +589,11 @@ class Core:
         """
         Report that this node's application has passed all checks of its start. Only then do the members count the node.
         """
-    def set_alarm(self, /, at: "int | None") -> None:
+    def set_alarm(self, /, at: "float | None", *, of_schedule: "bool" = False) -> None:
         """
         Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
-        `at` nanoseconds, even if nothing is proposed. None cancels this. All nodes must set the same alarm, so compute
-        the time in `apply`, which may call this.
+        `at` seconds, even if nothing is proposed. None cancels this. `apply` may call it. The replicated objects have
+        one alarm, and the state machine's scheduled command has another, `of_schedule`.
         """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """
@@ -646,10 +652,21 @@ class Core:
         Store `memo` in the log, in place of an earlier one of this name. The next run gets it in `begin` of its checks.
         It may be called inside `apply`, and while the node closes.
         """
+    @property
+    def timestamp(self, /) -> float:
+        """
+        For a node whose state machine has `scheduled_command`: the `Entry.timestamp` of the last entry that it has been
+        given in this run, or 0. No later entry has an earlier one.
+        """
     def transfer_leader(self, /, to: "int | None", timeout: "float | None") -> Future[int]:
         """
         Transfer leadership from this node to `to`, or to the member with the most complete log. The future resolves
         with the id of the new leader, or fails with `TransferError` or `TransferTimeoutError`.
+        """
+    @property
+    def version(self, /) -> int:
+        """
+        For nodes: the version of the state machine, as of `applied`.
         """
     def wait(self, /, question: "bytes") -> tuple[int, Future[Any]]:
         """
@@ -705,7 +722,7 @@ class Entry:
         """
         Equal entries have equal hashes.
         """
-    def __new__(cls, /, index: "int", term: "int", data: "bytes", timestamp: "float" = 0.0, *, wall_time: "float | None" = None, timestamp_ns: "int | None" = None, kind: "int" = 1) -> Entry: ...
+    def __new__(cls, /, index: "int", term: "int", data: "bytes", timestamp: "float" = 0.0, *, wall_time: "float | None" = None, timestamp_ns: "int | None" = None, kind: "int" = 1, version: "int" = 1) -> Entry: ...
     def __repr__(self, /) -> str:
         """
         The entry without its data, which must not appear in logs and tracebacks.
@@ -727,7 +744,7 @@ class Entry:
         """
         1 for a proposal of `Node.propose`, the only kind that a plain state machine gets. Replicated objects also use 4
         for their calls, and 5 for their internal messages. An entry of kind 5 without data only says that time has
-        passed.
+        passed. The entry that `upgrade` gets has the kind 12.
         """
     @property
     def term(self, /) -> int:
@@ -744,6 +761,12 @@ class Entry:
     def timestamp_ns(self, /) -> int:
         """
         Replicated time in nanoseconds; see `timestamp`.
+        """
+    @property
+    def version(self, /) -> int:
+        """
+        The version of the state machine that is in effect at this entry: 1 until the first rise. The entry that
+        `upgrade` gets has the new version.
         """
     @property
     def wall_time(self, /) -> float | None:
@@ -863,6 +886,10 @@ class Groups:
         """
         Remove the group of this kind and name with its state. Without `force`, that needs the group's majority. The
         future resolves with its id once it is gone, or with 0 if there is no such group.
+        """
+    def state_version(self, /, kind: "str", version: "int") -> None:
+        """
+        State to the other members that this build knows `version` for the groups of this kind.
         """
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """
@@ -1112,7 +1139,8 @@ class TailEntries:
         """
     def __next__(self, /) -> Entry:
         """
-        The next entry. Raises `RaftError` if the file cannot be read.
+        The next entry, whose `version` is always 1: only a state machine can decide a rise. Raises `RaftError` if the
+        file cannot be read.
         """
 
 @final

@@ -6,9 +6,9 @@ import abc
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from types import TracebackType
-from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, TypeVarTuple, Unpack, overload
+from typing import Any, Final, Generic, Literal, Self, TypedDict, TypeVar, TypeVarTuple, Unpack, cast, overload
 
 from ..._core import Core
 from .. import _upper_floor
@@ -34,8 +34,9 @@ from .._log._commits import Commits
 from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, Term, lead, wait_until_leader_known
 from .._log._room import as_items
-from .._log._route import Route
+from .._log._route import Route, before_sending
 from .._log._typed_results import result_reader
+from .._log._watch import AnswerWatch
 from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._other_loops import on_loop
@@ -59,6 +60,22 @@ class ProposeOptions(TypedDict, total=False):
     timeout: Timeout
     holding: Holding | None
     key: str | None
+    needs: int | None
+
+
+class QueryOptions(TypedDict, total=False):
+    stale: bool
+    timeout: Timeout
+    needs: int | None
+
+
+def _copy_of(call: str, data: object) -> bytes:
+    """Return the bytes of a command or question, whose owner may reuse its buffer while the call waits."""
+    if not isinstance(data, (bytes, bytearray, memoryview)):
+        raise TypeError(
+            f"{call}({describe_type(data)}): it must be bytes, a bytearray or a memoryview: encode it first"
+        )
+    return bytes(cast("bytes", data))
 
 
 @paced_calls
@@ -279,6 +296,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         timeout: Timeout = DEFAULT_TIMEOUT,
         holding: Holding | None = None,
         result: object = None,
+        needs: int | None = None,
     ) -> Any:
         """Propose `data`, which every node applies once, and return what `apply` returned on this node.
 
@@ -302,11 +320,16 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         The proposal takes effect only if that still holds at its entry in the log, so it never follows the next
         holder's, or the next leader's.
 
+        `needs`: the version of the state machine that has this command. The call waits until that version is in effect,
+        and lets it rise as soon as all voters are connected, and they and the connected learners know it. That ends the
+        way back to an older build. The error of a timeout names the members that the call has waited for.
+
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
         Raises:
         - TypeError: `data` is not bytes, or `key` is not a string. `ConfigError`: another argument is wrong.
-        - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`): never applied, safe to retry.
+        - `NotCommittedError` (`ProposalTimeoutError`, `ProposalTooLargeError`, `UpgradeError`): never applied, safe to
+          retry.
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed after the proposal was sent, or the client's
           session has expired. It may be applied.
         - `ApplyError`: `apply` raised the exception in `__cause__`. The proposal counts as applied.
@@ -318,29 +341,52 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         Cancelling stops the waiting, not the proposal.
         """
         try:
-            if result is None and not tracing.is_on:
+            if result is None and needs is None and not tracing.is_on:
                 return await self._log.propose(data, timeout, key, holding)
             read = result_reader(result, is_applied=True)
             with tracing.tracer.call("propose"):
+                if needs is not None:
+                    data = _copy_of("propose", data)
+                    timeout = await self._wait_to_propose(needs, resolve_timeout(timeout, self._config.propose_timeout))
                 return read(await self._log.propose(data, timeout, key, holding, result is not None))
         except Exception:
             await pause_after_failures()
             raise
 
+    async def _wait_to_propose(self, needs: int, seconds: float | None) -> float | None:
+        """See `Log.wait_for_version`."""
+        with before_sending("the proposal"):
+            return await self._log.wait_for_version(needs, seconds)
+
     @overload
     async def propose_many(
-        self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: Literal[False] = ...
+        self,
+        items: Iterable[Data],
+        *,
+        timeout: Timeout = ...,
+        needs: int | None = ...,
+        return_exceptions: Literal[False] = ...,
     ) -> list[R]: ...
     @overload
     async def propose_many(
-        self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: Literal[True]
+        self,
+        items: Iterable[Data],
+        *,
+        timeout: Timeout = ...,
+        needs: int | None = ...,
+        return_exceptions: Literal[True],
     ) -> list[R | RaftError]: ...
     @overload
     async def propose_many(
-        self, items: Iterable[Data], *, timeout: Timeout = ..., return_exceptions: bool
+        self, items: Iterable[Data], *, timeout: Timeout = ..., needs: int | None = ..., return_exceptions: bool
     ) -> list[R] | list[R | RaftError]: ...
     async def propose_many(
-        self, items: Iterable[Data], *, timeout: Timeout = DEFAULT_TIMEOUT, return_exceptions: bool = False
+        self,
+        items: Iterable[Data],
+        *,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        return_exceptions: bool = False,
+        needs: int | None = None,
     ) -> list[R] | list[R | RaftError]:
         """Propose each of `items`, and return the results in the same order. Faster than a `propose` for each.
 
@@ -349,11 +395,15 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         item is raised when all have ended; the others may have been applied. An error of the whole call (an item that
         is too long or not bytes, no room in time, a closed node) is raised at once, with nothing proposed.
 
-        `timeout` applies to all items together; errors and cancellation are as with `propose`.
+        `timeout` applies to all items together; `needs`, errors and cancellation are as with `propose`.
         """
         seconds = resolve_timeout(timeout, self._config.propose_timeout)
         with tracing.tracer.call("propose_many"):
-            results = await self._log.propose_many(as_items(items), seconds)
+            commands: list[Data] = as_items(items)
+            if needs is not None and commands:
+                commands[:] = map(bytes, commands)  # their owner may reuse them while the call waits
+                seconds = await self._wait_to_propose(needs, seconds)
+            results = await self._log.propose_many(commands, seconds)
         if not return_exceptions:
             failed = [result for result in results if isinstance(result, RaftError)]
             if failed:
@@ -432,18 +482,24 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         return await _upper_floor.drop_object(self._log, name, timeout)
 
     @overload
-    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: None = ...) -> Any: ...
+    async def query(self, question: Data, *, result: None = ..., **options: Unpack[QueryOptions]) -> Any: ...
     @overload
-    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: type[V]) -> V: ...
+    async def query(self, question: Data, *, result: type[V], **options: Unpack[QueryOptions]) -> V: ...
     @overload
-    async def query(self, question: Data, *, stale: bool = ..., timeout: Timeout = ..., result: object) -> Any: ...
+    async def query(self, question: Data, *, result: object, **options: Unpack[QueryOptions]) -> Any: ...
     @paces_itself
     async def query(
-        self, question: Data, *, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT, result: object = None
+        self,
+        question: Data,
+        *,
+        stale: bool = False,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+        result: object = None,
+        needs: int | None = None,
     ) -> Any:
         """Call `query` of the state machine, and return its result; see `StateMachine.query`.
 
-        `question` is the argument of that method, encoded by the caller. `result`: as for `propose`.
+        `question` is the argument of that method, encoded by the caller. `result` and `needs`: as for `propose`.
 
         The result includes everything that was committed before this call. With `stale`, this node answers from what it
         has applied, without asking the other nodes.
@@ -451,23 +507,49 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         `timeout`: seconds, by default `Config.read_timeout`; None waits for ever.
 
         Raises what `query` raised, and:
-        - TypeError: `question` is not bytes. `ConfigError`: `timeout` or `result` is wrong.
+        - TypeError: `question` is not bytes. `ConfigError`: another argument is wrong.
+        - `UpgradeError`: the version did not rise to `needs`.
         - `UnreadableValueError`: the answer does not fit `result`.
         - `ReadTimeoutError` (also a TimeoutError): the deadline passed.
         - `NodeClosedError`, `FatalError`.
         """
-        if not isinstance(question, (bytes, bytearray, memoryview)):
-            raise TypeError(
-                f"query({describe_type(question)}): it must be bytes, a bytearray or a memoryview: encode it first"
-            )
-        log, data = self._log, bytes(question)
+        log, data = self._log, question if type(question) is bytes else _copy_of("query", question)
 
         async def ask(left: float | None) -> Any:
             read = result_reader(result, is_applied=False)
+            if needs is not None:
+                left = await log.wait_for_version(needs, left)
             return read(await log.route.query_machine(data, stale, left))
 
         with tracing.tracer.call("query"):
             return await log.read(ask, timeout)
+
+    @overload
+    def watch(self, question: Data, *, result: None = ...) -> AsyncIterator[Any]: ...
+    @overload
+    def watch(self, question: Data, *, result: type[V]) -> AsyncIterator[V]: ...
+    @overload
+    def watch(self, question: Data, *, result: object) -> AsyncIterator[Any]: ...
+    @paced_iterator
+    def watch(self, question: Data, *, result: object = None) -> AsyncIterator[Any]:
+        """Iterate over the answers of `query` to this question: first the present one, then each that differs.
+
+        ```python
+        async for left in node.watch(b"bolt", result=int):
+            await websocket.send_json(left)
+        ```
+
+        The first answer includes everything that was committed before the iteration began. A slow reader gets only the
+        newest answer, and never an older one than before, also after a failover. All watchers of a question share one
+        run of `query` after each batch of entries, and each gets a copy of its own. `result`: as for `propose`.
+
+        Answers are compared in encoded form, so msgspec must be able to encode them. A wait has no deadline, and may be
+        cancelled. The iteration raises what `query` raises, and can go on afterwards. It ends when the node is closed.
+
+        Raises TypeError if `question` is not bytes, `ConfigError` if `result` is no type, and `NodeClosedError` or
+        `FatalError` at once if the node is not running.
+        """
+        return AnswerWatch[Any](self._running_log(), _copy_of("watch", question), result)
 
     async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
         """Wait until this node has applied everything committed before this call; return the read index.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import dataclasses
 import functools
 import os
@@ -267,6 +268,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._inventory = Inventory(self._groups)
         if state_machine is not None:
             claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
+        if self._seeds is not None:
+            self._seeds.known_version = self._state_machine.__known_version__
         self._begin_log()
 
     @overload
@@ -381,9 +384,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
         Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
         nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
         another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, if
-        `restore` raises, or if the replay gives another state than the node had (docs/advanced/changing-code.md). If it
-        fails or is cancelled, it leaves nothing open. Call it again if only the address was not available or the seeds
-        did not answer; otherwise create a new Node with a new state machine.
+        `restore` raises, if the replay gives another state than the node had (docs/advanced/changing-code.md), or if
+        the state machine has risen to a version that this build does not know. If it fails or is cancelled, it leaves
+        nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise create
+        a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")
@@ -560,7 +564,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
         is_in_test = self._faults is not None or runtime.is_under_test()
         has_workers = self._client_socket is not None
-        parts = NodeParts(self._id, self._data_dir, self._checks, self._answer, has_workers, is_in_test)
+        parts = NodeParts(
+            self._id, self._data_dir, self._checks, self._answer, has_workers, is_in_test, contextvars.copy_context()
+        )
         core = replica.open(parts, make_core, durable_index)
         self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()

@@ -22,7 +22,7 @@ from typing import Any, cast
 
 from ..._core import AdminClient, Core, listeners, recorded
 from .._config import Config, canonical_host, check_reachable, is_loopback, is_short_text, is_whole, parse_address
-from .._errors import ConfigError, RaftError, safe_repr
+from .._errors import ConfigError, FatalError, RaftError, safe_repr
 from .._log._leadership import wait_until_leader_known
 from .._runtime import runtime
 from .._wire._admin import AdminError, Kind
@@ -239,6 +239,8 @@ class Seeds:
         self._founders = dict(enumerate(seeds[:expect], start=1))
         self._other_seeds = [seed for seed in seeds if not _is_same_address(seed, advertise)]
         self.is_seed = len(self._other_seeds) < len(seeds)
+        self.known_version = 1
+        """That of the node's state machine."""
         self._members: list[str] = []
         """Addresses of members, which are asked too: the cluster may have lost all its seeds."""
         self._cluster_exists = False
@@ -410,8 +412,12 @@ class Seeds:
     async def _ask(self, seed: str, identity: int) -> Place | None:
         client = AdminClient(seed, cluster=self._cluster, tls=self._tls)
         try:
-            node_id, members = await client.join(self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S)
+            node_id, members = await client.join(
+                self.name, identity, self.advertise, {}, _JOIN_TIMEOUT_S, self.known_version
+            )
         except AdminError as error:
+            if error.kind == "older-build":
+                raise FatalError(f"{self.name!r} cannot join its cluster, because {error}", False) from error
             self._record_refusal(seed, error)
             return None
         finally:

@@ -10,6 +10,8 @@
 | `_room` | waits while too much is pending |
 | `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
 | `_commits`, `_leadership` | the iterators of these names; work on the leader |
+| `_watch` | the iterator over the answers to a question |
+| `_version_gate` | holds back the calls that need a version of the state machine, and lets it rise |
 | `_starts` | where an iteration "from now on" begins, and the writes that wait for that |
 | `_holder_waits` | the waits for the holders of a lock |
 | `_typed_results` | gives the result of a state machine the type that its caller names |

@@ -37,7 +37,7 @@ class Commits(AsyncIterator["Entry"]):
     def __init__(self, log: Log, after: int | None) -> None:
         self._log = log
         self._core = log.core()
-        self._start = Start.now(log, None, None, _read_index) if after is None else None
+        self._start = Start.now(log, None, None, read_index) if after is None else None
         after = self._core.applied if after is None else after
         self._fetched_index = after  # every entry up to this index was returned, or is in `_buffer`
         self._position = after
@@ -106,7 +106,7 @@ class Commits(AsyncIterator["Entry"]):
     def _ask_for_commit_index(self) -> asyncio.Future[int]:
         """The read is a task of its own, so a cancelled wait does not begin it again."""
         if self._commit_index is None:
-            self._commit_index = asyncio.ensure_future(_read_index(self._log, None))
+            self._commit_index = asyncio.ensure_future(read_index(self._log, None))
             ignore_failure(self._commit_index)  # the iteration may be gone
         return self._commit_index
 
@@ -149,8 +149,10 @@ class Commits(AsyncIterator["Entry"]):
         return entries
 
 
-def _read_index(log: Log, _: object) -> Awaitable[int]:
-    """It takes the route of commands, so a command that waits for it depends on no further node."""
+def read_index(log: Log, _: object) -> Awaitable[int]:
+    """A read barrier without a deadline. It takes the route of commands, so a command that waits for it depends on no
+    further node.
+    """
 
     async def read(route: Route) -> int:
         core = route.started_core()

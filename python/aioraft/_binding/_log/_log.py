@@ -18,6 +18,7 @@ from .._errors import (
     UnreadableValueError,
 )
 from .._runtime._pacing import Deadline, pause_after_failures
+from .._state_machine import check_version
 from .._wire._entries import APPLICATION, OBJECT, Data, digest_in
 from .._wire._moved import CopyMovedError
 from .._wire._outcomes import DeclinedError, Encoded
@@ -258,6 +259,17 @@ class Log:
                 return await self.id.home.rejoining.outlast(action)
             except CopyMovedError as moved:
                 self._go_on_after(moved)
+
+    async def wait_for_version(self, needs: int, seconds: float | None) -> float | None:
+        """Wait until this version of the state machine is in effect, and return the seconds that are left.
+
+        Raises `ReadTimeoutError` and `UpgradeError`.
+        """
+        if self.route.version_gate.has_reached(check_version("needs", needs)):
+            return seconds
+        deadline = Deadline(seconds)
+        await self.on_route(lambda route: route.version_gate.wait(needs, deadline))
+        return deadline.seconds()
 
     # Locks
 

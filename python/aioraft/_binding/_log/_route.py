@@ -11,7 +11,7 @@ import copy
 import dataclasses
 import functools
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from typing import Any
 
 from ... import _core
@@ -21,12 +21,15 @@ from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, Outcome, ProposalTimeoutError, RaftError
 from .._memory import Budget
 from .._runtime._pacing import Deadline
+from .._wire._answers import Answer
 from .._wire._entries import Data
 from .._wire._first_calls import FirstCall
 from .._wire._moved import CopyMovedError
+from .._wire._versions import VersionReport
 from ._backend import Backend, Outgoing
 from ._claims import Claims, Leftovers, LockCounts
 from ._fences import LogId
+from ._version_gate import VersionGate
 
 
 @dataclasses.dataclass(slots=True)
@@ -111,6 +114,10 @@ class Route(abc.ABC):
             self.held.on_claim = functools.partial(self.log_id.home.on_claim, self.log_id.group)
         return self.held
 
+    @functools.cached_property
+    def version_gate(self) -> VersionGate:
+        return VersionGate(self)
+
     def _leftovers(self) -> Leftovers | None:
         """Return the claims that this node's earlier copies have left, if this is a node's copy of a group."""
         return None
@@ -131,6 +138,14 @@ class Route(abc.ABC):
     @abc.abstractmethod
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         """Return the answer of the application's state machine."""
+
+    @abc.abstractmethod
+    def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
+        """Return the state machine's answer once its digest differs from `seen`, at the index `after` or later."""
+
+    @abc.abstractmethod
+    async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
+        """Return whether this version of the state machine is in effect, and otherwise whether it may rise."""
 
     def required_backend(self) -> Backend:
         if self.backend is None:

@@ -7,6 +7,10 @@
 | `_compared_machine` | the applier of an application's state machine |
 | `_faults` | which of its exceptions stop the node, as faults of the machine |
 | `_result_copies` | encodes its results in time, if it runs beside objects |
+| `_upgrades` | calls its `upgrade`, and says whether the members allow a rise |
+| `_schedule` | proposes its scheduled commands |
+| `_watched_questions`, `_refresh_rounds` | keeps its watched answers current; paces that, also for objects |
+| `_client_waits` | stands in for the clients that wait for news |
 | `_snapshots` | takes and restores snapshots |
 | `_checks` | compares copies, and checks a replay |
 | `_outdated` | hides a state machine whose copy has ended |

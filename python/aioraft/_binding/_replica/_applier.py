@@ -7,13 +7,12 @@ import functools
 from collections.abc import Callable
 from typing import Any, Protocol
 
-from ..._core import Core
 from .._errors import ConfigError
 from .._log._backend import Backend
 from .._log._route import Route
 from .._state_machine import StateMachine
 from .._wire._contents import Contents, InGroup
-from .._wire._outcomes import NO_OBJECTS, of_error
+from .._wire._outcomes import NO_OBJECTS
 from ._checks._comparison import Digests, StateComparison
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
@@ -80,10 +79,9 @@ class Applier(abc.ABC):
         """Return whether all these unchecked commands of a client may be proposed."""
         return False
 
-    def handle_wait(self, core: Core, token: int, question: bytes | None) -> None:
-        """Begin a client's wait, which ends with `Core.answer_wait`. Without a `question`, cancel it."""
-        if question is not None:
-            core.answer_wait(token, of_error(ConfigError(NO_OBJECTS)))
+    async def wait_for_news(self, question: bytes) -> bytes:
+        """Return the encoded answer to a client's wait, once there is one."""
+        raise ConfigError(NO_OBJECTS)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:  # noqa: B027
         """Add what operators see of the state to the node's contents."""

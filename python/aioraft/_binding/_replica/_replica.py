@@ -3,30 +3,39 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from ..._core import Core
+from ..._core import Core, Entry
 from .._config import Config
+from .._errors import ConfigError, FatalError, NodeClosedError
 from .._log._claims import Leftovers
 from .._log._log import Log
 from .._log._route import Route
 from .._memory import Budget, check_read
 from .._runtime._pacing import Deadline
-from .._state_machine import StateMachine, _overrides, has_batch, has_snapshot, is_durable
+from .._state_machine import StateMachine, _overrides, has_batch, has_schedule, has_snapshot, is_durable
+from .._wire._answers import Answer
 from .._wire._entries import plain_index
 from .._wire._first_calls import FirstCall, keep
 from .._wire._moved import CopyMovedError
-from .._wire._questions import ABOUT_NODE, FindFirstCall, NodeQuestion, decode_node_question
+from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error
+from .._wire._questions import ABOUT_NODE, FindFirstCall, NodeQuestion, ReportVersion, decode_node_question, decode_wait
+from .._wire._versions import VersionReport
 from ._applier import Applier
 from ._checks._comparison import StateComparison
 from ._checks._raised import RaisedEntries
 from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
+from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
 from ._faults import fault_check
+from ._schedule import Schedule
 from ._site import CopySite
+from ._upgrades import Upgrades
+from ._watched_questions import WatchedQuestions
 
 
 class NodeParts(NamedTuple):
@@ -41,6 +50,8 @@ class NodeParts(NamedTuple):
     """Whether clients on its machine may share its memory. One takes twice an answer's size to receive it."""
     is_in_test: bool
     """Whether to make the checks that cost too much for production."""
+    context: contextvars.Context
+    """That of the node's start. The copy of a group is made within some caller's, of which its tasks are no part."""
 
 
 class Placement(NamedTuple):
@@ -48,6 +59,7 @@ class Placement(NamedTuple):
 
     first: Replica
     id: int
+    kind: str
     path: str
     """Its kind and name, with a slash."""
     is_common: bool
@@ -82,6 +94,9 @@ class Replica(Route):
         """If set, the core asks it about each exception of `apply`, and stops the node for a fault of the machine."""
         self.keep_outcome: Callable[[Any, bool], bytes | None] | None = None
         """If set, the core calls it for each command with a key, and keeps what it returns."""
+        self.schedule: Schedule | None = None
+        """Set if the state machine has `scheduled_command`."""
+        self.client_waits = ClientWaits(self._wait_for_news)
         self._group = group
         self._is_outdated = False
         self.applier = make_applier(machine, self)
@@ -117,6 +132,9 @@ class Replica(Route):
             if node.is_in_test and _overrides(self.state_machine, "state_digest"):
                 snapshot_check = SnapshotCheck(self.state_machine)
             self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
+        self._upgrades = Upgrades(self.state_machine, self.name, node.id, None if group is None else group.kind)
+        if has_schedule(self.state_machine):
+            self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command)
         for_core = applier.open(self, self.replay, self.copies.raised)
         self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
         if self.replay is not None:
@@ -152,6 +170,34 @@ class Replica(Route):
         )
         self.applier.attach(self.site)
         self.copies.attach(core)
+        self.client_waits.attach(core)
+        if self.schedule is not None:
+            self.schedule.start(self.node.context.copy())
+
+    # Versions
+
+    @property
+    def known_version(self) -> int:
+        """The newest version of the state machine that this build knows."""
+        return self.state_machine.__known_version__
+
+    def upgrade(self, rise: Entry) -> None:
+        """Called by the core."""
+        self._upgrades.apply(rise)
+
+    async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
+        if needed > self.known_version:  # no wait could help: this process would have to start again
+            raise ConfigError(
+                f"needs = {needed}, but {type(self.state_machine).__name__} knows only version {self.known_version}: "
+                f"give its class the keyword version={needed}"
+            )
+        self.running_core()
+        await self.wait_until_readable(stale, None)
+        return self._report_version(needed)
+
+    def _report_version(self, needed: int) -> VersionReport:
+        first = self if self._group is None else self._group.first
+        return self._upgrades.report(needed, self.started_core(), first.started_core())
 
     # The calls of this node
 
@@ -175,17 +221,33 @@ class Replica(Route):
         await self.wait_until_readable(stale, seconds)
         return self.state_machine.query(question)
 
+    def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
+        return self._watched.next(question, seen, after, wants_pickle=wants_pickle)
+
+    @functools.cached_property
+    def _watched(self) -> WatchedQuestions:
+        return WatchedQuestions(self, self.started_core(), self.state_machine.query)
+
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
         """Wait until the state may be shown; unless `stale`, also until it has all that was committed before."""
         if not stale:
             await self.started_core().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
+        if self.applier.is_midway:
+            await self.entry_ended()
+        if self._is_outdated:  # the wait has ended just before the copy
+            raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
+
+    @property
+    def is_midway(self) -> bool:
+        return self.applier.is_midway
+
+    async def entry_ended(self) -> None:
+        """Wait until no entry is applied only in part (rule C8)."""
         while self.applier.is_midway:
             core = self.started_core()
             await core.wait_applied(core.applied)
-        if self._is_outdated:  # the wait has ended just before the copy
-            raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
 
     # The calls of clients
 
@@ -193,10 +255,29 @@ class Replica(Route):
         """Answer a client. Called by `_outcomes.ask`."""
         if question[:1] != ABOUT_NODE:
             return self.applier.answer(question, has_workers=self.node.has_workers)
-        if not isinstance(asked := decode_node_question(question), FindFirstCall):
-            return self.node.answer(asked)
-        first = self._find_first_call(asked.digest, asked.repeat)
-        return None if first is None else (first.entry_index, first.is_accepted, first.outcome)
+        match asked := decode_node_question(question):
+            case FindFirstCall(digest, repeat):
+                first = self._find_first_call(digest, repeat)
+                return None if first is None else (first.entry_index, first.is_accepted, first.outcome)
+            case ReportVersion(needed):
+                return self._report_version(needed).for_client()
+            case _:
+                return self.node.answer(asked)
+
+    async def _wait_for_news(self, question: bytes) -> bytes:
+        """Return the encoded answer to a client's wait."""
+        if question[:1] != ABOUT_NODE:
+            return await self.applier.wait_for_news(question)
+        asked = decode_wait(question)
+        try:
+            outcome = (await self.next_answer(*asked, wants_pickle=False)).outcome
+            if len(outcome) > SHORT_ANSWER_BYTES:
+                self.check_answer(len(outcome))
+        except (NodeClosedError, FatalError):
+            raise
+        except Exception as error:
+            return of_error(error)
+        return outcome
 
     def check_answer(self, size_bytes: int) -> None:
         """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""

@@ -12,6 +12,7 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | `_reaching` | the asynchronous node behind a blocking one |
 | `_code_digest` | whether two processes, or two runs, have the same replicated code |
 | `_tracing` | where spans begin |
+| `_shared_calls` | one call for all tasks that wait for the same thing |
 | `_pacing`, `_chores` | keep calls from blocking the event loop; spread the proposals of many groups over time |
 """
 

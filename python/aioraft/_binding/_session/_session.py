@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Protocol
+import contextlib
+import functools
+from typing import Any, Final, Protocol
 
 from ..._core import Core, Entry
 from .._codec._values import decoder_of
 from .._config import Config
-from .._errors import ApplyError, NotCommittedError, RaftError
+from .._errors import ApplyError, NotCommittedError, RaftError, name_nodes
 from .._former.errors import from_node
 from .._log._backend import Backend
 from .._log._log import Log
@@ -16,12 +18,18 @@ from .._log._route import Route
 from .._memory import fit_to_memory
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, wait_uninterrupted
+from .._runtime._shared_calls import SharedCalls
 from .._wire import _outcomes
+from .._wire._answers import Answer
 from .._wire._declared_errors import is_declared
 from .._wire._entries import APPLICATION, OBJECT
 from .._wire._first_calls import FirstCall
-from .._wire._questions import FindFirstCall, NodeQuestion, encode_question
+from .._wire._questions import FindFirstCall, NextAnswer, NodeQuestion, ReportVersion, encode_question, encode_wait
+from .._wire._versions import EncodedReport, VersionReport
 from ._key_lifetime import KeyLifetime
+
+_FORMER_HOST_POLL_S: Final = 0.25
+"""How often a watch asks a host of 0.2.0, which cannot wait for another answer."""
 
 
 class SessionBackend(Backend, Protocol):
@@ -52,6 +60,7 @@ class Session(Route):
         self.seen_here = 0
         """The index of the last read that went straight to that node's copy."""
         self._backend: SessionBackend | None = None
+        self._answers = SharedCalls[Answer]()
 
     def set_backend(self, backend: SessionBackend) -> None:
         """Call this before `make_core`."""
@@ -116,6 +125,48 @@ class Session(Route):
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
         return await _outcomes.await_query(self.running_core().query_in_task(question, APPLICATION, stale, seconds))
+
+    async def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Answer:
+        """The watchers of this process that have seen the same answer share one wait at the host."""
+        ask = functools.partial(self._wait_for_answer, NextAnswer(question, seen, after))
+        answer = await self._answers.run((question, seen), ask)
+        # Another watcher may have begun that wait at an earlier index, from which the answer has changed and returned.
+        return answer if answer.applied_index >= after else await ask()
+
+    async def _wait_for_answer(self, asked: NextAnswer) -> Answer:
+        while True:
+            with contextlib.suppress(ApplyError):  # only from a host of 0.2.0: that of a query is inside the outcome
+                index, outcome = await self.wait_at_host(encode_wait(asked))
+                return Answer(index, outcome, _outcomes.digest_of(outcome))
+            try:
+                outcome = _outcomes.outcome_of(
+                    await self.running_core().query(asked.question, APPLICATION, False, None)
+                )
+            except ApplyError as error:
+                outcome = _outcomes.of_error(error.__cause__ or error)
+            if (digest := _outcomes.digest_of(outcome)) != asked.seen:
+                return Answer(self.started_core().applied, outcome, digest)
+            await asyncio.sleep(_FORMER_HOST_POLL_S)
+
+    async def wait_at_host(self, question: bytes) -> tuple[int, bytes]:
+        """Return the host's index and its answer, once it has news. Raises `ApplyError` for an error of the host."""
+        core = self.running_core()
+        number, answer = core.wait(question)
+        try:
+            answered: tuple[int, bytes] = await answer
+        except asyncio.CancelledError:
+            core.cancel_wait(number)
+            raise
+        return answered
+
+    async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
+        try:
+            encoded = await self.ask_encoded(encode_question(ReportVersion(needed)), EncodedReport, None, stale=stale)
+        except ValueError:  # the answer of 0.2.0
+            core = self.started_core()
+            host = name_nodes(peer["id"] for peer in core.status()["peers"] if peer["connected"]) or "the host"
+            return VersionReport(core.applied, 1, f"{host} runs aioraft 0.2.0, and so only version 1: upgrade it")
+        return VersionReport.from_host(encoded)
 
     async def ask(
         self, question: NodeQuestion, hint: Any, seconds: float | None, *, stale: bool, local: bool = False

@@ -18,6 +18,7 @@ Kind: TypeAlias = Literal[
     "unsupported",
     "forming",
     "retired",
+    "older-build",
 ]
 """Why the request failed.
 
@@ -27,6 +28,7 @@ Kind: TypeAlias = Literal[
   not the leader ("not-leader"), reached the deadline ("timed-out") or was closed ("closed") before it was done, does
   not know this kind of request ("unsupported"), or has no formed cluster yet ("forming").
 - The cluster has removed the id that a node has asked about: "retired".
+- The build of a node that asks to join does not know the version of the state machine: "older-build".
 """
 
 

@@ -5,14 +5,12 @@ The core remembers these (src/python/bridge/first_calls.rs), and calls `keep` if
 
 from __future__ import annotations
 
-import contextlib
-import io
-import pickle
 from typing import Any, Final, NamedTuple
 
 from .._codec._hints import msgspec
 from .._errors import ApplyError, safe_repr
-from ._outcomes import IMMUTABLE, decode, is_result, of_error, of_result
+from ._outcomes import is_result, of_error, of_result
+from ._pickles import new_copy, pickle_result
 
 KEPT_BYTES_MAX: Final = 64 << 10
 """A longer result or exception is not kept. Transactions have the same limit."""
@@ -35,11 +33,8 @@ class FirstCall(NamedTuple):
 
     def end_again(self, outcome: bytes) -> Any:
         """Return a copy of the result, or raise the `ApplyError`, with which the first call has ended."""
-        if self.pickled is not None:
-            with contextlib.suppress(Exception):  # not every class can be unpickled
-                return pickle.loads(self.pickled)  # noqa: S301
         try:
-            return decode(outcome)
+            return new_copy(self.pickled, outcome)
         except Exception as cause:
             if self.is_accepted:  # a result that can be encoded, but not decoded
                 raise ApplyError(f"the result cannot be read: {safe_repr(cause)}", self.entry_index) from cause
@@ -49,26 +44,11 @@ class FirstCall(NamedTuple):
             ) from cause
 
 
-class _ShortFile(io.BytesIO):
-    """Ends a pickle early. Unlike the encoded result, it has private attributes, which may lead to the whole state."""
-
-    def write(self, data: Any) -> int:
-        if self.tell() + memoryview(data).nbytes > KEPT_BYTES_MAX:
-            raise OverflowError
-        return super().write(data)
-
-
 def keep(value: Any, is_accepted: bool) -> bytes | None:
     """Encode what `apply` has returned, or else raised. Return None if it is too long, or cannot be encoded."""
     outcome = of_result(value) if is_accepted else of_error(value)
     if len(outcome) > KEPT_BYTES_MAX or is_result(outcome) != is_accepted:
         return None
-    pickled = None
-    if is_accepted and type(value) not in IMMUTABLE:
-        # A plain node has returned the object itself, so its repeat must not get a dict for a dataclass.
-        with contextlib.suppress(Exception):  # a class that is local to a function, or too many bytes
-            file = _ShortFile()
-            pickle.dump(value, file)
-            pickled = file.getvalue()
+    pickled = pickle_result(value, KEPT_BYTES_MAX) if is_accepted else None
     encoded: bytes = msgspec().msgpack.encode((outcome, pickled))
     return encoded

@@ -105,13 +105,18 @@ def copy_result(value: object) -> CopiedResult:
         return CopiedResult(value, error)
 
 
+def outcome_of(value: object) -> bytes:
+    """Encode a result as a client gets it. Unlike `of_result`, this raises if it cannot be encoded."""
+    return _RESULT + encode_result(value)
+
+
 # On a node. These functions do not raise: they encode any Exception for the client.
 
 
 def of_result(value: object) -> bytes:
     """Encode a result. `Machine::encode_directly` in src/python/bridge/machine.rs does so, if there is no error."""
     try:
-        return _RESULT + encode_result(value)
+        return outcome_of(value)
     except Exception as error:
         return of_error(TypeError(f"the result is a {type(value).__name__}, which cannot be sent to a client: {error}"))
 
@@ -181,9 +186,9 @@ def admits(machine: Any, commands: list[bytes]) -> bool:
 
 
 def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
-    """Begin a client's wait at the replica's `Applier`. Without a `question`, end it."""
+    """Begin a client's wait at the replica. Without a `question`, end it."""
     if (replica := getattr(machine, "route", None)) is not None:
-        replica.applier.handle_wait(core, token, question)
+        replica.client_waits.handle(token, question)
     elif question is not None:
         core.answer_wait(token, of_error(ConfigError(NO_OBJECTS)))
 

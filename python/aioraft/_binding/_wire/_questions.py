@@ -1,7 +1,7 @@
-"""A *question* is a read-only request of a client to its host. These are the questions about the node itself.
+"""A *question* is a read-only request of a client to its host. These are the ones that the binding answers.
 
-Each is encoded as `ABOUT_NODE`, a byte that begins no MessagePack, and text. A release that lacks one answers with an
-error. All other questions go to the replica's `Applier`.
+Each begins with `ABOUT_NODE`, a byte that begins no MessagePack. A release that lacks one answers with an error. All
+other questions go to the replica's `Applier`.
 """
 
 from __future__ import annotations
@@ -61,12 +61,27 @@ class FindFirstCall(NamedTuple):
     """The index of the entry that has repeated the command."""
 
 
+class ReportVersion(NamedTuple):
+    """Is this version of the state machine in effect, or may it rise? The host's copy answers by a `VersionReport`."""
+
+    needed: int
+
+
+class NextAnswer(NamedTuple):
+    """A wait, with the arguments of `Route.next_answer`. The host's copy answers by `Answer.outcome`."""
+
+    question: bytes
+    seen: bytes
+    after: int
+
+
+CopyQuestion: TypeAlias = FindFirstCall | ReportVersion
 NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | HasCode | LifetimeOfKeys | ListContents | Operate
 
 ABOUT_NODE: Final = b"\xc1"
 
 
-def encode_question(question: NodeQuestion | FindFirstCall) -> bytes:
+def encode_question(question: NodeQuestion | CopyQuestion) -> bytes:
     match question:
         case WhyStopped(group):
             return ABOUT_NODE + b"%d" % group
@@ -84,9 +99,21 @@ def encode_question(question: NodeQuestion | FindFirstCall) -> bytes:
             return ABOUT_NODE + b"o" + call.encode()
         case FindFirstCall(digest, repeat):
             return ABOUT_NODE + f"f{digest.hex()}/{repeat}".encode()
+        case ReportVersion(needed):
+            return ABOUT_NODE + b"v%d" % needed
 
 
-def decode_node_question(data: bytes) -> NodeQuestion | FindFirstCall:
+def encode_wait(wait: NextAnswer) -> bytes:
+    encoded: bytes = msgspec().msgpack.encode(wait)
+    return ABOUT_NODE + encoded
+
+
+def decode_wait(data: bytes) -> NextAnswer:
+    wait: NextAnswer = msgspec().msgpack.decode(data.removeprefix(ABOUT_NODE), type=NextAnswer)
+    return wait
+
+
+def decode_node_question(data: bytes) -> NodeQuestion | CopyQuestion:
     """Raises ValueError for an unknown one."""
     text = data.removeprefix(ABOUT_NODE).decode()
     if text.startswith("o"):
@@ -94,6 +121,8 @@ def decode_node_question(data: bytes) -> NodeQuestion | FindFirstCall:
     if text.startswith("f"):
         digest, _, repeat = text[1:].partition("/")
         return FindFirstCall(bytes.fromhex(digest), int(repeat))
+    if text.startswith("v"):
+        return ReportVersion(int(text[1:]))
     if text.startswith("h"):
         return HasCode(msgspec().json.decode(text[1:], type=dict[str, str]))
     if text.startswith("c"):

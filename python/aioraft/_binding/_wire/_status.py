@@ -51,6 +51,9 @@ class PeerStatus:
     """How this node sends it the log; None unless this node leads."""
     impairment: Impairment | None = None
     """Why it could not carry the cluster; None if it works. A client does not know that, and always has None."""
+    known_version: int | None = None
+    """The newest version of the state machine that its build knows; None unless it is connected to this node, or to
+    the host of this client."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,6 +216,10 @@ class Status:
     retained_since_ns: int | None = None
     """How far back the log reaches: the wall time of its oldest entry, in nanoseconds since 1970. None without
     `Config.log_retention`, and while the log has no entry with a time."""
+    machine_version: int = 1
+    """The version of the state machine that is in effect: see `StateMachine`."""
+    known_version: int = 1
+    """The newest version that this node's build knows. `PeerStatus.known_version` has those of the other members."""
 
     @property
     def voters(self) -> int:

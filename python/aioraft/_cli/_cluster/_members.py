@@ -84,7 +84,7 @@ problem.
 def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     starts = f"started {plural(status['boot'], 'time')}"
     yield "node", [f"{status['id']} of cluster {status['cluster']!r} at {status['address']}, {starts}"]
-    yield "version", [f"aioraft {status['version']}"]
+    yield "version", [f"aioraft {status['version']}", *_machine_version_lines(status)]
     yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
     if troubles := [*filter(None, [status["trouble"], status["memory_trouble"]])]:
         yield "trouble", troubles
@@ -113,6 +113,16 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         yield "groups", [_groups_line(status["groups"], status["group_health"])]
     if status["peers"]:
         yield "peers", columns(_peer_rows(status))
+
+
+def _machine_version_lines(status: StatusAnswer) -> list[str]:
+    """Return nothing unless the state machine of some member has a version."""
+    members: list[NodeStatus | Peer] = [status, *status["peers"]]
+    known = {member["id"]: member["known_version"] for member in members}
+    if all(version in (1, None) for version in known.values()):
+        return []
+    builds = ", ".join(f"node {member}: {known[member] or 'not known'}" for member in sorted(known))
+    return [f"state machine: {status['machine_version']} is in effect; the builds know {builds}"]
 
 
 def _voters_line(status: StatusAnswer) -> str:
@@ -220,6 +230,7 @@ class Peer(TypedDict):
     matched: int | None
     state: str | None
     impairment: str | None
+    known_version: int | None
 
 
 class CountedGroups(TypedDict):
@@ -273,6 +284,8 @@ class NodeStatus(TypedDict):
     voters_trouble: str | None
     difference: str | None
     failed_jobs: int
+    machine_version: int
+    known_version: int
     unswitched_logs: int
     """How many of the node's logs, its own and those of its groups, wait for `aioraft switch`."""
     memory: NodeMemory | None

@@ -20,7 +20,9 @@ from .._parser import wall_time_ns
 from ._logged_commands import CommandReader, LoggedCommand
 from ._objects import list_contents
 
-Kind = Literal["proposal", "command", "transaction", "registry", "members", "locks", "note", "sessions", "groups"]
+Kind = Literal[
+    "proposal", "command", "transaction", "registry", "members", "locks", "note", "sessions", "groups", "rise"
+]
 
 _KEYS_SHOWN = 10
 """A line for people has this many keys of a command at most. With --json it has all."""
@@ -37,7 +39,8 @@ class LoggedEntry(TypedDict):
     client: int | None
     """The session of the client for which that node has proposed it, as `aioraft clients` shows it."""
     kind: Kind
-    """"proposal" is for a state machine, and "command" and "transaction" for objects. The others are aioraft's own."""
+    """"proposal" is for a state machine, and "command" and "transaction" for objects. A "rise" begins the next
+    version of the state machine. The others are aioraft's own."""
     is_skipped: bool
     """Whether the nodes have passed over it, as over a repeat. A transaction that has conflicted is not marked."""
     commands: list[LoggedCommand]

@@ -15,7 +15,6 @@ from ..._binding._replica._checks._replay import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier
 from ..._binding._replica._site import CopySite
 from ..._binding._wire._contents import InGroup
-from ..._core import Core
 from .._classes._hidden import hide_state
 from .._evolution._rollout._judge import Judge
 from .._tables._listing import Listing
@@ -103,8 +102,8 @@ class ObjectsApplier(Applier):
     def admits(self, commands: list[bytes]) -> bool:
         return self._objects.admits_commands(commands)
 
-    def handle_wait(self, core: Core, token: int, question: bytes | None) -> None:
-        self._objects.client_waits.handle(token, question)
+    async def wait_for_news(self, question: bytes) -> bytes:
+        return await self._objects.client_waits.wait(question)
 
     async def describe(self, collector: Collector, place: InGroup) -> None:
         found, running = collector.found, self._objects._running

@@ -65,16 +65,13 @@ from ._gate import MemoryGate
 from ._journal import Journal
 from ._running_copy import RunningCopy
 from ._serving._answers import Answers
-from ._serving._client_waits import ClientWaits
+from ._serving._client_waits import ObjectWaits
 from ._serving._results import Results
 from ._shared_watches import WatchAnnouncer, changes_of, restore_watches
 from ._snapshot_codec import SnapshotCodec
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
 from ._upkeep import Upkeep
-
-_ALARM_MAX_S: Final = 9e9
-"""The latest time at which an object's `wake` can be due, some 285 years: the core counts nanoseconds in 64 bits."""
 
 _KEYS_SWEPT_S: Final = 2.0
 """Idempotency keys that expire within this time are removed together, so that an idle log needs few entries."""
@@ -112,6 +109,7 @@ class Objects(StateMachine[Any]):
         self.declared: dict[str, Replicated] = dict(sorted(objects.items()))
         if state_machine is not None:
             _check_state_machine(state_machine)
+            self.__known_version__ = state_machine.__known_version__
         self.own = state_machine
         self._result_copies = None if state_machine is None else ResultCopies()
         self._progress = progress = Progress()
@@ -167,7 +165,7 @@ class Objects(StateMachine[Any]):
         # Reads and waits
         self.answers = Answers(lookup, self._ledger)
         self.results = Results(progress, lookup, journal)
-        self.client_waits = ClientWaits(progress, self.answers, self.results)
+        self.client_waits = ObjectWaits(progress, self.answers, self.results)
 
         self._add_entry_kinds()
         self._load({name: read_fields(target, write_fields(target)) for name, target in self.targets.items()})
@@ -213,7 +211,7 @@ class Objects(StateMachine[Any]):
         self.is_frozen = True
         self.upkeep.attach(site)
         self.answers.attach(self._running, Past(self._journal, site.budget), self.upkeep)
-        self.client_waits.attach(site.core, rollout.operator_changes)
+        self.client_waits.attach(rollout.operator_changes)
         self.move_alarm()
 
     def _on_end(self) -> None:
@@ -587,8 +585,7 @@ class Objects(StateMachine[Any]):
         self._alarm = alarm
         self._update_due()
         if (core := self._progress.core) is not None:
-            # A microsecond later: `entry.timestamp` is a rounded float, and could be before the alarm otherwise.
-            core.set_alarm(None if entry_at is None else int(min(_ALARM_MAX_S, entry_at) * 1e9) + 1000)
+            core.set_alarm(entry_at)
 
 
 def _describe(targets: Mapping[str, Replicated]) -> str:

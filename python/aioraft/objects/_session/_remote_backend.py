@@ -375,12 +375,8 @@ class RemoteBackend(Backend):
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         core = self.route.running_core()
-        number, answer = core.wait(encoder()(Wait(kind, None, encoder()((name,)))))
-        try:
-            plan: Plan = decoder_of(Plan)((await await_query(answer))[1])
-        except asyncio.CancelledError:
-            core.cancel_wait(number)
-            raise
+        _, answer = await await_query(self._session.wait_at_host(encoder()(Wait(kind, None, encoder()((name,))))))
+        plan: Plan = decoder_of(Plan)(answer)
         for entry in plan.entries:
             with contextlib.suppress(AppliedWithoutResultError):
                 await core.propose(entry, self.config.propose_timeout, OBJECT)

@@ -31,7 +31,7 @@ impl Engine {
         }
         admission::admit_snapshot(&self.raw, from, &message, &name, &state)?;
         if message.context[..] == *STATE_CONTEXT {
-            self.repairs.handle_state(from, name, state.conf_state);
+            self.repairs.handle_state(from, name, state);
             return Ok(());
         }
         let before = self.snapshots.received.replace((name, Box::new(state)));
@@ -173,6 +173,7 @@ impl Engine {
         let (name, state) = arrived.ok_or(Fault::StraySnapshot { index: log_id.0 })?;
         let conf_state = state.conf_state.clone();
         let changed = self.applier.state.groups.difference(&state.groups);
+        self.replay.versions.adopt(&state.versions);
         let undelivered = self.applier.install(name, *state)?;
         self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
         self.raw.mut_store().install(name.index, name.term);

@@ -25,7 +25,7 @@ use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
 use crate::engine::snapshot_phase::SnapshotPhase;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
-use crate::engine::{Effect, Fault, GroupId, NodeId, FIRST_GROUP};
+use crate::engine::{versions, Effect, Fault, GroupId, NodeId, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
@@ -102,7 +102,8 @@ impl Engine {
         // A snapshot, a check, a stop and the application's own durable state cover only committed entries. So the commit
         // index is at least the index of each (rule D2).
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
-        let replay = ReplayRecord::read(&state, snapshot_index);
+        let mut replay = ReplayRecord::read(&state, snapshot_index);
+        snapshot.iter().for_each(|(_, meta)| replay.versions.adopt(&meta.versions));
         let stopped = replay.stop.as_ref().map_or(0, |stop| stop.index.min(state.last_index));
         let known = snapshot_index.max(replay.checked_index()).max(stopped).max(durable.map_or(0, |(index, _)| index));
         state.hard_state.commit = state.hard_state.commit.max(known);
@@ -159,7 +160,7 @@ impl Engine {
         let budget_bytes_min = settings.max_message_bytes.min(BUDGET_BYTES_MIN as u64) as usize;
         let budget = SendBudget::new(budget_bytes_min, settings.election_timeout_ns / 2);
         let groups = applier.state.groups.iter().map(|(group, _)| group).collect::<Vec<_>>();
-        Ok(Self {
+        let mut engine = Self {
             id: settings.id,
             settings: settings.clone(),
             raw: RawNode::new(&config, log, logger)?,
@@ -179,10 +180,15 @@ impl Engine {
             earlier_runs: None,
             carried_time: CarriedTime::default(),
             retained_since: super::RetainedSince::default(),
+            founding_version: versions::FIRST,
             applied_bytes_per_poll: APPLIED_BYTES_PER_POLL,
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
-        })
+        };
+        if let Some((index, _)) = durable.filter(|(index, _)| *index > begin) {
+            engine.decide_rise_by_position(index)?;
+        }
+        Ok(engine)
     }
 }
 

@@ -124,6 +124,9 @@ impl Engine {
                 false => log_ns.max(self.carried_stamp_ns(stamped_index)),
             };
             leading.stamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
+            if stamped_index == self.raw.store().origin {
+                self.append_founding_rises(leading, now);
+            }
         }
         self.append_forwarded(leading, now);
         if self.writes.room == LogRoom::Free {

@@ -11,12 +11,12 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use raft::eraftpb::{ConfState, Message, MessageType};
+use raft::eraftpb::{Message, MessageType};
 
 use super::failures::{FAILED_CONTEXT, MENDED_CONTEXT};
 use super::{send_effect, Engine};
 use crate::engine::calls::Waiter;
-use crate::engine::{CallEnd, Effect, Failure, NodeId};
+use crate::engine::{CallEnd, Effect, Failure, NodeId, ReplicatedState};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -60,7 +60,7 @@ struct IncomingState {
     /// The node that has ordered it, and the tick at which the order ends; `None` for an order in the replay record.
     order: Option<(NodeId, usize)>,
     /// The snapshot, while this node has yet to apply the log that far.
-    arrived: Option<(SnapshotName, ConfState)>,
+    arrived: Option<(SnapshotName, ReplicatedState)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,9 +109,9 @@ impl Repairs {
     }
 
     /// The snapshot of `source` has arrived, and is durable.
-    pub fn handle_state(&mut self, source: NodeId, name: SnapshotName, conf_state: ConfState) {
+    pub fn handle_state(&mut self, source: NodeId, name: SnapshotName, state: ReplicatedState) {
         if let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.source == source) {
-            incoming.arrived.get_or_insert((name, conf_state));
+            incoming.arrived.get_or_insert((name, state));
         }
     }
 }
@@ -297,12 +297,13 @@ impl Engine {
         // A snapshot that is too old answers an earlier request, or the leader has sent a newer one. The next request
         // asks for a higher index.
         let is_usable = |name: &SnapshotName| name.index >= lowest && name.term == self.term_at(name.index);
-        let Some((name, conf_state)) = arrived.filter(|(name, _)| is_usable(name)) else { return };
+        let Some((name, state)) = arrived.filter(|(name, _)| is_usable(name)) else { return };
         let order = self.repairs.incoming.take().and_then(|incoming| incoming.order);
         self.repairs.adopted = order.map(|(node, _)| (node, name.index));
         let undelivered = self.applier.queue.replace_state(name);
         self.end_undelivered_calls(undelivered, name.index);
-        self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
+        self.replay.versions.adopt(&state.versions);
+        self.snapshots.handle_installed(name, state.conf_state, self.applier.applied_bytes);
         self.discard_exports();
         self.compact_up_to_foreign(name);
         // After the write that names the snapshot: until then, a crash must not end the operator's order.

@@ -2,10 +2,10 @@
 
 use std::cell::Cell;
 
-use raft::eraftpb::Entry;
+use raft::eraftpb::{Entry, EntryType};
 
 use super::Engine;
-use crate::engine::command;
+use crate::engine::command::{self, CommandKind};
 use crate::storage::StorageError;
 
 /// Remembers [`Engine::retained_since_ns`], which the status needs often, with the index after which the log began then.
@@ -38,9 +38,12 @@ impl Engine {
         }
     }
 
-    /// Whether the readable entry at `index` is a command that was withheld from the application (rules S1, L5 and E4).
-    pub fn has_skipped(&self, index: u64) -> bool {
-        self.applier.state.skipped.binary_search(&index).is_ok()
+    /// Whether a readable entry is a command that was withheld from the application (rules S1, L5 and E4), or a rise
+    /// that had no effect.
+    pub fn has_skipped(&self, entry: &Entry) -> bool {
+        let is_rise = entry.entry_type == EntryType::EntryNormal as i32 && CommandKind::Rise.is_kind_of(&entry.data);
+        is_rise && self.versions().has_risen_at(entry.index) == Some(false)
+            || self.applier.state.skipped.binary_search(&entry.index).is_ok()
     }
 
     /// The wall time of the oldest entry that has one. `None` without such an entry, and if the log retains nothing.

@@ -3,6 +3,7 @@
 use raft::{ProgressState, StateRole};
 
 use super::Engine;
+use crate::engine::versions::Version;
 use crate::engine::NodeId;
 use crate::port::EngineCounters;
 
@@ -31,6 +32,8 @@ pub struct EngineStatus {
     pub last_index: u64,
     /// Replicated time (the clock that the entries' timestamps form) at the applied entry, in nanoseconds.
     pub timestamp_ns: u64,
+    /// The version of the application's state machine.
+    pub version: Version,
     /// Proposals of this node not yet applied here.
     pub pending_proposals: u64,
     /// The counters that the status of a node shows.
@@ -112,6 +115,7 @@ impl Engine {
             retained_since_ns: self.retained_since_ns(),
             last_index: raft.raft_log.last_index(),
             timestamp_ns: self.applier.state.timestamp_ns,
+            version: self.versions().newest(),
             pending_proposals: self.calls.proposals.len() as u64,
             counters: EngineCounters {
                 reproposals: self.calls.proposals.reproposals,

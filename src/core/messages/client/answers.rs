@@ -1,7 +1,10 @@
 //! The formats of answers to clients, except for the application's own data.
 
+use prost::Message;
+
 use crate::engine::command::Command;
 use crate::engine::coordination::{ClaimAnswer, Holder, Tick};
+use crate::engine::versions::VersionHistory;
 use crate::engine::AppliedCommand;
 use crate::messages::client::put;
 use crate::messages::wire::{put_each, put_string, Fields};
@@ -12,10 +15,20 @@ pub type CommandRange = Result<(Vec<AppliedCommand>, u64), u64>;
 
 const COMPACTED: u8 = 0;
 const COMPLETE: u8 = 1;
+/// Begins the versions of the log, which precede the range.
+const VERSIONS: u8 = 2;
+
+/// Marks the `max_bytes` of a client that can read the versions in the answer. A host of 0.2.0 takes it for a large
+/// number, which it lowers to its own limit.
+pub const WANTS_VERSIONS: u64 = 1 << 62;
 
 /// Encodes the answer to [`ClientRead::Range`](crate::messages::client::ClientRead::Range).
-pub fn encode_range(range: &CommandRange) -> Vec<u8> {
+pub fn encode_range(range: &CommandRange, versions: Option<&VersionHistory>) -> Vec<u8> {
     let mut buffer = Vec::new();
+    if let Some(versions) = versions {
+        buffer.push(VERSIONS);
+        put_string(&mut buffer, &versions.encode_to_vec());
+    }
     match range {
         Err(begin) => put(&mut buffer, COMPACTED, &[*begin]),
         Ok((entries, through)) => {
@@ -30,11 +43,16 @@ pub fn encode_range(range: &CommandRange) -> Vec<u8> {
 }
 
 /// Decodes what [`encode_range`] has encoded; `None` if it is damaged.
-pub fn decode_range(bytes: &[u8]) -> Option<CommandRange> {
+pub fn decode_range(bytes: &[u8]) -> Option<(CommandRange, VersionHistory)> {
     let mut fields = Fields { rest: bytes };
+    let mut versions = VersionHistory::default();
+    if let [VERSIONS, rest @ ..] = bytes {
+        fields.rest = rest;
+        versions = VersionHistory::decode(fields.string()?).ok()?;
+    }
     let (tag, index) = (fields.u8()?, fields.u64()?);
     match tag {
-        COMPACTED if fields.rest.is_empty() => return Some(Err(index)),
+        COMPACTED if fields.rest.is_empty() => return Some((Err(index), versions)),
         COMPLETE => {}
         _ => return None,
     }
@@ -44,7 +62,7 @@ pub fn decode_range(bytes: &[u8]) -> Option<CommandRange> {
         let command = Command::from_bytes(fields.string()?.to_vec()).ok()?;
         entries.push(AppliedCommand { index, term, command, token: None });
     }
-    Some(Ok((entries, index)))
+    Some((Ok((entries, index)), versions))
 }
 
 const DONE: u8 = 0;
@@ -139,14 +157,17 @@ mod tests {
             let entries = payloads.iter().map(|(index, term, payload)| {
                 AppliedCommand { index: *index, term: *term, command: Command::new(payload), token: None }
             });
-            let encoded = encode_range(&Ok((entries.collect(), through)));
-            let Some(Ok((read, complete))) = decode_range(&encoded) else {
+            let mut versions = VersionHistory::default();
+            versions.decide(through, true);
+            let encoded = encode_range(&Ok((entries.collect(), through)), Some(&versions));
+            let Some((Ok((read, complete)), read_versions)) = decode_range(&encoded) else {
                 return Err(TestCaseError::fail("it cannot be read"));
             };
-            prop_assert_eq!(complete, through);
+            prop_assert_eq!((complete, read_versions), (through, versions));
             let read: Vec<_> = read.iter().map(|it| (it.index, it.term, it.command.payload().to_vec())).collect();
             prop_assert_eq!(read, payloads);
-            prop_assert!(matches!(decode_range(&encode_range(&Err(through))), Some(Err(begin)) if begin == through));
+            let compacted = decode_range(&encode_range(&Err(through), None));
+            prop_assert!(matches!(compacted, Some((Err(begin), _)) if begin == through));
         }
 
         #[test]

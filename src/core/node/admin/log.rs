@@ -77,6 +77,7 @@ impl Node {
             }
             error => refused(format!("node {me} cannot read its log: {error}")),
         })?;
+        let skipped = entries.iter().filter(|entry| engine.has_skipped(entry)).map(|entry| entry.index).collect();
         let mut is_continued = false;
         // An entry that is longer than a page is always the only one.
         if let [only] = entries.as_mut_slice() {
@@ -84,7 +85,6 @@ impl Node {
             is_continued = rest.len() > PAGE_BYTES;
             only.data = rest[..rest.len().min(PAGE_BYTES)].to_vec();
         }
-        let skipped = entries.iter().map(|entry| entry.index).filter(|index| engine.has_skipped(*index)).collect();
         Ok(LogPage { entries, skipped, is_continued })
     }
 }

@@ -7,6 +7,7 @@ use super::{refused, Purpose, ToolRequest};
 use crate::engine::formation::Identity;
 use crate::engine::group_table::Group;
 use crate::engine::membership::{self, decode_changes, is_guarded, Change, Metadata};
+use crate::engine::versions::{self, OlderBuild};
 use crate::engine::{policy, GroupId, NodeId};
 use crate::messages::admin::clients::{ClientConnection, ClientList, ListedClient};
 use crate::messages::admin::{Join, Joined, Member, MemberList, Problem};
@@ -89,6 +90,8 @@ impl Node {
             let reason = "a joining node must send its name, its address and the identity of its data directory";
             return Err(refused(reason));
         }
+        OlderBuild::check(join.known_version.max(versions::FIRST), self.replica.engine.versions().newest())
+            .map_err(|older| Problem { is_older_build: true, ..refused(older.to_string()) })?;
         let is_running = |id| id == self.id || routes.is_connected(id);
         if let Some(id) = running_member_named(&join.name, identity, members.formation.membership(), is_running) {
             let reason = format!(

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::arrival::Arrival;
 use super::health::{judge, spare_voters};
 use super::GroupReplica;
+use crate::engine::versions::Version;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::GroupHealth;
 use crate::messages::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
@@ -62,6 +63,8 @@ pub(in crate::node) struct Survey {
     common_failed_jobs: u64,
     /// See [`GroupReport::failed_jobs`].
     led_failed_jobs: u64,
+    /// See [`GroupReport::kind_versions`].
+    kind_versions: BTreeMap<String, Version>,
 }
 
 impl Survey {
@@ -104,6 +107,17 @@ impl Survey {
     pub fn failed_jobs(&self) -> u64 {
         let own = self.common_failed_jobs.saturating_add(self.led_failed_jobs);
         self.peers.values().fold(own, |sum, report| sum.saturating_add(report.failed_jobs))
+    }
+
+    /// See [`Request::StateKindVersion`](crate::port::Request::StateKindVersion).
+    pub fn set_kind_version(&mut self, kind: String, version: Version) {
+        self.kind_versions.insert(kind, version);
+        self.request();
+    }
+
+    /// See [`GroupReport::kind_versions`]: those of a peer that has sent a report, or without a `peer`, this node's.
+    pub fn kind_versions(&self, peer: Option<NodeId>) -> Option<&BTreeMap<String, Version>> {
+        peer.map_or(Some(&self.kind_versions), |peer| self.peers.get(&peer).map(|report| &report.kind_versions))
     }
 
     /// Asks the peers where their logs of a group end, or stops asking.
@@ -237,9 +251,11 @@ impl Node {
         let has_changed = survey.own.health != own
             || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
             || survey.own.failed_jobs != survey.led_failed_jobs
+            || survey.own.kind_versions != survey.kind_versions
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
+        survey.own.kind_versions.clone_from(&survey.kind_versions);
         let due_at = due_at.into_iter().chain(lag_due_at).chain(self.survey_arrivals(&dead)).min();
         (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
         has_changed

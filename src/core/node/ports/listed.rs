@@ -38,6 +38,8 @@ impl PortService<'_> {
             snapshot_index: status.snapshot_index,
             snapshot_bytes: status.snapshot_bytes,
             timestamp_ns: status.timestamp_ns,
+            machine_version: status.version,
+            known_version: status.known_version,
             boot: status.boot,
             pending_proposals: status.pending_proposals,
             peers: status.peers.into_iter().map(listed_peer).collect(),
@@ -59,7 +61,9 @@ impl PortService<'_> {
             return self.status_for_operators();
         };
         // Thousands of groups may ask in one round.
-        let status = self.published_status();
+        let mut status = self.published_status();
+        let known_version = |id| self.node.known_version(id, group, self.network.routes());
+        status.peers.iter_mut().for_each(|peer| peer.known_version = known_version(peer.id));
         let engine = replica.engine.status();
         Status {
             role: engine.role.into(),
@@ -74,6 +78,8 @@ impl PortService<'_> {
             snapshot_index: engine.snapshot_index,
             snapshot_bytes: engine.snapshot_bytes,
             timestamp_ns: engine.timestamp_ns,
+            machine_version: engine.version,
+            known_version: known_version(self.node.id).unwrap_or(0),
             group_health: None,
             ..status.with_engine_counters(engine.counters)
         }
@@ -81,7 +87,7 @@ impl PortService<'_> {
 }
 
 fn listed_peer(status: PeerStatus) -> ListedPeer {
-    let PeerStatus { id, address, connected, trouble, matched, state, impairment, .. } = status;
+    let PeerStatus { id, address, connected, trouble, matched, state, impairment, known_version, .. } = status;
     let impairment = impairment.map(|impairment| impairment.name().to_owned());
-    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned), impairment }
+    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned), impairment, known_version }
 }

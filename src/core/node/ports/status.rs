@@ -125,8 +125,12 @@ impl PortService<'_> {
         let votes = |id: &NodeId| conf.voters.contains(id) || conf.voters_outgoing.contains(id);
         let metadata =
             |id: &NodeId| membership.members.get(id).map(|member| member.metadata.clone()).unwrap_or_default();
+        let known_version = |id| self.node.known_version(id, replica.group, self.network.routes());
+        let kind_versions = |id| self.node.kind_versions(id).filter(|_| replica.group == FIRST_GROUP).cloned();
         let peers = engine.peers.iter().map(|(id, _)| PeerStatus {
             id: *id,
+            known_version: known_version(*id),
+            kind_versions: kind_versions(*id).unwrap_or_default(),
             address: self.node.address_of(*id, self.network.routes()),
             level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
             votes: votes(id),
@@ -139,6 +143,7 @@ impl PortService<'_> {
         });
         Status {
             id: self.node.id,
+            known_version: known_version(self.node.id).unwrap_or(0),
             incarnation: membership.incarnation,
             votes: votes(&self.node.id),
             impairment: self.node.impairment_of(self.node.id, self.network.routes()),
@@ -258,6 +263,7 @@ impl PortService<'_> {
         status.snapshot_index = engine.snapshot_index;
         status.snapshot_bytes = engine.snapshot_bytes;
         status.timestamp_ns = engine.timestamp_ns;
+        status.version = engine.version;
         status.pending_proposals = engine.pending_proposals;
         status.engine_counters = engine.counters;
         status.log_counters = LogCounters {

@@ -502,7 +502,7 @@ fn calls_are_answered_and_pending_ones_are_sent_again_to_the_next_host() {
         assert_eq!(app.failure(2).await, Failure::Refused { reason: "it is not known".into() });
         app.request(Request::ReadApplied { token: 3, after: 4, max_bytes: 1 });
         let range = |it: &Completion| match it {
-            Completion::Range { token: 3, result } => Some(result.as_ref().err().copied()),
+            Completion::Range { token: 3, result, .. } => Some(result.as_ref().err().copied()),
             _ => None,
         };
         assert_eq!(app.until("the range", range).await, Some(5));

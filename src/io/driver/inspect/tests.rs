@@ -29,6 +29,7 @@ fn record(stage: FormationStage) -> NodeRecord {
         cluster,
         identity: IDENTITY,
         boot: 4,
+        founding_version: 0,
         nonce: 9,
         earlier_nonces: Vec::new(),
         found_batches: Vec::new(),

@@ -136,6 +136,7 @@ impl Rig {
             keepalive_interval_ms: 0,
             max_entry_bytes: u64::MAX,
             levels: KnownLevels::from_words(&[id, 1, level::OWN]),
+            known_version: 1,
             process: None,
             found_batches: Vec::new(),
         })
@@ -745,7 +746,7 @@ fn c5_a_read_of_applied_entries_includes_those_that_the_application_has_just_app
         rig.port.inbox.request(Request::ReadApplied { token: 2, after: 0, max_bytes: 1 << 20 });
         let _ = rig.driver.round().unwrap();
         let ranges = rig.completions().into_iter().filter_map(|done| match done {
-            Completion::Range { token: 2, result: Ok((entries, through)) } => Some((entries.len(), through)),
+            Completion::Range { token: 2, result: Ok((entries, through)), .. } => Some((entries.len(), through)),
             _ => None,
         });
         assert_eq!(ranges.collect::<Vec<_>>(), [(1, 3)]);

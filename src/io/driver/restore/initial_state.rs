@@ -138,7 +138,7 @@ pub(super) fn start_position(index: u64, term: u64, wall_ns: u64) -> Result<Opti
 /// Returns the engine's state for a cluster of only this node, without the sessions and locks of the former one.
 pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u64, recoveries: u64) -> Meta {
     let position = meta.position(index);
-    let Meta { timestamp_ns, mut coordination, keys, gate_level, .. } = meta;
+    let Meta { timestamp_ns, mut coordination, keys, gate_level, versions, .. } = meta;
     // Releases all locks. A released lock passes to its next waiter, so the loop runs until no holder is left. The
     // state of timers is kept, so that no firing of a timer is handled a second time (rule L2).
     while let Some(held) = coordination.list_held(1, None).pop() {
@@ -148,5 +148,5 @@ pub(super) fn initial_meta(meta: Meta, id: NodeId, identity: Identity, index: u6
     let incarnation = recoveries << RECOVERY_SHIFT;
     let membership = Membership { members, incarnation, version: index, ..Default::default() };
     let conf_state = ConfState { voters: vec![id], ..Default::default() };
-    Meta { conf_state, timestamp_ns, membership, coordination, keys, gate_level, ..Default::default() }
+    Meta { conf_state, timestamp_ns, membership, coordination, keys, gate_level, versions, ..Default::default() }
 }

@@ -76,6 +76,7 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
         formation: vec![1, 2, 3],
         durable_state: DurableState { term: 4, vote: 5, last_index: 6 },
         levels: KnownLevels::from_words(&[from, boot, level::OWN]),
+        known_version: 1,
         ..Hello::default()
     }
 }

@@ -85,7 +85,7 @@ def virtual(test):
 def slow_reads(monkeypatch):
     """Let the read of a start lose every race, on its way there and back. Return the positions that were read."""
     positions = []
-    for module, name in (_commits, "_read_index"), (_feed, "_read_position"):
+    for module, name in (_commits, "read_index"), (_feed, "_read_position"):
 
         async def slowly(*args, read=getattr(module, name)):  # noqa: B008
             await asyncio.sleep(0.2)

@@ -11,9 +11,9 @@ import time
 import pytest
 
 import aioraft
+from aioraft._binding._replica._client_waits import ClientWaits
 from aioraft.objects import Dict, Objects, Queue, watch_query
 from aioraft.objects._replica import _objects
-from aioraft.objects._replica._serving._client_waits import ClientWaits
 from aioraft.testing import TEST_CONFIG, Cluster
 from beside import beside
 from deployments import Deployment

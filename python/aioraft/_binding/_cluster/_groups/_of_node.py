@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import typing
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeVar
 
@@ -139,6 +140,7 @@ class Kind(Generic[S]):
         """The ids of groups whose state is not made yet, by their names. States are made a few at a time, because a
         node may start with thousands of groups."""
         self.failed: dict[str, Exception] = {}
+        self._has_stated_version = False
 
     async def open(self, name: str, seconds: float | None) -> Handle[S]:
         again = f"{self.name} {name!r} may still be created: call open() again"
@@ -224,6 +226,7 @@ class Kind(Generic[S]):
             return
         try:
             state: Any = make_state(self._make)
+            self._state_version(state)
             self.copies[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
             if not isinstance(state, StateMachine):
                 self._single_objects.add(name)
@@ -233,6 +236,22 @@ class Kind(Generic[S]):
         except Exception as error:
             self.failed[name] = error
             _log.exception("%s %r has no state on this node: %s", self.name, name, error)
+
+    def _state_version(self, state: object) -> None:
+        """Let the peers know the version of this kind, given one of its states or their class (rule E18)."""
+        if not self._has_stated_version and (version := getattr(state, "__known_version__", 1)) > 1:
+            self.node_groups.core.state_version(self.name, version)
+        self._has_stated_version = True
+
+    def state_version_without_copy(self) -> None:
+        """A group's version rises only once all members know it, also those without a copy."""
+        if self._has_stated_version:
+            return
+        made_class = typing.get_origin(self._make) or self._make
+        # If `make` raises, this member counts for version 1. It logs the error once it gets a copy.
+        with contextlib.suppress(ConfigError, NodeClosedError, FatalError):
+            self._state_version(made_class if isinstance(made_class, type) else make_state(self._make))
+        self._has_stated_version = True
 
     def forget(self, name: str) -> None:
         if self.copies.pop(name, None) is not None:
@@ -305,6 +324,8 @@ class NodeGroups:
         self.kinds[kind] = of_kind  # only now: a worker on another thread may be waiting for it
         known = self.routes.of_kind(kind)
         self._make_states([of_kind.add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])
+        if not all(has_copy for _, _, has_copy in known):
+            of_kind.state_version_without_copy()
         return of_kind.groups
 
     def allow(self, kind: str, replicas: int) -> None:
@@ -340,7 +361,7 @@ class NodeGroups:
         if self.before_start is not None:
             self.before_start(machine)
         leftovers = functools.partial(self.leftovers_of, group_id)
-        placement = Placement(first, group_id, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers)
+        placement = Placement(first, group_id, kind, f"{kind}/{name}", not self.kinds[kind].replicas, leftovers)
         copy = Replica(machine, display_name(kind, name), first.config, placement)
         copy.open(first.node, functools.partial(table.open, group_id, copy.name))
         copy.attach()
@@ -409,6 +430,8 @@ class NodeGroups:
             self._make_states([of_kind.add_copy(group_id, name)])
         elif must_open is not None:
             of_kind.forget(name)
+        if not has_copy:
+            of_kind.state_version_without_copy()
         of_kind.on_change(name)
 
     def _on_rebuilt(self, group_id: int) -> None:

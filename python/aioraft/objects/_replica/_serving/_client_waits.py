@@ -1,20 +1,17 @@
-"""`ClientWaits`: answers the *waits* of a node's clients, which are queries that get an answer only when there is news.
+"""`ObjectWaits`: finds the news for which a client waits at an object, exactly as a caller on this node would.
 
-A task stands in for each, and waits exactly as a caller on this node would. `_log._remote_wait` is the client's side.
+The binding's `ClientWaits` has a task for each such wait. `_log._remote_wait` is the client's side.
 """
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any, cast
 
 from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._config import check_timeout
-from ...._binding._errors import ConfigError, FatalError, MemoryLimitError, NodeClosedError, safe_repr
-from ...._binding._former.errors import to_client
+from ...._binding._errors import ConfigError, safe_repr
 from ...._binding._memory import check_read
-from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES, Encoded, of_error, of_result
-from ...._core import Core
+from ...._binding._wire._outcomes import SHORT_ANSWER_BYTES
 from ..._collections._dict import Dict
 from ..._evolution._handover._switch import OperatorChanges
 from ..._progress import Progress
@@ -27,46 +24,18 @@ from ._answers import Answers
 from ._results import Results
 
 
-class ClientWaits:
-    """The waits of clients at the objects of one log, by their tokens."""
+class ObjectWaits:
+    """The waits of clients at the objects of one log."""
 
     def __init__(self, progress: Progress, answers: Answers, results: Results) -> None:
         self._progress = progress
         self._answers = answers
         self._results = results
-        self._core: Core | None = None
-        self._early: dict[int, bytes | None] = {}
-        """What has arrived before the node has started."""
-        self._tasks: dict[int, asyncio.Task[None]] = {}
 
-    def attach(self, core: Core, orders: OperatorChanges) -> None:
-        self._core, self._orders = core, orders
-        while self._early:
-            self.handle(*self._early.popitem())
+    def attach(self, orders: OperatorChanges) -> None:
+        self._orders = orders
 
-    def handle(self, token: int, question: bytes | None) -> None:
-        """Begin a wait. Without a `question`, end it: the client has cancelled it, or is gone."""
-        if self._core is None:
-            self._early[token] = question
-        elif question is not None:
-            serving = asyncio.create_task(self._serve(self._core, token, question))
-            if not serving.done():  # an eager task may have ended already
-                self._tasks[token] = serving
-        elif task := self._tasks.pop(token, None):
-            task.cancel()
-
-    async def _serve(self, core: Core, token: int, question: bytes) -> None:
-        try:
-            answer = of_result(Encoded(None, await self._wait(question)))
-        except (NodeClosedError, FatalError):
-            return  # the client repeats the wait at its next node
-        except Exception as error:
-            answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
-        finally:
-            self._tasks.pop(token, None)
-        core.answer_wait(token, answer)
-
-    async def _wait(self, question: bytes) -> bytes:
+    async def wait(self, question: bytes) -> bytes:
         """Wait for news, and return the encoded result of the query."""
         wait: Wait = decoder_of(Wait)(question)
         if wait.kind in ("drop", "switch"):

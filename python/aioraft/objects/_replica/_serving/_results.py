@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from ...._binding._errors import RaftError
-from ...._binding._runtime import runtime
+from ...._binding._replica._refresh_rounds import RefreshRounds
 from ...._binding._wire._outcomes import digest_of
 from ..._classes._replicated import Replicated
 from ..._collections._ready_made import Map
@@ -26,12 +22,6 @@ from .._journal import Journal
 
 OWN: Final = -1
 """Stands for the type number of this build, which changes when an object enters the registry."""
-
-_SLICE_S: Final = 0.001
-_PAUSE_FACTOR: Final = 3
-"""Watched queries run in slices, each followed by a pause this many times as long. So they take a bounded share of the
-event loop, however many there are, and however often their objects change."""
-
 
 _Key: TypeAlias = str | int | None
 """The only key of its object's tables that a query reads. None if it may read anything."""
@@ -110,13 +100,12 @@ class Results:
     """The queries for whose results tasks and clients wait at this node."""
 
     def __init__(self, progress: Progress, lookup: Lookup, journal: Journal) -> None:
-        self._progress, self._lookup, self._journal = progress, lookup, journal
+        self._lookup, self._journal = lookup, journal
         self.watched: dict[str, _Watched] = {}
         """By the names of their objects."""
         self._due: dict[_Result, None] = {}
         """The next round of slices refreshes these, and the results of changed objects that have no key."""
-        self._is_scheduled = False
-        self._paused: asyncio.Task[None] | None = None
+        self._rounds = RefreshRounds(progress, self._take_outdated, self._refresh)
 
     async def next(self, asked: RunQuery, seen: bytes | None) -> bytes:
         """Return the encoded result of a query once its digest differs from `seen`; with None, once it is true."""
@@ -146,7 +135,7 @@ class Results:
                 self._outdate(result for key in touched for result in watched.by_key.get(key, ()))
                 touched.clear()
             if watched.changed_at != watched.trail.changed_at and None in watched.by_key:
-                self._schedule()
+                self._rounds.schedule()
 
     def note_fields(self) -> None:
         """The fields of any object may have changed without a command."""
@@ -161,40 +150,20 @@ class Results:
     def _outdate(self, results: Iterable[_Result]) -> None:
         for result in results:
             result.changed_at = self._due[result] = None
-        self._schedule()
+        self._rounds.schedule()
 
-    def _schedule(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
-            asyncio.get_running_loop().call_soon(self._refresh, deque[_Result]())
+    def _take_outdated(self) -> list[_Result]:
+        outdated = list(self._due)
+        self._due.clear()
+        for watched in self.watched.values():
+            if watched.changed_at != watched.trail.changed_at:
+                watched.changed_at = watched.trail.changed_at
+                outdated.extend(watched.by_key.get(None, ()))
+        return outdated
 
-    async def _refresh_after_entry(self, outdated: deque[_Result]) -> None:
-        with contextlib.suppress(RaftError):  # the end of the node reaches each watcher itself
-            await self._progress.entry_ended()
-            self._refresh(outdated)
-
-    def _refresh(self, outdated: deque[_Result]) -> None:
-        if self._progress.is_midway:
-            self._paused = asyncio.create_task(self._refresh_after_entry(outdated))
-            return
-        began = runtime.monotonic()
-        if not outdated:
-            outdated.extend(self._due)
-            self._due.clear()
-            for watched in self.watched.values():
-                if watched.changed_at != watched.trail.changed_at:
-                    watched.changed_at = watched.trail.changed_at
-                    outdated.extend(watched.by_key.get(None, ()))
-        if not outdated:
-            self._is_scheduled = False
-            return
-        while outdated:
-            result = outdated.popleft()
-            try:
-                if result.watchers:
-                    result.refresh(self._lookup)
-            except Exception:
-                result.waiters.wake()  # each runs the query itself, and gets an exception of its own
-            if runtime.monotonic() - began > _SLICE_S:
-                break
-        asyncio.get_running_loop().call_later(_PAUSE_FACTOR * (runtime.monotonic() - began), self._refresh, outdated)
+    def _refresh(self, result: _Result) -> None:
+        try:
+            if result.watchers:
+                result.refresh(self._lookup)
+        except Exception:
+            result.waiters.wake()  # each runs the query itself, and gets an exception of its own

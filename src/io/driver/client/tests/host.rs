@@ -85,6 +85,7 @@ impl Gate for ClientsOnlyGate {
             keepalive_interval_ms: self.2.as_millis() as u32,
             max_entry_bytes: 0,
             levels: KnownLevels::from_words(&[self.0, 1, level::OLDEST_PEER - u64::from(self.1.is_too_old.get())]),
+            known_version: 1,
             process: None,
             found_batches: Vec::new(),
         }
@@ -301,7 +302,7 @@ impl Host {
         let index = self.cluster.index();
         let answer = match ask {
             ClientRead::Barrier => Vec::new(),
-            ClientRead::Range { after, .. } => encode_range(&Err(*after + 1)),
+            ClientRead::Range { after, .. } => encode_range(&Err(*after + 1), None),
             ClientRead::WatchHolders { .. } => encode_claims(&ClaimAnswer::Holders(Vec::new())),
             ClientRead::Query { payload: b"wrong", .. } => {
                 return reply(Reply::Failed { call, problem: ReadFailure::Refused, reason: "it is not known" });

@@ -38,6 +38,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         keepalive_interval_ms: 0,
         max_entry_bytes: 0,
         levels: KnownLevels::from_words(&[66, 1, level::OWN]),
+        known_version: 1,
         process: None,
         found_batches: Vec::new(),
     };

@@ -1,0 +1,55 @@
+"""`ClientWaits`: serves the *waits* of a copy's clients, which are queries that get an answer only when there is news.
+
+A task stands in for each, and waits exactly as a caller on this node would.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from ..._core import Core
+from .._errors import FatalError, MemoryLimitError, NodeClosedError
+from .._former.errors import to_client
+from .._wire._outcomes import Encoded, of_error, of_result
+
+
+class ClientWaits:
+    """The waits at one copy, by their tokens."""
+
+    __slots__ = ("_core", "_early", "_tasks", "_wait_for_news")
+
+    def __init__(self, wait_for_news: Callable[[bytes], Awaitable[bytes]]) -> None:
+        """`wait_for_news` gets the question of a wait, and returns its encoded answer."""
+        self._wait_for_news = wait_for_news
+        self._core: Core | None = None
+        self._early: dict[int, bytes | None] = {}
+        """What has arrived before the node has started."""
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+
+    def attach(self, core: Core) -> None:
+        self._core = core
+        while self._early:
+            self.handle(*self._early.popitem())
+
+    def handle(self, token: int, question: bytes | None) -> None:
+        """Begin a wait. Without a `question`, end it: the client has cancelled it, or is gone."""
+        if self._core is None:
+            self._early[token] = question
+        elif question is not None:
+            serving = asyncio.create_task(self._serve(self._core, token, question))
+            if not serving.done():  # an eager task may have ended already
+                self._tasks[token] = serving
+        elif task := self._tasks.pop(token, None):
+            task.cancel()
+
+    async def _serve(self, core: Core, token: int, question: bytes) -> None:
+        try:
+            answer = of_result(Encoded(None, await self._wait_for_news(question)))
+        except (NodeClosedError, FatalError):
+            return  # the client repeats the wait at its next node
+        except Exception as error:
+            answer = of_error(to_client(error) if isinstance(error, MemoryLimitError) else error)
+        finally:
+            self._tasks.pop(token, None)
+        core.answer_wait(token, answer)
