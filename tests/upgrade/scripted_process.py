@@ -25,6 +25,7 @@ FIELDS = {
     "list under from_env": {"count": (int, ...)},
     "retaining": {"count": (int, ...)},
     "state machine": {"count": (int, ...)},
+    "second version": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
@@ -94,6 +95,24 @@ class Sum(aioraft.StateMachine[int]):
 
     def restore(self, data):
         self.total = int(data)
+
+    def query(self, question):
+        return self.total
+
+
+if BUILD == "second version":
+
+    class Sum(Sum, version=2):
+        def apply(self, entry):
+            self.total = self.total * 2 if entry.data == b"double" else self.total + int(entry.data)
+            return self.total
+
+
+async def refusal(call):
+    try:
+        return await call
+    except aioraft.NotCommittedError as error:
+        return str(error)
 
 
 async def verdict(call):
@@ -189,7 +208,7 @@ async def main(addresses, number=None, data_dir=None, address=None):
     elif int(number) in members:
         make = aioraft.Node.from_env if BUILD.endswith("from_env") else aioraft.Node
         config = {"config": aioraft.Config(log_retention=3600, snapshot_trail=0)} if BUILD == "retaining" else {}
-        machine = Sum() if BUILD == "state machine" else None
+        machine = Sum() if BUILD in ("state machine", "second version") else None
         calls = make(
             id=int(number), members=members, data_dir=data_dir, objects=objects, state_machine=machine, **config
         )

@@ -24,6 +24,7 @@ import results_archive
 import retries_archive
 import topics_archive
 import typed_archive
+import versions_archive
 import ways_archive
 from aioraft import _cli, _core
 from aioraft.objects import Counter, Dict, List, Queue
@@ -57,6 +58,24 @@ async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: p
     await make_archive.fill_transactions(tmp_path / "new/data")  # it begins with format 1
     text = (tmp_path / "new/data/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
+    await versions_archive.fill(tmp_path / "risen")  # only a rise needs the next one
+    archived, _ = unpacked(versions_archive.ARCHIVE, tmp_path)
+    assert (tmp_path / "risen/data/FORMAT").read_text() == (archived / "FORMAT").read_text()
+
+
+@pytest.mark.parametrize("name", ["data", "backup"])
+@pytest.mark.asyncio
+async def test_a_state_machine_keeps_the_version_to_which_it_has_risen(name: str, tmp_path: pathlib.Path) -> None:
+    data_dir, expected = unpacked(versions_archive.ARCHIVE, tmp_path)
+    if name == "backup":
+        data_dir = tmp_path / "restored"
+        assert _cli.main(["restore", str(tmp_path / name), str(data_dir)]) == 0
+    with pytest.raises(aioraft.FatalError, match="risen to version 3"):
+        await versions_archive.make_node(data_dir, versions_archive.Story).start()
+    async with versions_archive.make_node(data_dir, versions_archive.ThirdStory) as node:
+        assert await versions_archive.describe(node) == expected["state"]
+        await node.propose(b"now")
+        assert (await node.query(b""))[-2:] == ["third in version 3", "now in version 3"]
 
 
 @pytest.mark.asyncio
@@ -231,9 +250,9 @@ async def test_a_directory_of_a_later_format_is_refused_with_the_reason(tmp_path
     data_dir, _ = unpacked(NEWEST, tmp_path)
     path = data_dir / "FORMAT"
     words, _, _ = path.read_text().rpartition(" ")
-    path.write_text(f"{words} 8\n")
+    path.write_text(f"{words} 9\n")
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
-    reason = "has format 8, and this aioraft reads formats up to 7: upgrade this node"
+    reason = "has format 9, and this aioraft reads formats up to 8: upgrade this node"
     with pytest.raises(aioraft.FatalError, match=reason):
         await make_archive.node(data_dir, make_archive.Stock()).start()
     with pytest.raises(aioraft.RaftError, match=reason):

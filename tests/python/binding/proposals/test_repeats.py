@@ -1,7 +1,6 @@
 """The repeat of a command with a key learns what became of the first call (rule S6)."""
 
 import asyncio
-import contextlib
 import dataclasses
 import functools
 import pickle
@@ -16,8 +15,8 @@ import aioraft.sync
 from aioraft import _cli
 from aioraft._binding._runtime._pacing import Deadline
 from aioraft._binding._wire._entries import digest_in, encode_key
-from aioraft.objects import Counter, Objects
 from aioraft.testing import TEST_CONFIG, Cluster
+from machine_ways import WAYS, two_callers
 
 pytestmark = pytest.mark.virtual
 
@@ -68,30 +67,6 @@ class BranchShop(KeepingShop):
 
 UNKEPT = {b"long": "x" * (64 << 10), b"unencodable": object()}
 ONE_SALE = Sales(count=1, turnover=Decimal("1.50"))
-WAYS = [
-    "node",
-    "client",
-    "group",
-    "remote group",
-    "beside objects",
-    pytest.param("from_env", marks=pytest.mark.real_time),
-]
-
-
-@contextlib.asynccontextmanager
-async def two_callers(way, kind, folder):
-    """Yield one caller for the first calls, and another one for the repeats."""
-    if way == "from_env":
-        async with aioraft.Node.from_env(state_machine=kind, data_dir=folder) as worker:
-            yield worker, worker
-        return
-    make = (lambda: Objects({"hits": Counter()}, kind())) if way == "beside objects" else kind
-    async with Cluster(2, make) as cluster, cluster.connect() as client:
-        if "group" not in way:
-            yield cluster.nodes[0], client if way == "client" else cluster.nodes[1]
-            return
-        kinds = [node.groups("shops", kind) for node in cluster.nodes]
-        yield await kinds[0].open("a"), await (kinds[1] if way == "group" else client.groups("shops", kind)).open("a")
 
 
 async def accepted_of(call):
