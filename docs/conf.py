@@ -39,6 +39,7 @@ site_map = {
         "docs/guide/state-machine",
         "docs/guide/log",
         "docs/guide/members",
+        "docs/guide/growing",
         "docs/guide/tutorial",
         "docs/guide/data",
         "docs/guide/transactions",

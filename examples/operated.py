@@ -27,6 +27,10 @@ class Counter(aioraft.StateMachine[int]):
         """Return the command for a line that was typed, or raise ValueError."""
         return b"%d" % int(line)
 
+    def version_for(self, command: bytes) -> int:
+        """Return the version of the state machine that this command needs."""
+        return 1
+
     def apply(self, entry: aioraft.Entry) -> int:
         self.sum += int(entry.data)
         return self.sum
@@ -45,7 +49,8 @@ async def add_lines(node: aioraft.Node[int], counter: Counter) -> None:
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     while line := (await reader.readline()).strip():
         try:
-            print("sum", await node.propose(counter.command(line)), flush=True)
+            command = counter.command(line)
+            print("sum", await node.propose(command, needs=counter.version_for(command)), flush=True)
         except (ValueError, aioraft.RaftError) as error:
             print(f"not added: {error}", flush=True)
 

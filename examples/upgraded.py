@@ -9,11 +9,14 @@ import aioraft
 import operated
 
 
-class Counter(operated.Counter):
+class Counter(operated.Counter, version=2):
     """Old commands do the same as before, and `*3` is new. Snapshots have the same format as before."""
 
     def command(self, line: bytes) -> bytes:
         return b"*%d" % int(line[1:]) if line.startswith(b"*") else super().command(line)
+
+    def version_for(self, command: bytes) -> int:
+        return 2 if command.startswith(b"*") else 1
 
     def apply(self, entry: aioraft.Entry) -> int:
         if not entry.data.startswith(b"*"):
