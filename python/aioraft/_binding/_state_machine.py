@@ -397,7 +397,7 @@ def has_batch(machine: StateMachine[Any]) -> bool:
 
 
 def has_schedule(machine: StateMachine[Any]) -> bool:
-    return _overrides(machine, "scheduled_command")
+    return _overrides(machine, "scheduled_command") and callable(machine.scheduled_command)
 
 
 def has_snapshot(machine: StateMachine[Any]) -> bool:

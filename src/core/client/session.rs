@@ -250,7 +250,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
             | Request::OfferGroups { .. }
-            | Request::StateKindVersion { .. }
+            | Request::StateBuild { .. }
             | Request::OpenGroup { .. } => return,
             Request::KeepSession => {
                 self.session.outlives_client = true;

@@ -51,6 +51,17 @@ impl OlderBuild {
     }
 }
 
+/// What a node states about one of its state machines (rule E18).
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Build {
+    /// The newest version that it knows.
+    #[prost(uint64, tag = "1")]
+    pub version: Version,
+    /// A digest of the code of its `upgrade`.
+    #[prost(uint64, tag = "2")]
+    pub upgrade_digest: u64,
+}
+
 /// What became of the rises in one log. All indexes are plain ones.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VersionHistory {
@@ -60,6 +71,9 @@ pub struct VersionHistory {
     /// The index of the last rise that is decided; 0 without one. Those up to here that are not listed had no effect.
     #[prost(uint64, tag = "2")]
     decided_through: u64,
+    /// The index of the last rise for which `upgrade` has raised; 0 without one.
+    #[prost(uint64, tag = "3")]
+    failed_at: u64,
 }
 
 /// The field of the engine's stored state that has the history. It is `bytes` because a later value of that type
@@ -99,6 +113,16 @@ impl VersionHistory {
         }
     }
 
+    /// Records that `upgrade` has raised for the rise at `index`.
+    pub fn note_failure(&mut self, index: u64) {
+        self.failed_at = self.failed_at.max(index);
+    }
+
+    /// Whether `upgrade` has raised since the newest version has taken effect.
+    pub fn has_failed(&self) -> bool {
+        self.failed_at > self.rises.last().copied().unwrap_or(0)
+    }
+
     /// Takes another history of the same log, unless this one reaches further.
     pub fn adopt(&mut self, other: &Self) {
         if other.decided_through >= self.decided_through {
@@ -111,7 +135,8 @@ impl VersionHistory {
     pub fn encode_for_snapshot(&self, index: u64) -> Vec<u8> {
         // A replay knows the outcomes of rises that it has yet to reach.
         let rises = self.rises.iter().copied().filter(|rise| *rise <= index).collect();
-        let versions = Self { rises, decided_through: self.decided_through.min(index) }.encode_to_vec();
+        let failed_at = if self.failed_at <= index { self.failed_at } else { 0 };
+        let versions = Self { rises, decided_through: self.decided_through.min(index), failed_at }.encode_to_vec();
         StoredField { versions }.encode_to_vec()
     }
 

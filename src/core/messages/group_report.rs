@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::admin::groups::GroupLockList;
 use super::wire::{FrameKind, WireError};
-use crate::engine::versions::Version;
+use crate::engine::versions::Build;
 use crate::engine::{GroupId, NodeId};
 
 /// The state of a node's replicas. It is sent when it changes, and to each peer that connects.
@@ -36,9 +36,9 @@ pub struct GroupReport {
     /// The failed jobs in the groups that the sender leads, as far as those are not on all members.
     #[prost(uint64, tag = "8")]
     pub failed_jobs: u64,
-    /// The versions above the first that the sender's build knows, by the kind of groups (rule E18).
-    #[prost(btree_map = "string, uint64", tag = "9")]
-    pub kind_versions: BTreeMap<String, Version>,
+    /// The sender's state machines that have versions, by the kind of groups. That of its own log has the empty name.
+    #[prost(btree_map = "string, message", tag = "9")]
+    pub builds: BTreeMap<String, Build>,
 }
 
 /// Asks all peers where their logs of a group end.
@@ -134,8 +134,8 @@ impl GroupReport {
     pub fn weight(&self) -> usize {
         let ReplicaHealth { failed, leaderless, empty, growing, lagging, storing_peers, .. } = &self.health;
         let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len() + storing_peers.len();
-        let kinds = self.kind_versions.len() * size_of::<(String, Version)>();
-        size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>() + kinds
+        let builds = self.builds.len() * size_of::<(String, Build)>();
+        size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>() + builds
     }
 
     /// Reads [`Self::put`].

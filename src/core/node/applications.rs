@@ -98,8 +98,8 @@ impl Node {
                 self.change_members(token, &changes, is_guarded, deadline_ns.unwrap_or(u64::MAX), routes);
             }
             Request::OfferGroups { kind, replicas } if is_first => self.offer_groups(kind, replicas),
-            Request::StateKindVersion { kind, version } if is_first => {
-                self.groups.survey.set_kind_version(kind, version);
+            Request::StateBuild { kind, build } if is_first => {
+                self.groups.survey.set_build(kind, build);
                 self.reporting.is_status_changed = true;
             }
             Request::WatchDrain { token, recorded } if is_first => self.watch_drain(token, recorded),

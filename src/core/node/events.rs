@@ -98,8 +98,8 @@ impl Node {
                 self.groups.balance.set_peer_load(from, load)
             }
             NetworkEvent::Groups { from, report } => {
-                let stated = self.kind_versions(from);
-                self.reporting.is_status_changed |= stated.is_none_or(|stated| *stated != report.kind_versions);
+                let stated = self.builds(from);
+                self.reporting.is_status_changed |= stated.is_none_or(|stated| *stated != report.builds);
                 self.groups.survey.handle_report(from, *report, self.now.uptime);
                 self.note_first_reports(from);
             }

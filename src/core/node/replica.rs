@@ -262,7 +262,7 @@ impl Replica {
             // node always has its own application's applied index.
             Request::ApplicationAnswers(_)
             | Request::OfferGroups { .. }
-            | Request::StateKindVersion { .. }
+            | Request::StateBuild { .. }
             | Request::Client(_)
             | Request::PrepareToClose
             | Request::Close { .. }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Node, Routes};
 use crate::engine::group_table::Group;
-use crate::engine::versions::{self, Version};
+use crate::engine::versions::{self, Build, Version};
 use crate::engine::{GroupId, NodeId, FIRST_GROUP};
 
 impl Node {
@@ -20,13 +20,13 @@ impl Node {
         if group == FIRST_GROUP {
             return Some(self.members.borrow().stated_version(member));
         }
-        let of_kind = |row: &Group| self.kind_versions(member)?.get(&row.kind).copied();
+        let of_kind = |row: &Group| Some(self.builds(member)?.get(&row.kind)?.version);
         Some(self.replica.engine.groups().get(group).and_then(of_kind).unwrap_or(versions::FIRST))
     }
 
-    /// The versions above the first that a connected member, or this node, has stated for its kinds of groups.
-    pub(super) fn kind_versions(&self, member: NodeId) -> Option<&BTreeMap<String, Version>> {
-        self.groups.survey.kind_versions((member != self.id).then_some(member))
+    /// What a connected member, or this node, has stated in its report.
+    pub(super) fn builds(&self, member: NodeId) -> Option<&BTreeMap<String, Build>> {
+        self.groups.survey.builds((member != self.id).then_some(member))
     }
 
     /// Lets the gate refuse builds that are older than the cluster's version, and the engine found the log.

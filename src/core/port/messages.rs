@@ -15,7 +15,7 @@ use crate::engine::coordination::{ClaimId, HeldClaim, ListedTimer};
 use crate::engine::membership::Change;
 use crate::engine::policy::Departure;
 use crate::engine::replay::{ReplayRecord, Stop};
-use crate::engine::versions::{Version, VersionHistory};
+use crate::engine::versions::{Build, Version, VersionHistory};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
@@ -258,12 +258,12 @@ pub enum Request {
         /// How many members are to have a replica of each; 0 for all.
         replicas: u64,
     },
-    /// State to the peers which version this build knows for the groups of a kind (rule E18).
-    StateKindVersion {
-        /// The kind.
+    /// Lets the peers know one of this node's state machines (rule E18).
+    StateBuild {
+        /// The kind of groups that it is for; empty for the cluster's own log.
         kind: String,
-        /// The version of its state machine.
-        version: Version,
+        /// Its version and code.
+        build: Build,
     },
     /// Let this node's replica of a group apply its entries. The group's application receives them through the queues
     /// in `port` ([`Port::of_group`]).

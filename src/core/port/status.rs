@@ -6,7 +6,7 @@ use super::measures::{Histogram, Refusals};
 use super::{EngineCounters, LogCounters};
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
-use crate::engine::versions::Version;
+use crate::engine::versions::{Build, Version};
 use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::Address;
@@ -157,8 +157,8 @@ pub struct PeerStatus {
     pub level: u64,
     /// The newest version of the state machine that its build knows; `None` unless it is connected (rule E18).
     pub known_version: Option<Version>,
-    /// The versions above the first that it knows for its kinds of groups. Only a node's own status has them.
-    pub kind_versions: BTreeMap<String, Version>,
+    /// See [`GroupReport::builds`](crate::messages::GroupReport::builds). Only in the status of the first group.
+    pub builds: BTreeMap<String, Build>,
     /// The peer's id.
     pub id: NodeId,
     /// The peer's address.

@@ -778,10 +778,25 @@ impl Core {
     fn peers_versions(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, bool, Option<u64>)>> {
         self.check_process()?;
         let row = |peer: &PeerStatus| {
-            let of_kind = kind.map(|kind| peer.kind_versions.get(kind).copied().unwrap_or(versions::FIRST));
+            let of_kind = kind.map(|kind| peer.builds.get(kind).map_or(versions::FIRST, |build| build.version));
             (peer.id, peer.votes, peer.known_version.map(|of_node| of_kind.unwrap_or(of_node)))
         };
         Ok(self.last_status().peers.iter().map(row).collect())
+    }
+
+    /// For each connected peer: its id, and the digest of `upgrade` that it has stated, as for `peers_versions`.
+    #[pyo3(signature = (kind: "str | None"))]
+    fn peers_upgrade_digests(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, Option<u64>)>> {
+        self.check_process()?;
+        let row = |peer: &PeerStatus| (peer.id, peer.builds.get(kind.unwrap_or("")).map(|build| build.upgrade_digest));
+        Ok(self.last_status().peers.iter().filter(|peer| peer.known_version.is_some()).map(row).collect())
+    }
+
+    /// For nodes: whether `upgrade` has raised since the present version has taken effect, also in an earlier run.
+    #[getter]
+    fn has_failed_rise(&self) -> PyResult<bool> {
+        self.check_owner()?;
+        Ok(self.machine.versions.has_failed())
     }
 
     /// Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.

@@ -283,7 +283,7 @@ impl Echo {
                 // The echo has no groups.
                 Request::OpenGroup { .. }
                 | Request::OfferGroups { .. }
-                | Request::StateKindVersion { .. }
+                | Request::StateBuild { .. }
                 | Request::Client(_) => {}
                 Request::TransferLeader { token, deadline_ns, .. }
                 | Request::HandOver { token, deadline_ns, .. }

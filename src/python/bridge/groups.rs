@@ -193,10 +193,12 @@ impl Groups {
         Ok(())
     }
 
-    /// State to the other members that this build knows `version` for the groups of this kind.
-    #[pyo3(signature = (kind: "str", version: "int"))]
-    fn state_version(&self, py: Python<'_>, kind: String, version: u64) -> PyResult<()> {
-        self.core.get().running_port(py)?.inbox.request(Request::StateKindVersion { kind, version });
+    /// State to the other members that this build knows `version` for the groups of this kind, and a digest of its
+    /// `upgrade`. The empty kind stands for the cluster's own log.
+    #[pyo3(signature = (kind: "str", version: "int", upgrade_digest: "int"))]
+    fn state_build(&self, py: Python<'_>, kind: String, version: u64, upgrade_digest: u64) -> PyResult<()> {
+        let build = crate::engine::versions::Build { version, upgrade_digest };
+        self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
         Ok(())
     }
 

@@ -440,6 +440,11 @@ class Core:
         from groups that cannot send one. Never waits.
         """
     @property
+    def has_failed_rise(self, /) -> bool:
+        """
+        For nodes: whether `upgrade` has raised since the present version has taken effect, also in an earlier run.
+        """
+    @property
     def has_local_host(self, /) -> bool:
         """
         For clients: whether the session was last opened through a `client_socket`, and not through TCP.
@@ -503,6 +508,10 @@ class Core:
         """
         Return for each peer a dict with "id", "votes", "connected" and "memory": the fields of the
         `aioraft.MemoryStatus` that it has reported last, or None. Never waits.
+        """
+    def peers_upgrade_digests(self, /, kind: "str | None") -> list[tuple[int, int | None]]:
+        """
+        For each connected peer: its id, and the digest of `upgrade` that it has stated, as for `peers_versions`.
         """
     def peers_versions(self, /, kind: "str | None") -> list[tuple[int, bool, int | None]]:
         """
@@ -887,9 +896,10 @@ class Groups:
         Remove the group of this kind and name with its state. Without `force`, that needs the group's majority. The
         future resolves with its id once it is gone, or with 0 if there is no such group.
         """
-    def state_version(self, /, kind: "str", version: "int") -> None:
+    def state_build(self, /, kind: "str", version: "int", upgrade_digest: "int") -> None:
         """
-        State to the other members that this build knows `version` for the groups of this kind.
+        State to the other members that this build knows `version` for the groups of this kind, and a digest of its
+        `upgrade`. The empty kind stands for the cluster's own log.
         """
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """

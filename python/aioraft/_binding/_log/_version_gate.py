@@ -21,14 +21,18 @@ from .._errors import (
     UpgradeError,
     safe_repr,
 )
+from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._runtime._shared_calls import SharedCalls
-from .._wire._entries import RISE, epoch_of
+from .._wire._entries import RISE
 from .._wire._status import NO_LEADER
 from .._wire._versions import VersionReport, encode_rise
 
 _POLL_S: Final = 0.1
 """How often the members' versions are looked up while a call waits. That takes no message between the nodes."""
+
+_REPORT_VALID_S: Final = 1.0
+"""How long a client relies on a report. An operator can take the version back, by a restore or a repair."""
 
 _RISE_TIMEOUT_S: Final = 1.0
 """A rise that finds no leader is dropped after this time. Until the next leader, a member may have been rolled back."""
@@ -37,6 +41,8 @@ _RISE_TIMEOUT_S: Final = 1.0
 class Route(Protocol):
     """What the gate needs of its `Route`, whose module imports this one."""
 
+    @property
+    def is_remote(self) -> bool: ...
     def started_core(self) -> Core: ...
     def running_core(self) -> Core: ...
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport: ...
@@ -47,16 +53,18 @@ class VersionGate:
 
     def __init__(self, route: Route) -> None:
         self._route = route
-        self._reached = VersionReport(0, 1)
-        """The last report that has shown a needed version."""
+        self._reached = 1
+        """The version in the last report that has shown a needed one."""
+        self._reached_until_s = 0.0
         self._rises = SharedCalls[None]()
         self._obstacles: dict[int, str] = {}
         """Why each version that calls have waited for was not reached."""
 
     def has_reached(self, needed: int) -> bool:
-        """Whether the version is known to be in effect. It never falls, except by a restore, which begins an epoch."""
-        is_same_epoch = epoch_of(self._route.started_core().applied) == epoch_of(self._reached.applied_index)
-        return needed <= (self._reached.version if is_same_epoch else 1)
+        """Whether the version is known to be in effect."""
+        if not self._route.is_remote:
+            return needed <= self._route.started_core().version
+        return needed <= (self._reached if runtime.monotonic() < self._reached_until_s else 1)
 
     async def wait(self, needed: int, deadline: Deadline) -> None:
         """Wait until the version is in effect. Raises `ReadTimeoutError` and `UpgradeError`."""
@@ -78,7 +86,7 @@ class VersionGate:
                 report = await self._route.report_version(needed, stale=False)
                 began_at = report.applied_index if began_at is None else began_at
             if report.version >= needed:
-                self._reached = report
+                self._reached, self._reached_until_s = report.version, runtime.monotonic() + _REPORT_VALID_S
                 return
             if began_at is not None and report.failed_at > began_at:
                 raise UpgradeError(

@@ -38,6 +38,11 @@ things can be due at one time, of which each command handles one."""
 _REPEAT_PAUSE_FIRST_S: Final = 1.0
 _REPEAT_PAUSE_MAX_S: Final = 60.0
 
+_YEAR_S: Final = 365.25 * 86_400
+_UNIX_TIME_MIN_S: Final = 40 * _YEAR_S
+_UNIX_TIME_MAX_S: Final = 130 * _YEAR_S
+"""The cluster's clock begins at 0, so a date that is taken for one of its times lies so far ahead."""
+
 _VERSION_WAIT_S: Final = 1.0
 """While a command waits for its version, the schedule is read again after this time: it may have changed."""
 
@@ -73,6 +78,7 @@ class Schedule:
         """How often in a row `_last_proposed` was applied without an effect on the schedule."""
         self._failures = 0
         self._has_warned_of_version = False
+        self._has_warned_of_clock = False
         self._idle_at: int | None = None
         """The index at which nothing was due, while it waits for the next entry."""
         self._is_held_up = False
@@ -110,6 +116,8 @@ class Schedule:
         if scheduled != self._last_proposed:
             self._repeats = 0
         if scheduled is None or scheduled.at > core.timestamp:
+            if scheduled is not None and not self._has_warned_of_clock:
+                self._warn_of_wall_clock(scheduled.at, core.timestamp)
             self._set_alarm(core, None if scheduled is None else scheduled.at)
             self._idle_at, self._failures = core.applied, 0
             await core.wait_applied(core.applied)
@@ -129,6 +137,16 @@ class Schedule:
         except Exception as error:
             return self._slow_down("the scheduled command cannot be proposed", error)
         return self._count_applied(scheduled)
+
+    def _warn_of_wall_clock(self, at: float, now: float) -> None:
+        if _UNIX_TIME_MIN_S < at - now < _UNIX_TIME_MAX_S:
+            self._has_warned_of_clock = True
+            _log.warning(
+                "the scheduled command of %s is due in %.0f years. If its time is a date, such as time.time() or "
+                "entry.wall_time, count from entry.timestamp instead",
+                self._copy.name,
+                (at - now) / _YEAR_S,
+            )
 
     def _set_alarm(self, core: Core, at: float | None) -> None:
         if at != self._alarm:

@@ -6,6 +6,7 @@ It says whether the members allow a rise (rule E18), and calls `upgrade` when th
 
 from __future__ import annotations
 
+import functools
 import inspect
 import logging
 from collections.abc import Iterable
@@ -15,6 +16,7 @@ from ..._core import Core, Entry
 from .._background._loops import retry_delay_s
 from .._errors import name_nodes
 from .._runtime import runtime
+from .._runtime._code_digest import digest_of_method
 from .._state_machine import StateMachine, call_upgrade
 from .._wire._versions import VersionReport
 
@@ -58,8 +60,26 @@ class Upgrades:
             return VersionReport(core.applied, core.version)
         own = self._node_id, True, self._machine.__known_version__
         obstacle = describe_obstacle(needed, [own, *node_core.peers_versions(self._kind)])
+        if obstacle is None and core.has_failed_rise:
+            obstacle = self._describe_other_upgrades(node_core)
         pause_s = max(0.0, self._retry_at_s - runtime.monotonic())
         return VersionReport(core.applied, core.version, obstacle, pause_s, self._failed_at, self._failure)
+
+    def _describe_other_upgrades(self, node_core: Core) -> str | None:
+        """A mended `upgrade` is deployed under the same version. Half-way, it would succeed on some nodes only."""
+        own = upgrade_digest(type(self._machine))
+        if not (others := [peer for peer, digest in node_core.peers_upgrade_digests(self._kind) if digest != own]):
+            return None
+        return (
+            f"upgrade() has raised before, and now its code on node {self._node_id} is not that on "
+            f"{name_nodes(others)}: finish the deployment"
+        )
+
+
+@functools.cache
+def upgrade_digest(kind: type) -> int:
+    """Kept from the first call, at the start: a running program changes the global variables that its code names."""
+    return int(digest_of_method(kind, "upgrade"), 16)
 
 
 def describe_obstacle(needed: int, members: Iterable[tuple[int, bool, int | None]]) -> str | None:

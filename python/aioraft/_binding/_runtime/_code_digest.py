@@ -2,7 +2,8 @@
 
 Files would not do: a deployment replaces them under running processes. The digest follows the names that functions use,
 so it has helpers and constants too, but not what a function imports when it is called. It decides whether the node
-leaves a process that goes on running, and in tests whether a snapshot was taken by the code that restores it.
+leaves a process that goes on running, whether a failed `upgrade` may be tried again, and in tests whether a snapshot
+was taken by the code that restores it.
 """
 
 from __future__ import annotations
@@ -44,6 +45,17 @@ def digest_of(make: object, *arguments: object) -> str:
             else:
                 digest.update(b"@%d," % seen[id(value)][0])
     return digest.hexdigest()
+
+
+def digest_of_method(kind: type, name: str) -> str:
+    """As `digest_of`, for one method, with the methods and attributes of its class that it names."""
+    names, values = [name], list[object]()
+    for wanted in names:
+        for value in (vars(base)[wanted] for base in kind.__mro__[:-1] if wanted in vars(base)):
+            values.append(value)
+            if type(value) is types.FunctionType:
+                names += [it for it in dict.fromkeys(_names(inspect.unwrap(value).__code__)) if it not in names]
+    return digest_of(*values or [None])
 
 
 def _parts(value: Any, package: str) -> Iterable[object]:

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::arrival::Arrival;
 use super::health::{judge, spare_voters};
 use super::GroupReplica;
-use crate::engine::versions::Version;
+use crate::engine::versions::Build;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::GroupHealth;
 use crate::messages::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
@@ -63,8 +63,8 @@ pub(in crate::node) struct Survey {
     common_failed_jobs: u64,
     /// See [`GroupReport::failed_jobs`].
     led_failed_jobs: u64,
-    /// See [`GroupReport::kind_versions`].
-    kind_versions: BTreeMap<String, Version>,
+    /// See [`GroupReport::builds`].
+    builds: BTreeMap<String, Build>,
 }
 
 impl Survey {
@@ -109,15 +109,15 @@ impl Survey {
         self.peers.values().fold(own, |sum, report| sum.saturating_add(report.failed_jobs))
     }
 
-    /// See [`Request::StateKindVersion`](crate::port::Request::StateKindVersion).
-    pub fn set_kind_version(&mut self, kind: String, version: Version) {
-        self.kind_versions.insert(kind, version);
+    /// See [`Request::StateBuild`](crate::port::Request::StateBuild).
+    pub fn set_build(&mut self, kind: String, build: Build) {
+        self.builds.insert(kind, build);
         self.request();
     }
 
-    /// See [`GroupReport::kind_versions`]: those of a peer that has sent a report, or without a `peer`, this node's.
-    pub fn kind_versions(&self, peer: Option<NodeId>) -> Option<&BTreeMap<String, Version>> {
-        peer.map_or(Some(&self.kind_versions), |peer| self.peers.get(&peer).map(|report| &report.kind_versions))
+    /// See [`GroupReport::builds`]: those of a peer that has sent a report, or without a `peer`, this node's.
+    pub fn builds(&self, peer: Option<NodeId>) -> Option<&BTreeMap<String, Build>> {
+        peer.map_or(Some(&self.builds), |peer| self.peers.get(&peer).map(|report| &report.builds))
     }
 
     /// Asks the peers where their logs of a group end, or stops asking.
@@ -251,11 +251,11 @@ impl Node {
         let has_changed = survey.own.health != own
             || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
             || survey.own.failed_jobs != survey.led_failed_jobs
-            || survey.own.kind_versions != survey.kind_versions
+            || survey.own.builds != survey.builds
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
-        survey.own.kind_versions.clone_from(&survey.kind_versions);
+        survey.own.builds.clone_from(&survey.builds);
         let due_at = due_at.into_iter().chain(lag_due_at).chain(self.survey_arrivals(&dead)).min();
         (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
         has_changed

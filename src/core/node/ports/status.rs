@@ -126,11 +126,11 @@ impl PortService<'_> {
         let metadata =
             |id: &NodeId| membership.members.get(id).map(|member| member.metadata.clone()).unwrap_or_default();
         let known_version = |id| self.node.known_version(id, replica.group, self.network.routes());
-        let kind_versions = |id| self.node.kind_versions(id).filter(|_| replica.group == FIRST_GROUP).cloned();
+        let builds = |id| self.node.builds(id).filter(|_| replica.group == FIRST_GROUP).cloned();
         let peers = engine.peers.iter().map(|(id, _)| PeerStatus {
             id: *id,
             known_version: known_version(*id),
-            kind_versions: kind_versions(*id).unwrap_or_default(),
+            builds: builds(*id).unwrap_or_default(),
             address: self.node.address_of(*id, self.network.routes()),
             level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
             votes: votes(id),

@@ -40,6 +40,11 @@ impl Versions {
         self.current.store(version, Relaxed);
     }
 
+    /// See [`VersionHistory::has_failed`].
+    pub fn has_failed(&self) -> bool {
+        self.history.lock().has_failed()
+    }
+
     /// See [`VersionHistory::encode_for_snapshot`].
     pub fn encode_for_snapshot(&self, index: u64) -> Vec<u8> {
         self.history.lock().encode_for_snapshot(index)
@@ -68,9 +73,10 @@ pub struct Decided<'py> {
 impl Machine {
     /// Fails if this build is too old for a log with this `history`.
     pub fn check_version(&self, history: &VersionHistory) -> Result<(), ApplyFailed> {
-        OlderBuild::check(self.versions.known, history.newest()).map_err(|older| {
-            let (stopped, _) = self.stop_phrases();
-            ApplyFailed { message: format!("{stopped}, because {older}"), cause: None, stop: None }
+        OlderBuild::check(self.versions.known, history.newest()).map_err(|older| ApplyFailed {
+            message: older.to_string(),
+            cause: None,
+            stop: None,
         })
     }
 
@@ -90,6 +96,7 @@ impl Machine {
         if has_risen {
             self.versions.current.store(next, Relaxed);
         } else if is_next {
+            self.versions.history.lock().note_failure(index);
             self.replay.on_raised(py, index)?;
         }
         Ok(Decided { outcome: outcome.map(|()| py.None().into_bound(py)), has_failed: is_next && !has_risen })

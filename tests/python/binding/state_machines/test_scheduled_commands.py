@@ -178,6 +178,13 @@ async def test_a_schedule_that_cannot_work_is_logged_and_slows_down(kind, logged
 
 
 @pytest.mark.asyncio
+async def test_a_date_in_place_of_a_time_of_the_cluster_is_pointed_out(caplog):
+    async with Cluster(1, Reminders) as cluster:
+        await cluster.nodes[0].propose(b"1800000000")
+        await until(lambda: "is due in 57 years" in caplog.text, "the warning")
+
+
+@pytest.mark.asyncio
 async def test_many_things_that_are_due_at_one_time_are_all_handled_soon():
     async with Cluster(1, Reminders) as cluster:
         await cluster.nodes[0].propose_many([b"1"] * 300)  # one batch, so they have one time

@@ -95,6 +95,45 @@ async def test_a_new_member_passes_a_failed_rise_by_a_snapshot(next_build, tmp_p
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize("in_group", [False, True])
+async def test_a_mended_upgrade_is_tried_only_once_all_members_have_it(in_group, tmp_path):
+    async with Deployment(3, Stock, tmp_path) as cluster:
+
+        async def deploy(kind, *numbers):
+            for number in numbers:
+                await cluster.deploy(Stock if in_group else kind, number)
+                node = cluster.nodes[number - 1]
+                callers[number] = await node.groups("shops", kind).open("a") if in_group else node
+
+        callers = {}
+        await cluster.wait_agreement()
+        await deploy(Stock2, 1, 2, 3)
+        await callers[1].propose(b"-1")
+        with pytest.raises(aioraft.UpgradeError):
+            await callers[1].propose(b"double", needs=2)
+        await asyncio.gather(*(caller.read_barrier() for caller in callers.values()))
+
+        await deploy(Lenient, 1)
+        for caller in callers.values():
+            with pytest.raises(aioraft.ProposalTimeoutError, match=r"upgrade\(\) has raised before, and now its code"):
+                await caller.propose(b"double", needs=2)
+        await deploy(Lenient, 2, 3)
+        assert await callers[2].propose(b"double", needs=2) == -2
+        assert [await caller.query(b"upgrades") for caller in callers.values()] == [[2]] * 3
+
+
+@pytest.mark.asyncio
+async def test_a_restart_with_the_same_code_does_not_hold_the_next_try_back(tmp_path):
+    async with deployed(tmp_path) as cluster:
+        await cluster.nodes[0].propose(b"-7")
+        with pytest.raises(aioraft.UpgradeError):
+            await cluster.nodes[0].query(b"", needs=2)
+        await cluster.deploy(Stock2, 2)
+        await cluster.nodes[1].propose(b"3")
+        assert await cluster.nodes[1].propose(b"double", needs=2) == 2
+
+
+@pytest.mark.asyncio
 async def test_callers_that_insist_do_not_fill_the_log(tmp_path):
     async with deployed(tmp_path, n=1) as cluster:
         (node,) = cluster.nodes

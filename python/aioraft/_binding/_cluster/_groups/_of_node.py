@@ -18,6 +18,7 @@ from ..._log._claims import Leftovers
 from ..._log._route import Route
 from ..._replica._checks._replay import ReplayCheck
 from ..._replica._replica import Placement, Replica
+from ..._replica._upgrades import upgrade_digest
 from ..._runtime._pacing import JobQueue, paced_calls
 from ..._state_machine import StateMachine
 from ..._wire._metrics import GroupMetrics
@@ -240,7 +241,8 @@ class Kind(Generic[S]):
     def _state_version(self, state: object) -> None:
         """Let the peers know the version of this kind, given one of its states or their class (rule E18)."""
         if not self._has_stated_version and (version := getattr(state, "__known_version__", 1)) > 1:
-            self.node_groups.core.state_version(self.name, version)
+            made_class = state if isinstance(state, type) else type(state)
+            self.node_groups.core.state_build(self.name, version, upgrade_digest(made_class))
         self._has_stated_version = True
 
     def state_version_without_copy(self) -> None:
@@ -286,6 +288,8 @@ class NodeGroups:
         self.first = first
         self._core = _core.Groups(first.started_core())
         self._slices = JobQueue(asyncio.get_running_loop())
+        if first.known_version > 1:
+            self._core.state_build("", first.known_version, upgrade_digest(type(first.state_machine)))
         self._core.follow(self._on_group_changed, self._on_rebuilt)
         for kind, of_kind in self.kinds.items():
             self._core.offer(kind, of_kind.replicas)
