@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import abc
+import functools
 import inspect
+import os
+import pathlib
 import typing
 import weakref
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAlias, TypeVar
 
 from .._core import Entry
+from . import _faults
 from ._errors import ConfigError, FatalError, safe_repr
 
 if TYPE_CHECKING:
@@ -51,6 +55,8 @@ _PLAIN_METHODS: Final = (
     "restore",
     "durable_applied",
     "make_durable",
+    "open_folder",
+    "close_folder",
 )
 
 _REPLICATED_HINT: Final = (
@@ -198,14 +204,19 @@ class StateMachine(abc.ABC, Generic[R]):
         """
         raise NotImplementedError(f"{type(self).__name__} has no snapshot()")
 
-    def restore(self, data: Any) -> None:
+    def restore(self, data: Any) -> Callable[[], object] | None:
         """Override, with `snapshot`: replace the whole state by what `snapshot` returned, here or on another node.
 
         `data` is bytes if `snapshot` returned bytes, else an iterator over the same chunks, as bytes. Read it before
         this method returns. The node calls this on the event loop: at its start, before any `apply`, and later if the
         leader no longer has the entries that this node lacks.
 
-        If it raises, this node stops, because it cannot continue without that state.
+        If that takes long, return a function that does the work, and may read `data`. The node calls it in a thread,
+        and calls no other method until it has returned: calls wait meanwhile. A task that reads the attributes of
+        `Node.state_machine` does not, so read such a state by `query`. Beside replicated objects the function runs on
+        the event loop.
+
+        If either raises, this node stops, because it cannot continue without that state.
         """
         raise NotImplementedError(f"{type(self).__name__} has no restore()")
 
@@ -221,6 +232,41 @@ class StateMachine(abc.ABC, Generic[R]):
         `restore` does not bring back the digest that the state had at its `snapshot`.
         """
         return None
+
+    def comparable_state(self) -> bytes | None:
+        """Override if equal states can have different snapshots, as the pages of a database do: return the whole state
+        in a form that is equal exactly for equal states. Only `aioraft.testing` calls this, to compare the copies.
+        """
+        return None
+
+    def open_folder(self, folder: pathlib.Path) -> None:
+        """Override, with `durable_applied`, to get a folder for the files of the state: open them here.
+
+        The folder is inside the node's data directory, and shares its fate: it is empty for a new member and after a
+        restore. Without a `data_dir` it is temporary. The node calls this at its start, before any other method, and no
+        other node has the folder until `close_folder`. Backups have what `snapshot` returns, and not these files.
+
+        If it raises, the node does not start.
+        """
+
+    def close_folder(self) -> None:
+        """Override to close what `open_folder` has opened. The node calls this when it has ended, for whatever reason.
+
+        A function that `snapshot` or `make_durable` has returned may still run. A killed process calls nothing, so the
+        state must not depend on this call.
+        """
+
+    def is_fault(self, error: BaseException, folder: pathlib.Path | None = None) -> bool:
+        """Return whether a node stops for this exception of `apply`, because it may come from one machine only.
+
+        An `apply_batch` that stores its position must ask this before it commits: the next start would not apply the
+        entry again. `folder` is that of the database; without it, a full SQLite file never counts as a full disk.
+        """
+        if not isinstance(error, Exception) or isinstance(error, LOCAL_ERRORS):
+            return True
+        if isinstance(error, ExceptionGroup) and error.subgroup(LOCAL_ERRORS) is not None:
+            return True
+        return _is_declared_or_known_fault(self, folder, error)
 
     def durable_applied(self) -> tuple[int, int] | None:
         """Override if the state is durable by itself, as in a database: return its position (index, term), or None.
@@ -315,6 +361,28 @@ def declared_classes(machine_class: type, attribute: Literal["__raises__", "__fa
     return {kind for base in machine_class.__mro__ for kind in vars(base).get(attribute, ())}
 
 
+def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[BaseException], bool] | None:
+    """Return the function that says whether an exception of `machine.apply` is a fault, apart from `LOCAL_ERRORS`; None
+    if none can be.
+    """
+    if not is_durable(machine) and not declared_classes(type(machine), "__faults__"):
+        return None
+    return functools.partial(_is_declared_or_known_fault, machine, data_dir)
+
+
+def _is_declared_or_known_fault(
+    machine: StateMachine[Any], data_dir: str | os.PathLike[str] | None, error: BaseException
+) -> bool:
+    faults, refusals = declared_classes(type(machine), "__faults__"), declared_classes(type(machine), "__raises__")
+    return _faults.is_fault(error, faults, refusals, is_durable=is_durable(machine), data_dir=data_dir)
+
+
+def restore_at_once(machine: StateMachine[Any], data: object) -> None:
+    """Call `restore`, and also the function that it may return for a thread."""
+    if callable(slow_part := machine.restore(data)):
+        slow_part()
+
+
 def is_refusal(machine: StateMachine[Any], error: BaseException) -> bool:
     """Whether the class of `machine`, or one of its bases, has declared `error`."""
     return isinstance(error, tuple(declared_classes(type(machine), "__raises__")))
@@ -371,6 +439,11 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
             f"state_machine = {safe_repr(machine)} has make_durable(), so it also needs durable_applied() for its next "
             "start, and snapshot() and restore() for other nodes and backups"
         )
+    if has_folder(machine) and not is_durable(machine):
+        raise ConfigError(
+            f"state_machine = {safe_repr(machine)} has open_folder(), so it also needs durable_applied(): otherwise "
+            "each start would apply the log again to the files of the last one"
+        )
     if inspect.isgeneratorfunction(machine.restore):
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
     _check_upgrade(machine)
@@ -406,6 +479,10 @@ def has_snapshot(machine: StateMachine[Any]) -> bool:
 
 def has_make_durable(machine: StateMachine[Any]) -> bool:
     return _overrides(machine, "make_durable")
+
+
+def has_folder(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "open_folder")
 
 
 def is_durable(machine: StateMachine[Any]) -> bool:

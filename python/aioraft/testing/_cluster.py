@@ -23,6 +23,7 @@ from .._binding._errors import FatalError, LockLostError, NodeClosedError, RaftE
 from .._binding._state_machine import StateMachine
 from .._core import Faults
 from ..coordination import Present
+from ._replicas import describe_difference
 from ._states import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
 
@@ -162,10 +163,22 @@ class Cluster(Generic[R]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         try:
-            await self.aclose()
-        except LockLostError:
-            if kind is None:  # an exception that the body raised takes precedence
-                raise
+            if kind is None:
+                self._compare_copies()
+        finally:
+            with contextlib.suppress(*() if kind is None else [LockLostError]):  # the body's exception takes precedence
+                await self.aclose()
+
+    def _compare_copies(self) -> None:
+        """Raise AssertionError if running nodes that have applied the same entries differ by `comparable_state`."""
+        first_at: dict[int, Node[R]] = {}
+        for node in self._nodes.values():
+            core = node._running
+            if core is None or core.stopped is not None or node._closing or node._copy("a comparison").is_midway:
+                continue
+            first = first_at.setdefault(core.applied, node)
+            if first is not node and (difference := describe_difference(first.state_machine, node.state_machine)):
+                raise AssertionError(f"node {first.id} and node {node.id} differ at entry {core.applied}: {difference}")
 
     async def aclose(self) -> None:
         """Close all nodes that are not closed yet. Raises `LockLostError` if the calling task holds a lock."""
@@ -412,10 +425,13 @@ class Cluster(Generic[R]):
     async def wait_agreement(self, *, timeout: Duration = 10.0) -> int:
         """Wait until every running node has applied all that is committed, and return that index.
 
-        Propose nothing meanwhile. Raises TimeoutError after `timeout` seconds.
+        Propose nothing meanwhile. Raises TimeoutError after `timeout` seconds, and AssertionError if the state machines
+        then differ by their `comparable_state`. The end of the cluster's `async with` compares that too.
         """
         async with self._within(timeout, "the nodes did not agree"):
-            return await self._wait_for_agreement()
+            index = await self._wait_for_agreement()
+        self._compare_copies()
+        return index
 
     async def _wait_for_agreement(self) -> int:
         while True:

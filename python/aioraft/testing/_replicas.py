@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 from .._binding._replica._applier import begin_test_checks
 from .._binding._replica._schedule import as_scheduled
 from .._binding._replica._snapshots import _as_bytes, _as_iterator
-from .._binding._state_machine import StateMachine, call_upgrade, has_batch, has_snapshot
+from .._binding._state_machine import StateMachine, _overrides, call_upgrade, has_batch
 from .._binding._wire._entries import APPLICATION, OBJECT, RISE, TIME
 from .._binding._wire._versions import encode_rise
 from .._core import Entry
@@ -29,6 +29,10 @@ R = TypeVar("R")
 ENTRIES_PER_TIME_ENTRY: Final = 16
 """One in this many entries has no command, and only a new timestamp. A real leader appends such an entry when a
 deadline of a replicated object has passed."""
+
+
+FOUNDING_POSITION: Final = 1, 1
+"""The index and term that the rises get. No entry of the simulated log has them."""
 
 
 def as_command(command: bytes, rng: random.Random, objects: Objects) -> bytes:
@@ -53,7 +57,7 @@ def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
 def rise_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
     """Do what a new cluster does before its first command, and return `machine`."""
     for version in range(2, machine.__known_version__ + 1):
-        call_upgrade(own_machine(machine), Entry(1, 1, encode_rise(version), kind=RISE, version=version))
+        call_upgrade(own_machine(machine), Entry(*FOUNDING_POSITION, encode_rise(version), kind=RISE, version=version))
     return machine
 
 
@@ -110,7 +114,7 @@ class AgreementChecker:
             return
         record = Record(entry, outcome, replica.where)
         self.log.append(record)
-        if replica.has_snapshot and position >= self._next_state_position and not replica.is_mid_batch:
+        if replica.can_be_compared and position >= self._next_state_position and not replica.is_mid_batch:
             record.state = replica.state(entry)
             self._next_state_position = position + 1 + len(record.state) // BYTES_PER_ENTRY
 
@@ -137,7 +141,7 @@ class AgreementChecker:
         raise Disagreement(
             "replicas agree on the state",
             record.entry,
-            f"After this entry snapshot() returned{since}\n"
+            f"After this entry {state_method(replica.machine)}() returned{since}\n"
             f"  {format_difference(expected, state)}  on {record.where},\n"
             f"  {format_difference(state, expected)}  on {replica.where}.\n{LIKELY_CAUSES}",
         )
@@ -180,7 +184,7 @@ class SimulatedReplica(StateMachine[R]):
         self.now = 0  # set by `World`, the simulated cluster
         self.position = 0
         self.is_batch = has_batch(machine)
-        self.has_snapshot = has_snapshot(machine)
+        self.can_be_compared = can_be_compared(machine)
         self._judge = judge
         self._clocks = clocks
         self._clock = clock
@@ -259,12 +263,34 @@ class SimulatedReplica(StateMachine[R]):
     def state(self, entry: Entry) -> bytes:
         self._clocks.current = self._clock
         try:
-            return snapshot_bytes(self.machine, entry)
+            return state_bytes(self.machine, entry)
         finally:
             self._clocks.current = None
 
 
-def snapshot_bytes(machine: StateMachine[Any], entry: Entry) -> bytes:
+def state_method(machine: StateMachine[Any]) -> str:
+    """Return the name of the method by which the states of this class are compared."""
+    return "comparable_state" if _overrides(machine, "comparable_state") else "snapshot"
+
+
+def can_be_compared(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, state_method(machine))
+
+
+def describe_difference(one: StateMachine[Any], other: StateMachine[Any]) -> str | None:
+    """Say how two states differ by `comparable_state`. None if they do not, or do not have that method."""
+    ours, theirs = one.comparable_state(), other.comparable_state()
+    if ours is None or theirs is None or ours == theirs:
+        return None
+    return f"comparable_state() returned\n  {format_difference(ours, theirs)}, and\n  {format_difference(theirs, ours)}"
+
+
+def state_bytes(machine: StateMachine[Any], entry: Entry | None) -> bytes:
+    """Return the whole state, in a form that is equal for equal states."""
+    return snapshot_bytes(machine, entry) if (state := machine.comparable_state()) is None else state
+
+
+def snapshot_bytes(machine: StateMachine[Any], entry: Entry | None) -> bytes:
     """Take a snapshot, and return it as bytes."""
     try:
         snapshot = machine.snapshot()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final, cast
 
 from .._binding._replica._checks._snapshot_check import lost_state_text, state_digest_of
-from .._binding._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot
+from .._binding._state_machine import LOCAL_ERRORS, StateMachine, has_batch, has_snapshot, restore_at_once
 from .._core import Entry
 from ._replicas import (
     BYTES_TYPES,
@@ -18,7 +18,8 @@ from ._replicas import (
     compare_outcome,
     own_machine,
     rise_to_known_version,
-    snapshot_bytes,
+    state_bytes,
+    state_method,
 )
 from ._texts import format_difference, format_result
 
@@ -91,10 +92,11 @@ def _round_trip(
 ) -> None:
     position = replayer.position
     entry = log[position - 1].entry
-    expected = snapshot_bytes(replayer.machine, entry)
+    expected = state_bytes(replayer.machine, entry)
     expected_digest = state_digest_of(own_machine(replayer.machine))
     chunks, is_single_chunk = _take_interleaved_snapshot(replayer, entry)
-    if (found := b"".join(chunks)) != expected:
+    # With `comparable_state`, equal states may have different snapshots. The restored state shows this mistake too.
+    if state_method(replayer.machine) == "snapshot" and (found := b"".join(chunks)) != expected:
         raise Disagreement(
             "a snapshot does not observe later entries",
             entry,
@@ -111,7 +113,7 @@ def _round_trip(
     if lag < position:  # a node that starts from a snapshot calls no `upgrade` before it
         Replayer(rise_to_known_version(restored), log, "").advance_to(position - lag)
     try:
-        restored.restore(chunks[0] if is_single_chunk else iter(chunks))
+        restore_at_once(restored, chunks[0] if is_single_chunk else iter(chunks))
     except LOCAL_ERRORS:
         raise
     except NotImplementedError as error:
@@ -121,10 +123,8 @@ def _round_trip(
     if state_digest_of(own_machine(restored)) != expected_digest:
         raise _restore_failure(entry, f"{lost_state_text(own_machine(restored))}.")
     has_equality = type(restored).__eq__ is not object.__eq__
-    if not has_equality and (restored_state := snapshot_bytes(restored, entry)) != expected:
-        raise _restore_failure(
-            entry, _state_mismatch_text(expected, restored_state, "in the replica", "in the restored one")
-        )
+    if not has_equality and (restored_state := state_bytes(restored, entry)) != expected:
+        raise _restore_failure(entry, _state_mismatch_text(state_method(restored), expected, restored_state))
     restored_replayer = Replayer(
         restored, log, f"a state machine restored from a snapshot after the entry at index {entry.index}", position
     )
@@ -158,10 +158,10 @@ def _take_interleaved_snapshot(replayer: Replayer, entry: Entry) -> tuple[list[b
         raise Disagreement("a snapshot does not observe later entries", entry, text, error) from error
 
 
-def _state_mismatch_text(one: bytes, other: bytes, where: str, other_where: str) -> str:
+def _state_mismatch_text(method: str, one: bytes, other: bytes) -> str:
     return (
-        f"snapshot() returned\n  {format_difference(one, other)}  {where},\n"
-        f"  {format_difference(other, one)}  {other_where}.\n"
+        f"{method}() returned\n  {format_difference(one, other)}  in the replica,\n"
+        f"  {format_difference(other, one)}  in the restored one.\n"
         "`restore` does not replace the whole state, or " + LIKELY_CAUSES.partition("or\n")[2]
     )
 

@@ -18,13 +18,17 @@ from .._binding._state_machine import (
     StateMachine,
     already_claimed_error,
     check_state_machine,
+    has_folder,
     has_schedule,
     has_snapshot,
+    is_durable,
 )
+from .._binding._usage import warn_of_usage
 from .._core import Entry, World
 from .._importing import publish_errors
 from ..objects._replica._objects import Objects
 from ._clocks import Clock, Clocks
+from ._durable_replicas import Disks, DurableReplica
 from ._replicas import (
     AgreementChecker,
     Disagreement,
@@ -181,6 +185,9 @@ class Simulation(Generic[R]):
     each start of a node. `command` returns the next command, and may choose it only with the `random.Random` that it
     gets; or it is a sequence of commands to choose from. docs/reference/testing.md says what is checked.
 
+    A state machine with `open_folder` restarts from its files: as a kill has left them, or as they were at its last
+    `make_durable`. For another one with `durable_applied`, `run` warns that it checks neither method.
+
     Each cluster begins at the `version` of the state machine, and also gets the scheduled commands that are due.
 
     `objects` are replicated objects as for `Cluster`, with commands like `Counter.add.encode("hits", 5)`.
@@ -320,6 +327,7 @@ class _Program(Generic[R]):
         self.snapshots = 0
         self.has_snapshot = False
         self._objects: Objects | None = None
+        self._disks: Disks | None = None
         self._factory = factory
         self._command = command
         self._clocks = Clocks()
@@ -335,13 +343,19 @@ class _Program(Generic[R]):
         with self._clocks.at(self._client_clock):
             machine = self._factory()
         self._objects = machine if isinstance(machine, Objects) else None
-        state = random.getstate()
-        random.seed(self.seed)
-        try:
-            with self._clocks.installed(*(machine.parts if isinstance(machine, Objects) else [machine])):
-                yield
-        finally:
-            random.setstate(state)
+        with contextlib.ExitStack() as stack:
+            if has_folder(machine):
+                self._disks = stack.enter_context(Disks(self._factory, self.judge))
+            elif is_durable(machine):
+                warn_of_usage(
+                    f"{type(machine).__name__} has durable_applied() and no open_folder(), so the simulation cannot "
+                    "restart it from its database, and checks neither that position nor make_durable(): let it keep "
+                    "its files in the folder that open_folder() gets"
+                )
+            stack.callback(random.setstate, random.getstate())
+            random.seed(self.seed)
+            stack.enter_context(self._clocks.installed(*(machine.parts if isinstance(machine, Objects) else [machine])))
+            yield
 
     def command(self, now: int) -> bytes:
         """Return the next command. Called by `World`."""
@@ -372,11 +386,15 @@ class _Program(Generic[R]):
         # reference would be lost, because Python ignores exceptions there.
         if any(machine is other.machine for other in self._replicas.values()):
             raise already_claimed_error(machine)
-        with self._clocks.at(clock):
-            rise_to_known_version(machine)
         self.has_snapshot = has_snapshot(machine)
         rng = random.Random(self._rng.getrandbits(64))
-        replica = SimulatedReplica(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        kind = SimulatedReplica[R] if self._disks is None else DurableReplica[R]
+        replica = kind(self.judge, self._clocks, machine, rng, clock, node=node, start=self._starts[node])
+        with self._clocks.at(clock):
+            if self._disks is not None and isinstance(replica, DurableReplica):
+                replica.continue_on(*self._disks.restart(node, machine, loses_power=rng.random() < 0.5), rng)
+            else:
+                rise_to_known_version(machine)
         self._replicas[node] = replica
         return replica
 
@@ -392,7 +410,10 @@ class _Program(Generic[R]):
 
     def check_snapshots(self) -> None:
         with self._clocks.at(self._make_clock(0)):
-            self.snapshots = check_snapshots(self._factory, self.judge.log, self._rng)
+            if self._disks is not None:
+                self._disks.compare_at_end(self._replicas.values())
+            factory = self._factory if self._disks is None else self._disks.make_machine
+            self.snapshots = check_snapshots(factory, self.judge.log, self._rng)
 
 
 def _format_entry(entry: Entry) -> str:

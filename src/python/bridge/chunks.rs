@@ -25,6 +25,8 @@ pub struct Restoring {
     chunks: Option<Py<Chunks>>,
     /// The result of `aioraft._binding._replica._snapshots.restore`, between two steps.
     steps: Option<Py<PyIterator>>,
+    /// The future of a thread that restores the state. The next step waits for it.
+    awaited: Option<Py<PyAny>>,
     /// Why the file could not be read before `restore` was called.
     read_error: Option<String>,
     /// Set once the state is restored, if the snapshot has a tail.
@@ -35,7 +37,7 @@ impl Restoring {
     /// Reads nothing before the first step.
     pub fn new(file: Arc<dyn SnapshotFile>, source: u64) -> Self {
         let versions = VersionHistory::of_snapshot(&file.head().meta);
-        Self { file, source, versions, chunks: None, steps: None, read_error: None, tail: None }
+        Self { file, source, versions, chunks: None, steps: None, awaited: None, read_error: None, tail: None }
     }
 
     /// Takes a step in restoring the state. Returns whether this was the last one. `snapshots` is
@@ -51,8 +53,18 @@ impl Restoring {
                 snapshots.call_method1("restore", (machine, &*chunks, form == SnapshotForm::Chunks))?.try_iter()?
             }
         };
-        self.steps = steps.next().transpose()?.map(|_| steps.unbind());
+        let step = steps.next().transpose()?;
+        self.steps = step.as_ref().map(|_| steps.unbind());
+        self.awaited = step.filter(|step| !step.is_none()).map(Bound::unbind);
         Ok(self.steps.is_none())
+    }
+
+    /// The future that the last step has given, until it is done.
+    pub fn awaited<'py>(&self, py: Python<'py>) -> Option<&Bound<'py, PyAny>> {
+        let is_pending = |future: &&Bound<'py, PyAny>| {
+            matches!(future.call_method0("done").and_then(|is_done| is_done.is_truthy()), Ok(false))
+        };
+        self.awaited.as_ref().map(|future| future.bind(py)).filter(is_pending)
     }
 
     /// Closes the file. Returns the error if it could not be read.
@@ -98,7 +110,7 @@ impl Chunks {
             ReadState::Failed(_) => {}
             ReadState::Closed => {
                 return Err(PyValueError::new_err(
-                    "restore has returned, so its chunks are closed: read all of them inside restore",
+                    "restore has returned or its node is ending, so its chunks are closed: read them inside restore",
                 ))
             }
         }

@@ -1160,6 +1160,12 @@ impl Core {
         first_group.and(other_groups).and(Self::reap_if_stopped(slf))
     }
 
+    /// Have the event loop call `_drain` again. Called when the thread of a restore has ended.
+    #[pyo3(signature = (_ended: "object"))]
+    fn _resume(&self, _ended: &Bound<'_, PyAny>) {
+        self.waker.wake();
+    }
+
     /// Send the batched proposals to the driver. Called by the event loop after the tasks that may add to the batch.
     fn _flush(&self) -> PyResult<()> {
         self.check_owner()?;

@@ -5,6 +5,7 @@
 //! loop calls [`run`] when the waker is set, which usually means that a file descriptor is readable. If completions are
 //! left, the waker stays set.
 
+use std::collections::VecDeque;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
@@ -143,6 +144,9 @@ impl Drain<'_> {
             drain.handle_urgent(py);
             if backlog.is_empty() {
                 drain.port.completions.take(&mut backlog.completions);
+            } else if backlog.awaits_thread(py) {
+                drain.handle_beside_thread(py, &mut backlog);
+                return Ok(());
             }
             drain.handle(this, &mut backlog)
         });
@@ -187,6 +191,16 @@ impl Drain<'_> {
     /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
     fn rearm(&self, this: &Bound<'_, Core>, mut backlog: Backlog, has_more_waiters: bool) -> PyResult<()> {
         let waker = &self.core.waker;
+        if !has_more_waiters && backlog.awaits_thread(this.py()) {
+            waker.clear();
+            self.port.completions.acknowledge_wake();
+            self.core.logs.queue.acknowledge();
+            if self.receive(&mut backlog) {
+                waker.wake();
+            }
+            self.core.state.lock().backlog = backlog;
+            return Ok(());
+        }
         let mut has_more = has_more_waiters || !backlog.is_empty();
         if !has_more {
             self.port.completions.take(&mut backlog.completions);
@@ -217,6 +231,38 @@ impl Drain<'_> {
         rearmed
     }
 
+    /// Appends new completions to the ones that wait. Returns whether there were any.
+    fn receive(&self, backlog: &mut Backlog) -> bool {
+        let (mut arrived, before) = (VecDeque::new(), backlog.completions.len());
+        self.port.completions.take(&mut arrived);
+        backlog.completions.append(&mut arrived);
+        backlog.completions.len() > before
+    }
+
+    /// While a thread restores the state, only the deadlines of calls overtake it. The end of the node waits too, so
+    /// that no thread writes a state that the next node has opened.
+    fn handle_beside_thread(&mut self, py: Python<'_>, backlog: &mut Backlog) {
+        self.receive(backlog);
+        if matches!(backlog.completions.back(), Some(Completion::Stopped { fatal: None })) {
+            self.core.state.lock().lifecycle.drain_until = Some(instant()); // no call needs the state any more
+        }
+        if let Some(restoring) = backlog.restoring.as_mut().filter(|_| self.core.has_stopped_applying()) {
+            restoring.close(); // the thread ends at its next chunk
+        }
+        for completion in std::mem::take(&mut backlog.completions) {
+            match completion {
+                Completion::Ended(
+                    token,
+                    CallEnd::Failed(late @ (Failure::TimedOut | Failure::TimedOutUnsent { .. })),
+                ) => self.fail(py, token, late),
+                Completion::Ended(token, CallEnd::Barrier(index)) if index > self.port.cursor.applied() => {
+                    self.handle_read_index(py, token, index)
+                }
+                waiting => backlog.completions.push_back(waiting),
+            }
+        }
+    }
+
     fn handle(&mut self, this: &Bound<'_, Core>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
         let (py, replay) = (this.py(), &self.core.machine.replay);
         loop {
@@ -228,7 +274,7 @@ impl Drain<'_> {
                 return Ok(());
             }
             if let Some(restoring) = backlog.restoring.take() {
-                backlog.restoring = self.restore(py, restoring)?;
+                backlog.restoring = self.restore(this, restoring)?;
                 continue;
             }
             if let Some(batch) = &mut backlog.batch {
@@ -314,7 +360,7 @@ impl Drain<'_> {
                 Completion::Wait { token, payload } => self.core.machine.wait(this, token, payload)?,
                 Completion::Capture(capture) => self.capture(this, capture)?,
                 Completion::Restore { file, source } => {
-                    backlog.restoring = self.restore(py, Box::new(Restoring::new(file, source)))?;
+                    backlog.restoring = self.restore(this, Box::new(Restoring::new(file, source)))?;
                 }
                 Completion::Ended(token, CallEnd::Snapshot(index)) => {
                     self.end_call(py, token, self.core.qualify(index))
@@ -582,7 +628,12 @@ impl Drain<'_> {
 
     /// Takes one step of a restore, and returns the rest. The state and the applied index change together, in the last
     /// step.
-    fn restore(&mut self, py: Python<'_>, mut rest: Box<Restoring>) -> Result<Option<Box<Restoring>>, ApplyFailed> {
+    fn restore(
+        &mut self,
+        this: &Bound<'_, Core>,
+        mut rest: Box<Restoring>,
+    ) -> Result<Option<Box<Restoring>>, ApplyFailed> {
+        let py = this.py();
         if self.core.has_stopped_applying() {
             return Ok(None);
         }
@@ -590,6 +641,12 @@ impl Drain<'_> {
         let is_restored = self.core.machine.restore(py, &mut rest)?;
         drop(apply_guard);
         self.slice.read_clock();
+        if let Some(thread) = rest.awaited(py) {
+            self.slice.is_over = true;
+            let resumes =
+                this.getattr("_resume").and_then(|resume| thread.call_method1("add_done_callback", (resume,)));
+            self.reported(py, resumes);
+        }
         if !is_restored {
             return Ok(Some(rest));
         }

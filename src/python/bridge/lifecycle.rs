@@ -189,6 +189,7 @@ impl Core {
     /// was asked to end.
     pub(super) fn end(&self, py: Python<'_>, reason: Option<Fatal>) {
         self.unwatch(py);
+        self.machine.end(py);
         let mut state = self.state.lock();
         // Set the phase first: a call that another thread adds after `fail_all` would wait for ever.
         state.lifecycle.phase = Phase::Stopped;

@@ -81,6 +81,8 @@ pub struct Machine {
     is_fault: Option<Py<PyAny>>,
     /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
     keep_outcome: Option<Py<PyAny>>,
+    /// `Replica.on_end`, if the state machine has a folder.
+    on_end: Option<Py<PyAny>>,
     /// The version of the state, and the one that this build knows.
     pub versions: Versions,
     /// Checks the state that a replay gives.
@@ -151,6 +153,7 @@ impl Machine {
             has_schedule: of_replica("schedule")?.is_some(),
             is_fault: of_replica("is_fault")?,
             keep_outcome: of_replica("keep_outcome")?,
+            on_end: of_replica("on_end")?,
             object: object.clone().unbind(),
             apply_method,
             takes_steps,
@@ -451,7 +454,7 @@ impl Machine {
     }
 
     /// Takes the next step in replacing the state with a snapshot. Returns whether the state is replaced now; until
-    /// then it is unchanged, unless the snapshot has a tail. If a step fails, the node must stop.
+    /// then it is unchanged, unless the snapshot has a tail, or a thread restores it (rule C9). If a step fails, the node must stop.
     pub fn restore(&self, py: Python<'_>, restoring: &mut Restoring) -> Result<bool, ApplyFailed> {
         if let Some(tail) = &mut restoring.tail {
             return self.apply_tail(py, tail);
@@ -532,6 +535,13 @@ impl Machine {
         ))
     }
 
+    /// The node has ended, and calls the state machine no more.
+    pub fn end(&self, py: Python<'_>) {
+        if let Some(Err(error)) = self.on_end.as_ref().map(|on_end| on_end.call0(py)) {
+            error.write_unraisable(py, None);
+        }
+    }
+
     /// For the garbage collector.
     pub fn traverse(&self, visit: pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(&self.object)?;
@@ -541,6 +551,7 @@ impl Machine {
         visit.call(&self.is_fault)?;
         visit.call(&self.versions.upgrade)?;
         visit.call(&self.keep_outcome)?;
+        visit.call(&self.on_end)?;
         visit.call(&self.apply_method)
     }
 }

@@ -75,6 +75,11 @@ pub struct UnappliedEntries {
 }
 
 impl Backlog {
+    /// Whether a thread restores the state, so that the completions must wait (rule C9).
+    pub fn awaits_thread(&self, py: Python<'_>) -> bool {
+        self.restoring.as_ref().is_some_and(|restoring| restoring.awaited(py).is_some())
+    }
+
     /// Whether all completions are handled, apart from the held ones.
     pub fn is_empty(&self) -> bool {
         self.batch.is_none() && self.restoring.is_none() && self.completions.is_empty()

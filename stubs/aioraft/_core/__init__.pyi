@@ -366,6 +366,10 @@ class Core:
         """
         Join the driver's thread once it has ended. Called by the event loop until then.
         """
+    def _resume(self, /, _ended: "object") -> None:
+        """
+        Have the event loop call `_drain` again. Called when the thread of a restore has ended.
+        """
     def _use_echo(self, /) -> None:
         """
         Makes `start` run the echo driver instead of a node. It has no Raft, and is for tests and benchmarks.

@@ -10,11 +10,12 @@ from .._errors import ConfigError
 from .._former.errors import says_id_retired
 from .._system import files
 from .._wire._admin import AdminError
+from ._state_folder import FOLDER_NAME
 
 _log = logging.getLogger("aioraft.node")
 
-_FILES = ("log", "snapshots", "guard", "WORKING", "reserve", "FORMAT")
-"""What a node keeps in its data directory, except its lock. Files of the application stay where they are."""
+_FILES = (FOLDER_NAME, "log", "snapshots", "guard", "WORKING", "reserve", "FORMAT")
+"""What a node keeps in its data directory, except its locks. Files of the application stay where they are."""
 _ASK_TIMEOUT_S = 2.0
 
 

@@ -35,7 +35,15 @@ from .._replica._checks._replay import CheckSchedule
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
-from .._state_machine import StateMachine, claim, has_make_durable, has_snapshot, is_durable, read_durable_applied
+from .._state_machine import (
+    StateMachine,
+    claim,
+    has_folder,
+    has_make_durable,
+    has_snapshot,
+    is_durable,
+    read_durable_applied,
+)
 from .._wire._entries import plain_index
 from .._wire._metrics import Metrics
 from .._wire._questions import (
@@ -68,6 +76,7 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
+from ._state_folder import open_state_folder
 
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
@@ -423,8 +432,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
     @property
     def _can_join_anew(self) -> bool:
-        """A state machine that stores its own state cannot begin again with an empty log."""
-        return self._joins_anew and self._seeds is not None and not is_durable(self._state_machine)
+        """A state machine that stores its state outside the data directory cannot begin again with an empty log."""
+        is_outside = is_durable(self._state_machine) and not has_folder(self._state_machine)
+        return self._joins_anew and self._seeds is not None and not is_outside
 
     async def _join_anew(self, seeds: Seeds, blueprint: _upper_floor.Blueprint) -> Core:
         """Continue as a new member, with the objects, groups and loops that the application holds."""
@@ -521,6 +531,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
         return NodeClosedError(f"{self._display_name} was closed while it started")
 
     async def _start_core(self, bound: socket.socket, place: Place | None) -> None:
+        if not has_folder(self._state_machine):
+            return await self._run_core(bound, place, None)
+        folder = await open_state_folder(self._state_machine, self._data_dir)
+        try:
+            await self._run_core(bound, place, folder.close)
+        except BaseException:
+            folder.close()  # perhaps no core has begun
+            raise
+
+    async def _run_core(self, bound: socket.socket, place: Place | None, on_end: Callable[[], None] | None) -> None:
         if self._closing:
             raise self._closed_during_start_error()
         joins = None
@@ -567,6 +587,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         parts = NodeParts(
             self._id, self._data_dir, self._checks, self._answer, has_workers, is_in_test, contextvars.copy_context()
         )
+        replica.on_end = on_end
         core = replica.open(parts, make_core, durable_index)
         self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()

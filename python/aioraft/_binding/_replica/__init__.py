@@ -5,7 +5,6 @@
 | `_replica`, `_site` | `Replica` wires a state to a core; what it knows of its node |
 | `_applier` | the interface of what applies the entries |
 | `_compared_machine` | the applier of an application's state machine |
-| `_faults` | which of its exceptions stop the node, as faults of the machine |
 | `_result_copies` | encodes its results in time, if it runs beside objects |
 | `_upgrades` | calls its `upgrade`, and says whether the members allow a rise |
 | `_schedule` | proposes its scheduled commands |

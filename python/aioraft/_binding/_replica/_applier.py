@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import abc
+import asyncio
 import functools
 from collections.abc import Callable
 from typing import Any, Protocol
@@ -29,6 +30,8 @@ class Applier(abc.ABC):
     """Whether copies can be compared without a command, by their states alone."""
     backend: Backend | None = None
     """That of the replica's route."""
+    restored: asyncio.Event | None = None
+    """Exists while a thread restores the state, and is set when that has ended."""
 
     # The life of a replica
 
@@ -47,8 +50,10 @@ class Applier(abc.ABC):
 
     @property
     def is_midway(self) -> bool:
-        """Whether an entry is applied only in part, so that the state must not be shown (rule C8)."""
-        return False
+        """Whether an entry is applied only in part, so that the state must not be shown (rule C8), or a
+        snapshot is (rule C9).
+        """
+        return self.restored is not None
 
     @abc.abstractmethod
     def digests_for_check(self) -> tuple[Digests, bool]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import itertools
 import operator
@@ -19,7 +20,7 @@ from ._checks._comparison import STATE_DIGEST_PART, Digests, StateComparison, de
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._outdated import hide_machine
-from ._snapshots import OBJECTS_MAGIC
+from ._snapshots import OBJECTS_MAGIC, restore_in_thread
 
 _entry_kind = operator.attrgetter("kind")
 
@@ -109,14 +110,22 @@ class ComparedMachine(Applier):
         """Called by the core, which does not log a declared exception."""
         return is_refusal(self._machine, error)
 
-    def restore(self, data: Any) -> None:
+    def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[None]]:
+        """See `_snapshots.restore`."""
         self.copies.restart()
         if type(data) is not bytes:
             first: list[bytes] = list(itertools.islice(data, 1))
             data = itertools.chain(first, data)
             if first and first[0].startswith(OBJECTS_MAGIC):
-                return self._restore_without_objects(data)
-        self._machine.restore(data)
+                self._restore_without_objects(data)
+                return
+        if callable(slow_part := self._machine.restore(data)):
+            restored = self.restored = asyncio.Event()
+            try:
+                yield from restore_in_thread(slow_part)
+            finally:
+                self.restored = None
+                restored.set()
 
     def _restore_without_objects(self, chunks: Iterator[bytes]) -> None:
         """Restore the snapshot of a build that had objects, or no state machine. Only the floor above can read it."""

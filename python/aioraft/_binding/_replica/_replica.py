@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 
 from ..._core import Core, Entry
 from .._config import Config
-from .._errors import ConfigError, FatalError, NodeClosedError
+from .._errors import ConfigError, FatalError, NodeClosedError, ReadTimeoutError
 from .._log._claims import Leftovers
 from .._log._log import Log
 from .._log._route import Route
 from .._memory import Budget, check_read
 from .._runtime._pacing import Deadline
-from .._state_machine import StateMachine, _overrides, has_batch, has_schedule, has_snapshot, is_durable
+from .._state_machine import StateMachine, _overrides, fault_check, has_batch, has_schedule, has_snapshot, is_durable
 from .._wire._answers import Answer
 from .._wire._entries import plain_index
 from .._wire._first_calls import FirstCall, keep
@@ -31,7 +31,6 @@ from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
-from ._faults import fault_check
 from ._schedule import Schedule
 from ._site import CopySite
 from ._upgrades import Upgrades
@@ -96,6 +95,8 @@ class Replica(Route):
         """If set, the core calls it for each command with a key, and keeps what it returns."""
         self.schedule: Schedule | None = None
         """Set if the state machine has `scheduled_command`."""
+        self.on_end: Callable[[], None] | None = None
+        """If set, the core calls it once it has ended, and before the calls that wait for that end."""
         self.client_waits = ClientWaits(self._wait_for_news)
         self._group = group
         self._is_outdated = False
@@ -235,19 +236,30 @@ class Replica(Route):
         elif self.replay is not None:
             await self.replay.wait()
         if self.applier.is_midway:
-            await self.entry_ended()
+            await self._wait_until_whole(seconds)
         if self._is_outdated:  # the wait has ended just before the copy
             raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
+
+    async def _wait_until_whole(self, seconds: float | None) -> None:
+        try:
+            async with asyncio.timeout(None if self.applier.restored is None else seconds):
+                await self.entry_ended()
+        except TimeoutError:
+            raise ReadTimeoutError(f"{self.name} is restoring a snapshot: read again, or on another node") from None
 
     @property
     def is_midway(self) -> bool:
         return self.applier.is_midway
 
     async def entry_ended(self) -> None:
-        """Wait until no entry is applied only in part (rule C8)."""
+        """Wait until no entry is applied only in part (rule C8), and no snapshot either (rule C9)."""
         while self.applier.is_midway:
             core = self.started_core()
-            await core.wait_applied(core.applied)
+            if self.applier.restored is None:
+                await core.wait_applied(core.applied)
+            else:
+                await self.applier.restored.wait()  # a repair may restore the state of the same index
+                self.running_core()  # a restore that has failed has left half a state
 
     # The calls of clients
 

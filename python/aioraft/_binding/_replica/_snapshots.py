@@ -11,6 +11,7 @@ cancels all tasks does not cancel a snapshot, and asyncio does not report one as
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import io
 import logging
@@ -20,7 +21,7 @@ from typing import Any, Final
 from ..._core import Capture, Chunks, Core
 from .._errors import describe_type, safe_repr
 from .._runtime import runtime
-from .._state_machine import Chunk, SnapshotData, StateMachine
+from .._state_machine import Chunk, SnapshotData, StateMachine, restore_at_once
 
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
 """The beginning of the snapshots of a node with replicated objects, or without a state machine. Any other snapshot
@@ -68,6 +69,7 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
     wait: Any = machine.make_durable()
     capture.set_position(*machine.durable_applied() or (0, 0))
     if wait is None:
+        runtime.note_durable_state()
         return b""
     if not callable(wait):
         raise TypeError(f"make_durable() returned {describe_type(wait)}: it must be None, or a plain function")
@@ -75,6 +77,7 @@ def _make_durable(machine: StateMachine[Any], capture: Capture) -> SnapshotData:
     def content() -> bytes:
         if _is(returned := wait(), Awaitable, AsyncIterable, Generator):
             raise TypeError(f"the function of make_durable() returned {describe_type(returned)}, which is not run")
+        runtime.note_durable_state()
         return b""
 
     return content
@@ -215,17 +218,39 @@ def _close(chunks: Iterator[object]) -> None:
             _log.debug("an iterable of snapshot() failed while it was closed", exc_info=True)
 
 
-def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Iterable[None]:
+def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Iterable[object]:
     """Restore a snapshot to `machine`, in the form in which `snapshot` returned it: as chunks or as one value.
 
-    Return the steps that are left, between which the core lets other tasks run.
+    Return the steps that are left, between which the core lets other tasks run. If a step gives a future, the core
+    takes the next one only when that is done.
     """
+    data = chunks if is_chunked else _joined(chunks)
     # Only if its own class has the method: a subclass may override `restore`.
-    in_steps: Callable[[object, Chunks], Iterable[None]] | None = vars(type(machine)).get("_restore_in_steps")
-    if is_chunked and in_steps is not None:
-        return in_steps(machine, chunks)
-    machine.restore(iter(chunks) if is_chunked else _joined(chunks))
+    in_steps: Callable[[object, object], Iterable[object]] | None = vars(type(machine)).get("_restore_in_steps")
+    if in_steps is not None:
+        return in_steps(machine, data)
+    restore_at_once(machine, data)
     return ()
+
+
+def restore_in_thread(slow_part: Callable[[], object]) -> Iterator[asyncio.Future[None]]:
+    """Return the steps that run the function which `StateMachine.restore` has returned."""
+    loop, errors = asyncio.get_running_loop(), list[BaseException]()
+    ended: asyncio.Future[None] = loop.create_future()
+
+    def run() -> None:
+        try:
+            if _is(returned := slow_part(), Awaitable, AsyncIterable, Generator):
+                raise TypeError(f"the function of restore() returned {describe_type(returned)}, which is not run")
+        except BaseException as error:
+            errors.append(error)
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(ended.set_result, None)
+
+    runtime.start_thread("aioraft-restore", contextvars.copy_context().run, run)
+    yield ended
+    if errors:
+        raise errors[0]
 
 
 def _joined(chunks: Chunks) -> bytes:

@@ -142,6 +142,12 @@ class Runtime(threading.local):
     def note_ended_task(self, name: str, error: BaseException | None) -> None:
         """Record that a web application goes on without one of its `tasks`."""
 
+    def note_state_folder(self, folder: Any) -> None:
+        """Hear of a `StateFolder`, just before its state machine opens it."""
+
+    def note_durable_state(self) -> None:
+        """Hear that this process's state machine has completed `make_durable`."""
+
     def given_memory(self) -> tuple[int, int] | None:
         """Return the limit and the use of memory in bytes, unless the operating system decides them."""
         return None

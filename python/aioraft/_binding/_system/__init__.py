@@ -1,1 +1,1 @@
-"""What differs between Unix and Windows for several modules: `files`, `machine`, `serving`, `signals`, `windows`."""
+"""What differs between systems: `files`, `machine`, `page_cache`, `serving`, `signals`, `windows`."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pathlib
 import sys
 
 if sys.platform == "win32":
@@ -28,3 +29,14 @@ else:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:
+    """Create a folder with its parents, so that a power failure keeps it. Return whether it is new."""
+    if folder.is_dir():
+        return False
+    if folder.parent != folder:  # on Windows, a drive can be missing
+        create_durably(folder.parent, 0o777)
+    folder.mkdir(mode, exist_ok=True)
+    sync_directory(folder.parent)
+    return True

@@ -8,7 +8,7 @@ from typing import Any
 
 from ..._binding._codec._values import encoder
 from ..._binding._replica._snapshots import _CHUNK, OBJECTS_MAGIC, _as_bytes, _as_iterator, _is
-from ..._binding._state_machine import SnapshotData, StateMachine
+from ..._binding._state_machine import SnapshotData, StateMachine, restore_at_once
 from ..._core import Entry
 from .._classes._replicated import originals_of, tables_of
 from .._evolution._announcements import Announcements
@@ -122,7 +122,7 @@ class SnapshotCodec:
             for name, target in self._targets.items()
         }
         if self._own is not None and machine is not None:
-            self._own.restore(next(machine) if is_single_value else machine)
+            restore_at_once(self._own, next(machine) if is_single_value else machine)
         elif self._own is not None and not is_new:  # a new state machine just keeps its initial state
             raise SnapshotMismatch(
                 "the snapshot is from a node without the state_machine that this node has beside its objects: start "

@@ -25,6 +25,7 @@ from unittest import mock
 
 from ..._binding._cluster._node import Node
 from ..._binding._cluster._settings import VARIABLE_PREFIX
+from ..._binding._cluster._state_folder import StateFolder
 from ..._binding._cluster._workers._environment import CONNECT
 from ..._binding._errors import ConfigError
 from ..._binding._runtime import runtime
@@ -77,11 +78,16 @@ class _SimulatedRuntime:
     def __init__(self, site: Site) -> None:
         self._site, self._scheduler = site, site.scheduler
         self.random = site.scheduler.random
+        self._own_files: set[int] = set()
 
     def _process(self) -> Process:
         if (process := self._site.processes.get(self.pid())) is None:
             raise ConfigError("the test itself has no machine for a node: start that in main, or use aioraft.connect")
         return process
+
+    def _files(self) -> set[int]:
+        """Those that the present process has open, or the test itself."""
+        return self._process()._files if self.pid() else self._own_files
 
     def monotonic(self) -> float:
         return self._scheduler.read_ns() / 1e9
@@ -123,15 +129,15 @@ class _SimulatedRuntime:
         return self._site.environment | placing
 
     def open_file(self, path: str, flags: int, mode: int) -> int:
-        self._process()._files.add(file := os.open(path, flags, mode))
+        self._files().add(file := os.open(path, flags, mode))
         return file
 
     def unlock_file(self, file: int) -> None:
-        if file in self._process()._files:
+        if file in self._files():
             files.unlock(file)
 
     def close_file(self, file: int) -> None:
-        self._process()._files.remove(file)
+        self._files().remove(file)
         os.close(file)
 
     async def resolve(self, host: str, port: int, _: int = 0) -> object:
@@ -156,6 +162,14 @@ class _SimulatedRuntime:
     def note_ended_task(self, name: str, error: BaseException | None) -> None:
         if self.pid():
             self._process()._ended_tasks[name] = error
+
+    def note_state_folder(self, folder: StateFolder) -> None:
+        if self.pid():
+            self._process()._open_state_folder(folder)
+
+    def note_durable_state(self) -> None:
+        if self.pid() and (files := self._process().machine._state_files) is not None:
+            files.note_durable()
 
     def given_memory(self) -> tuple[int, int]:
         if not self.pid():

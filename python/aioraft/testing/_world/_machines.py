@@ -7,6 +7,7 @@ import contextvars
 import dataclasses
 import inspect
 import os
+import pathlib
 import random
 import shutil
 import signal
@@ -16,9 +17,11 @@ from typing import Any, Final, TypeAlias, cast
 
 from ..._binding._background._supervisor import takes_arguments
 from ..._binding._cluster._node import Node
+from ..._binding._cluster._state_folder import StateFolder
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
 from ...objects._evolution._describe._migrations import TypeChanged
+from .._folders import SimulatedFolder
 from ._loop import Loop, leaves
 from ._scheduler import Scheduler
 from ._servers import Server
@@ -57,7 +60,8 @@ class Machine:
         self.address = address
         """Where its node listens."""
         self.data_dir = os.path.join(site.folder, str(number))
-        """Its node's directory. Other files in it are real ones, and survive every crash."""
+        """Its node's directory. Other files in it are real ones, and survive every crash. Only the folder of a state
+        machine goes back to its last `make_durable` when the power fails."""
         self.is_client = is_client
         """Whether it is meant to run without a node."""
         self.main = main
@@ -70,6 +74,7 @@ class Machine:
         self._paused_until_ns = 0
         self._failures: list[tuple[float, BaseException]] = []
         """When and why its processes had to be started again."""
+        self._state_files: SimulatedFolder | None = None
         os.mkdir(self.data_dir)
 
     def __repr__(self) -> str:
@@ -150,6 +155,7 @@ class Process:
         self._ended_tasks: dict[str, BaseException | None] = {}
         self._files: set[int] = set()
         self._rounds = weakref.WeakKeyDictionary[_Rounds, None]()
+        self._state_folder: StateFolder | None = None
         self._is_stopping = False
         self._ended = scheduler.director.create_future()
         site.processes[self.pid] = self
@@ -282,11 +288,22 @@ class Process:
             self.machine._failures.append((self._loop.time(), errors[0]))
             self._ended.add_done_callback(restart_soon)
 
+    def _open_state_folder(self, folder: StateFolder) -> None:
+        self._state_folder = folder
+        if self.machine._state_files is None or not any(folder.path.iterdir()):
+            self.machine._state_files = SimulatedFolder(folder.path, pathlib.Path(self._site.folder))
+
     def _end(self, *, loses_power: bool = False) -> None:
         if not self._ended.done():
             self._ended.set_result(None)
             self.machine.processes.remove(self)
             self._scheduler.kill(self._loop, loses_power=loses_power)
+            folder, files = self._state_folder, self.machine._state_files
+            if folder is not None and folder.is_open and files is not None:
+                if os.path.dirname(folder.path) == self.machine.data_dir:
+                    folder.release.detach()  # its lock is among the files below
+                    files.crash(folder.close, loses_power=loses_power)
+                folder.close()
             while self._files:
                 os.close(self._files.pop())
 

@@ -12,6 +12,7 @@ from ..._binding._replica._compared_machine import digests_of
 from ..._binding._replica._replica import Replica
 from ...objects._queues._state import QueueState
 from ...objects._replica._objects import Objects
+from .._replicas import describe_difference
 from ._machines import Machine, Process, Site
 
 LIMIT_S: Final = 120.0
@@ -157,6 +158,10 @@ def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:
             for part in sorted(ours.keys() & theirs.keys()):
                 if ours[part][0] == theirs[part][0] and ours[part][1] != theirs[part][1]:
                     yield f"{part} of {log} differs {where}"
+            if first.is_midway or other.is_midway:
+                yield f"{log} is being restored {where}"
+            elif difference := describe_difference(first.state_machine, other.state_machine):
+                yield f"{log} differs {where}: {difference}"
         equal.add(log)
 
 

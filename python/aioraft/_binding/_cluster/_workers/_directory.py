@@ -34,23 +34,13 @@ def prepare_directory(data_dir: str, environment: Environment) -> None:
             data_dir,
             variable_name(environment.variables, "data_dir"),
         )
-    if _create_durably(pathlib.Path(data_dir)) and not environment.names_directory:
+    if files.create_durably(pathlib.Path(data_dir)) and not environment.names_directory:
         _log.warning(
             "aioraft has created a new, empty store in %s. To use another one, set %s to its whole path",
             data_dir,
             variable_name(environment.variables, "data_dir"),
         )
     pathlib.Path(data_dir, FOLDER).mkdir(0o700, exist_ok=True)
-
-
-def _create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:
-    if folder.is_dir():
-        return False
-    if folder.parent != folder:  # on Windows, a drive can be missing
-        _create_durably(folder.parent, 0o777)
-    folder.mkdir(mode, exist_ok=True)
-    files.sync_directory(folder.parent)
-    return True
 
 
 def is_log_locked(data_dir: str) -> bool:

@@ -9,13 +9,10 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import functools
 import os
 import shutil
-from collections.abc import Callable
-from typing import Any, Final, cast
-
-from .._state_machine import StateMachine, declared_classes, is_durable
+from collections.abc import Collection
+from typing import Final, cast
 
 # The result codes of https://sqlite.org/rescode.html. An extended code has its primary one in the lowest byte.
 _SQLITE_BUSY: Final = 5
@@ -35,16 +32,18 @@ _NEARLY_FULL_SHARE: Final = 0.1
 SQLite has rolled the transaction back, and the node has given up its own reserve."""
 
 
-def fault_check(machine: StateMachine[Any], data_dir: str | None) -> Callable[[BaseException], bool] | None:
-    """Return the function that says whether an exception of `machine.apply` is a fault; None if none can be."""
-    if not is_durable(machine) and not declared_classes(type(machine), "__faults__"):
-        return None
-    return functools.partial(_is_fault, machine, data_dir)
+def is_fault(
+    raised: BaseException,
+    faults: Collection[type[Exception]],
+    refusals: Collection[type[Exception]],
+    *,
+    is_durable: bool,
+    data_dir: str | os.PathLike[str] | None,
+) -> bool:
+    """`faults` and `refusals` are what the state machine has declared.
 
-
-def _is_fault(machine: StateMachine[Any], data_dir: str | None, raised: BaseException) -> bool:
-    """A library such as SQLAlchemy wraps the errors of its database, so their causes count too."""
-    faults, refusals = declared_classes(type(machine), "__faults__"), declared_classes(type(machine), "__raises__")
+    A library such as SQLAlchemy wraps the errors of its database, so their causes count too.
+    """
     to_check, seen = [raised], set[int]()
     while to_check:
         if id(error := to_check.pop()) in seen:
@@ -52,7 +51,7 @@ def _is_fault(machine: StateMachine[Any], data_dir: str | None, raised: BaseExce
         seen.add(id(error))
         # If both keywords name a class of the error, the more specific one decides.
         declared = next((kind for kind in type(error).__mro__ if kind in faults or kind in refusals), None)
-        if declared in faults or (is_durable(machine) and _is_fault_of_sqlite(error, data_dir)):
+        if declared in faults or (is_durable and _is_fault_of_sqlite(error, data_dir)):
             return True
         if declared is None:  # otherwise the application has refused the command on purpose, whatever the cause
             to_check += () if error.__cause__ is None else [error.__cause__]
@@ -61,7 +60,7 @@ def _is_fault(machine: StateMachine[Any], data_dir: str | None, raised: BaseExce
     return False
 
 
-def _is_fault_of_sqlite(error: BaseException, data_dir: str | None) -> bool:
+def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] | None) -> bool:
     """All other codes are results, because a command can cause them, such as a plain READONLY by `query_only`."""
     code = getattr(error, "sqlite_errorcode", None)
     if not isinstance(code, int):
@@ -93,7 +92,7 @@ def _is_out_of_descriptors() -> bool:
     return False
 
 
-def _is_nearly_full(data_dir: str) -> bool:
+def _is_nearly_full(data_dir: str | os.PathLike[str]) -> bool:
     try:
         volume = shutil.disk_usage(data_dir)
     except FileNotFoundError:  # the directory is simulated; a real node that has lost it stops anyway (rule D4)
