@@ -72,7 +72,7 @@ WORKERS ?= 4
 QUICK_WORKERS ?= $(if $(AIORAFT_NIGHTLY),$(WORKERS),3)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Every day
 
@@ -242,9 +242,9 @@ sim-mutants: venv build ## Inject deliberate bugs, and show which of the simulat
 	@cargo run --quiet $(SIM) --example sim -- mutants
 	@$(SCENARIOS) --bugs
 
-test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 20 GiB of disk); prints stalls, memory and the latency of proposals
+test-large: venv build ## Take, send and restore a snapshot of 1 GiB, and a database of 3 GiB (needs 60 GiB of disk); prints stalls, memory and the latency of proposals
 	AIORAFT_NIGHTLY=1 AIORAFT_STATE_MIB=1024 $(BIN)/python -m pytest -rP tests/python/binding/snapshots/test_snapshot_size.py tests/python/binding/snapshots/test_snapshot_transfer.py
-	AIORAFT_NIGHTLY=1 AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/binding/state_machines/test_large_database.py
+	AIORAFT_NIGHTLY=1 AIORAFT_DATABASE_MIB=3072 $(BIN)/python -m pytest -rP tests/python/binding/state_machines/test_large_database.py tests/python/beside/sqlite/test_sqlite_processes.py
 
 test-chaos: venv build judge ## Test that `make chaos` detects violations
 	$(BIN)/python -m pytest tests/chaos
@@ -292,6 +292,9 @@ bench-neighbours: $(BENCH_TOOLS) optimised ## Measure a worker's latency beside 
 
 bench-failover: optimised ## Measure how long a cluster is unavailable when its leader is killed (ARGS="--kills 40 --nodes 3")
 	@$(BIN)/python benches/failover.py $(ARGS)
+
+bench-machines: optimised ## Compare a state in SQLite with one that only counts, and watchers with readers of the log
+	@$(BIN)/python benches/state_machines.py $(ARGS)
 
 bench-growth: optimised ## Measure time and memory with ten times the keys, waiters, watchers and clients (ARGS=--publish)
 	@$(BIN)/python benches/growth.py $(ARGS)

@@ -2,6 +2,8 @@
 
 Run `python examples/durable_sqlite.py DIRECTORY`, kill it with any signal, and run it again: each transfer counts once.
 The database may be larger than memory. The node keeps no copy of it.
+
+This is the model for other databases. For SQLite itself, `aioraft.sqlite.SQLiteStateMachine` does all of it.
 """
 
 from __future__ import annotations

@@ -138,9 +138,9 @@ def commands_in(block: str) -> list[str]:
     return [line.removesuffix(" &") for line in prompted or lines if line]
 
 
-PAGES_OF_THE_BINDING = {f"docs/guide/{name}.md" for name in ("state-machine", "log", "members", "growing")} | {
-    "docs/advanced/state-machines.md"
-}
+PAGES_OF_THE_BINDING = {
+    f"docs/guide/{name}.md" for name in ("state-machine", "log", "members", "growing", "sqlite")
+} | {"docs/advanced/state-machines.md"}
 FULLY_TYPED = "# mypy: disallow-untyped-defs, disallow-incomplete-defs\n"
 """Takes back what `check_programs` allows beyond `mypy --strict`."""
 

@@ -116,7 +116,7 @@ def outcome_of(value: object) -> bytes:
 def of_result(value: object) -> bytes:
     """Encode a result. `Machine::encode_directly` in src/python/bridge/machine.rs does so, if there is no error."""
     try:
-        return outcome_of(value)
+        return _RESULT + encode_result(value)
     except Exception as error:
         return of_error(TypeError(f"the result is a {type(value).__name__}, which cannot be sent to a client: {error}"))
 

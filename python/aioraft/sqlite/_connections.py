@@ -1,0 +1,223 @@
+"""`self.db` is one of two connections: the `Writer` in `apply`, and the `Reader` everywhere else.
+
+Nodes put different commands into one transaction, and restart at different entries. So a command must neither end its
+transaction, nor leave anything in the connection that a later one could see.
+"""
+
+from __future__ import annotations
+
+import pathlib
+import sqlite3
+import weakref
+from collections.abc import Callable, Iterable, MutableSet
+from typing import Any, Final, NoReturn, Self, TypeVar
+
+from ._functions import EqualFunctions
+from ._statements import split_script, why_refused
+
+C = TypeVar("C", bound=sqlite3.Connection)
+
+LOCK_WAIT_S: Final = 5.0
+"""How long to wait for another program that holds the write lock."""
+
+OWN_PREFIX: Final = "aioraft_"
+"""Of the tables that only `SQLiteStateMachine` writes."""
+
+_ROWID_MAX: Final = 2**63 - 1
+
+_TRANSACTION: Final = (
+    "a command is a part of its node's transaction, which it must not begin or end: leave out BEGIN, COMMIT, ROLLBACK "
+    "and `with self.db`. Raise to undo the command, or use a SAVEPOINT"
+)
+
+_DESCRIBING_PRAGMAS: Final = frozenset(
+    {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"}
+    | {"foreign_key_check", "quick_check", "integrity_check"}  # ALTER TABLE runs one of these for a new constraint
+)
+_PRAGMAS_OF_MODULES: Final = frozenset({"data_version", "page_size"})
+"""Full-text and spatial indexes read these."""
+_LOCAL_TABLES: Final = frozenset({"dbstat", "sqlite_dbpage", "sqlite_stmt"})
+
+_CREATES: Final = frozenset(
+    getattr(sqlite3, f"SQLITE_CREATE_{temporary}{kind}")
+    for kind in ("TABLE", "INDEX", "TRIGGER", "VIEW")
+    for temporary in ("", "TEMP_")
+) | {sqlite3.SQLITE_CREATE_VTABLE}
+_CHANGES_FIRST_ARGUMENT: Final = frozenset(
+    {sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE, sqlite3.SQLITE_DROP_TABLE}
+)
+_CHANGES_SECOND_ARGUMENT: Final = frozenset({sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_TRIGGER})
+
+
+def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False) -> C:
+    """Return a connection without implicit transactions. Threads may use it, one at a time."""
+    return sqlite3.connect(
+        f"{path.absolute().as_uri()}?mode={'ro' if is_read_only else 'rwc'}",
+        uri=True,
+        factory=kind,
+        timeout=LOCK_WAIT_S,
+        isolation_level=None,
+        check_same_thread=False,
+    )
+
+
+class _Connection(sqlite3.Connection):
+    """Knows its cursors and blobs. One that is half read keeps its statement running."""
+
+    _unfinished: MutableSet[sqlite3.Cursor | sqlite3.Blob]
+
+    def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
+        cursor: sqlite3.Cursor = super().cursor(factory)
+        self._unfinished.add(cursor)
+        return cursor
+
+    def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
+        self._unfinished.add(blob := super().blobopen(*arguments, **options))
+        return blob
+
+    # Those of the base class do not call `cursor` in every version of Python.
+
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        cursor: sqlite3.Cursor = self.cursor()
+        return cursor.execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> sqlite3.Cursor:
+        cursor: sqlite3.Cursor = self.cursor()
+        return cursor.executemany(sql, parameters)
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        cursor: sqlite3.Cursor = self.cursor()
+        return cursor.executescript(script)
+
+    def finish_statements(self) -> None:
+        while self._unfinished:
+            self._unfinished.pop().close()
+
+    def close(self) -> None:
+        raise sqlite3.NotSupportedError("self.db serves all commands and queries: its node closes it")
+
+    def close_for_good(self) -> None:
+        super().close()
+
+
+class Reader(_Connection):
+    """It cannot write, and has SQLite's own functions."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self._unfinished = weakref.WeakSet()
+
+    def end_reads(self) -> None:
+        """Call this before each change. As long as a read goes on, all others would see its older state."""
+        self.finish_statements()
+        if self.in_transaction:
+            self.rollback()
+
+
+class Writer(_Connection):
+    """Refuses, with a `NotSupportedError`, what would let the copies differ."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        # Strong references: when a statement ends must not depend on the garbage collector.
+        self._unfinished = set()
+        self.own = sqlite3.Cursor(self)
+        """For the statements of `SQLiteStateMachine`."""
+        self.is_checking = False
+        """Whether the user's code runs."""
+        self.errors: list[sqlite3.Error] = []
+        """Those of the user's statements, also if the user's code has caught them."""
+        self.refusal: str | None = None
+        """Why a function or the authorizer has refused the present statement."""
+        self.functions = EqualFunctions(self, self._refuse)
+        self.set_authorizer(self._authorize)
+
+    def cursor(self, factory: Any = None) -> Any:
+        if factory is not None:
+            raise sqlite3.NotSupportedError("a cursor of another class would skip the checks of self.db: leave it out")
+        cursor = sqlite3.Connection.cursor(self, _CheckedCursor)
+        self._unfinished.add(cursor)
+        return cursor
+
+    def commit(self) -> NoReturn:
+        raise sqlite3.NotSupportedError(_TRANSACTION)
+
+    rollback = __enter__ = commit
+
+    @property
+    def total_changes(self) -> NoReturn:
+        raise sqlite3.NotSupportedError("total_changes counts from the start of each node: use the cursor's rowcount")
+
+    def close_for_good(self) -> None:
+        self.functions.close()
+        super().close_for_good()
+
+    def _refuse(self, reason: str) -> NoReturn:
+        self.refusal = reason
+        raise sqlite3.NotSupportedError(reason)
+
+    def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
+        """SQLite asks this when it compiles a statement, and not again while that is cached."""
+        if self.is_checking and (reason := _why_forbidden(action, first or "", second, database)) is not None:
+            self.refusal = reason
+            return sqlite3.SQLITE_DENY
+        return sqlite3.SQLITE_OK
+
+
+def _why_forbidden(action: int, first: str, second: str | None, database: str | None) -> str | None:
+    if action == sqlite3.SQLITE_TRANSACTION:
+        return _TRANSACTION
+    if action == sqlite3.SQLITE_ATTACH:
+        return "an attached database is not replicated: keep all tables in this one"
+    if action in _CREATES and database == "temp":
+        return "what is temporary ends when one node restarts: leave out TEMP, or use a WITH clause"
+    if action == sqlite3.SQLITE_ANALYZE:
+        return (
+            "what ANALYZE leaves in the connection changes the order of rows on one node only: name the index instead"
+        )
+    if action == sqlite3.SQLITE_PRAGMA and first.lower() not in _DESCRIBING_PRAGMAS:
+        is_of_module = first.lower() in _PRAGMAS_OF_MODULES and second is None
+        return None if is_of_module else f"PRAGMA {first} concerns one node's connection or file: set it in configure()"
+    if action == sqlite3.SQLITE_READ and first.lower() in _LOCAL_TABLES:
+        return f"{first} describes one node's file: read it in query()"
+    changed = first if action in _CHANGES_FIRST_ARGUMENT else second if action in _CHANGES_SECOND_ARGUMENT else None
+    if changed is not None and changed.lower().startswith(OWN_PREFIX):
+        return f"the tables whose names begin with {OWN_PREFIX} are aioraft's own: leave {changed} out"
+    return None
+
+
+class _CheckedCursor(sqlite3.Cursor):
+    __slots__ = ()
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        return self._run(sqlite3.Cursor.execute, sql, parameters)
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
+        return self._run(sqlite3.Cursor.executemany, sql, parameters)
+
+    def executescript(self, script: str, /) -> Self:
+        """That of the base class would commit first."""
+        for statement in split_script(script):
+            self.execute(statement).fetchall()
+        return self
+
+    def _run(self, method: Callable[[Self, str, Any], object], sql: str, parameters: Any) -> Self:
+        writer: Any = self.connection
+        if not writer.is_checking:
+            method(self, sql, parameters)  # of `configure`
+            return self
+        if not writer.in_transaction:  # this statement would be committed at once, without the entry's position
+            raise sqlite3.OperationalError("an earlier error of this command has ended its transaction")
+        if (reason := why_refused(sql)) is not None:
+            raise sqlite3.NotSupportedError(reason)
+        writer.refusal = None
+        try:
+            method(self, sql, parameters)
+        except sqlite3.Error as error:
+            if writer.refusal is not None:
+                raise sqlite3.NotSupportedError(writer.refusal) from None
+            writer.errors.append(error)
+            raise
+        if self.lastrowid == _ROWID_MAX:
+            raise sqlite3.NotSupportedError(f"after the rowid {_ROWID_MAX}, SQLite chooses at random: use a lower one")
+        return self

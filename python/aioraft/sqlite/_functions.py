@@ -1,0 +1,92 @@
+"""Replaces the functions of SQL whose values would differ between nodes, also in defaults, triggers and views."""
+
+from __future__ import annotations
+
+import datetime
+import functools
+import sqlite3
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
+
+_DATE_FUNCTIONS: Final = {
+    "date": (0,),
+    "time": (0,),
+    "datetime": (0,),
+    "julianday": (0,),
+    "unixepoch": (0,),
+    "strftime": (1,),
+    "timediff": (0, 1),
+}
+"""Where each has its time values. Modifiers follow the last one."""
+
+_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+
+_LOCAL_MODIFIERS: Final = frozenset({"localtime", "utc"})
+_FRACTION_MODIFIERS: Final = frozenset({"subsec", "subsecond"})
+"""In the place of a time value, these mean 'now' too."""
+
+# Values that are derived from the entry would be equal, but anyone could compute a token that is made of them.
+_RANDOM: Final = "would be another value on each node: draw it before propose(), and put it into the command"
+_OF_BUILD: Final = "depends on the SQLite of each node: call it in query()"
+_REFUSED: Final = {
+    "random": _RANDOM,
+    "randomblob": _RANDOM,
+    "total_changes": "counts from the start of each node: use changes(), or the cursor's rowcount",
+    "sqlite_version": _OF_BUILD,
+    "sqlite_source_id": _OF_BUILD,
+    "sqlite_compileoption_get": _OF_BUILD,
+    "sqlite_compileoption_used": _OF_BUILD,
+    "fts5_source_id": _OF_BUILD,
+}
+
+
+class EqualFunctions:
+    """The date functions pass their arguments on to SQLite's own, with the entry's date in place of 'now'."""
+
+    def __init__(self, connection: sqlite3.Connection, refuse: Callable[[str], NoReturn]) -> None:
+        """`refuse` raises, and keeps the reason: SQLite replaces the exception of a function by one of its own."""
+        self.date_s: float | None = None
+        """That of the entry that is applied, in seconds since 1970. None if there is no entry."""
+        self._refuse = refuse
+        self._unchanged = sqlite3.connect(":memory:", check_same_thread=False)
+        for name in _DATE_FUNCTIONS:
+            # Indexes and generated columns take only deterministic functions.
+            connection.create_function(name, -1, functools.partial(self._call_date, name), deterministic=True)
+        for keyword, name in _KEYWORDS.items():
+            connection.create_function(keyword, 0, functools.partial(self._call_date, name))
+        for name, reason in _REFUSED.items():
+            connection.create_function(name, -1, functools.partial(self._call_refused, f"{name}() {reason}"))
+
+    def close(self) -> None:
+        self._unchanged.close()
+
+    def _call_refused(self, reason: str, *_: object) -> NoReturn:
+        self._refuse(reason)
+
+    def _call_date(self, name: str, *given: Any) -> Any:
+        places, arguments = _DATE_FUNCTIONS[name], list(given)
+        if len(arguments) == places[0]:
+            arguments.append("now")
+        if not _LOCAL_MODIFIERS.isdisjoint(map(_as_word, arguments[places[-1] + 1 :])):
+            self._refuse(
+                "'localtime' and 'utc' depend on the time zone of each node: store UTC, and convert in query()"
+            )
+        for place, word in enumerate(map(_as_word, arguments[: places[-1] + 1])):
+            if place in places and word == "now":
+                arguments[place] = self._now()
+            elif place in places and word in _FRACTION_MODIFIERS:
+                arguments[place] = self._now()
+                arguments += [word] * (len(places) == 1)
+        return self._unchanged.execute(f"SELECT {name}({', '.join('?' * len(arguments))})", arguments).fetchone()[0]
+
+    def _now(self) -> str:
+        if self.date_s is None:
+            self._refuse("each node runs schema[1] at another time, so it has no 'now': add such rows by a command")
+        date = datetime.datetime.fromtimestamp(self.date_s, datetime.UTC).replace(tzinfo=None)
+        return date.isoformat(" ", "milliseconds")
+
+
+def _as_word(value: object) -> str:
+    """Return an argument as the date functions read it: also from a blob, up to its first NUL, and in any case."""
+    text = value.decode("latin-1") if isinstance(value, bytes) else value
+    return text.partition("\0")[0].lower() if isinstance(text, str) else ""

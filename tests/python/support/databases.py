@@ -1,0 +1,78 @@
+"""State machines that keep their state in the folder that their node gives them."""
+
+import json
+import os
+
+import aioraft
+from aioraft.sqlite import SQLiteStateMachine
+
+
+class Ledger(aioraft.StateMachine[int]):
+    """Its file has a line for each command: `[index, term, amount]`."""
+
+    def open_folder(self, folder):
+        self.folder, self.file = folder, (folder / "ledger").open("a+b", buffering=0)
+        self.file.seek(0)
+        self.rows = [json.loads(line) for line in self.file.read().splitlines()]
+
+    def close_folder(self):
+        self.file.close()
+
+    def apply(self, entry):
+        self.write([[entry.index, entry.term, int(entry.data)]])
+        return self.query(b"")
+
+    def write(self, rows):
+        self.rows += rows
+        self.file.write(b"".join(json.dumps(row).encode() + b"\n" for row in rows))
+
+    def query(self, question):
+        return sum(amount for _, _, amount in self.rows)
+
+    def durable_applied(self):
+        return tuple(self.rows[-1][:2]) if self.rows else None
+
+    def make_durable(self):
+        os.fsync(self.file.fileno())
+
+    def snapshot(self):
+        return json.dumps(self.rows).encode()
+
+    def restore(self, data):
+        self.file.truncate(0)
+        self.rows = []
+        self.write(json.loads(data))
+
+
+class Statements(SQLiteStateMachine[list], raises=ValueError):
+    """A command is a list of statements, and its result has the rows of the last one. "raise" is a statement too."""
+
+    schema = {  # noqa: RUF012
+        1: """
+            CREATE TABLE shelf (id INTEGER PRIMARY KEY, name TEXT UNIQUE, made TEXT DEFAULT CURRENT_TIMESTAMP);
+            CREATE TABLE item (shelf INTEGER REFERENCES shelf ON DELETE CASCADE, name TEXT, at TEXT);
+            CREATE INDEX by_day ON item (date(at));
+            CREATE TRIGGER stamp AFTER INSERT ON item BEGIN
+                UPDATE item SET at = datetime('now') WHERE rowid = new.rowid;  -- a comment; with a semicolon
+            END;
+        """
+    }
+
+    def apply(self, entry):
+        rows = []
+        for statement in json.loads(entry.data):
+            if statement == "raise":
+                raise ValueError("refused")
+            rows = self.db.execute(statement).fetchall()
+        return rows
+
+    def query(self, question):
+        return self.db.execute(question.decode()).fetchall()
+
+
+def sql(*statements):
+    return json.dumps(statements).encode()
+
+
+def with_versions(*scripts):
+    return type("Statements", (Statements,), {"schema": dict(enumerate([Statements.schema[1], *scripts], start=1))})
