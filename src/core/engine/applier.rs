@@ -334,17 +334,13 @@ impl Applier {
         let header = command.header();
         let verdict = self.admit(index, &command)?;
         let takes_effect = verdict == Verdict::Apply && !self.skips.contains(&index);
-        if takes_effect && self.queue.accepts(header.kind) {
-            if header.may_change_state() {
+        let is_plain = header.kind == CommandKind::Application;
+        if takes_effect && (is_plain || self.queue.accepts(header.kind)) {
+            if is_plain || header.may_change_state() {
                 self.last_command = index;
             }
-            if header.kind == CommandKind::Object {
-                if let Some(level) = level::of_gate_entry(command.body()) {
-                    self.state.gate_level = self.state.gate_level.max(level);
-                }
-            } else if header.kind == CommandKind::Rise {
-                self.state.gate_level = self.state.gate_level.max(level::VERSIONS);
-                self.queue.note_rise(index);
+            if !is_plain {
+                self.note_level(index, header.kind, &command);
             }
             let token = waiter(&header);
             self.queue.push(AppliedCommand { index, term, command, token });
@@ -360,6 +356,19 @@ impl Applier {
             return Err(Fault::NoObjects { index });
         }
         Ok((header, verdict))
+    }
+
+    /// A gate entry and a rise raise the level that the state needs (rule R3).
+    fn note_level(&mut self, index: u64, kind: CommandKind, command: &Command) {
+        let level = match kind {
+            CommandKind::Object => level::of_gate_entry(command.body()),
+            CommandKind::Rise => {
+                self.queue.note_rise(index);
+                Some(level::VERSIONS)
+            }
+            _ => None,
+        };
+        self.state.gate_level = self.state.gate_level.max(level.unwrap_or(0));
     }
 
     /// Decides whether the command at `index` takes effect (rules S1 to S3). Replicated time advances in any case.

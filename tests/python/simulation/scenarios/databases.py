@@ -1,0 +1,62 @@
+"""Workers add rows to a state in SQLite, whose next version is deployed meanwhile. A power failure takes the files back
+to their last sync. Every acknowledged row is there once, and all copies have the same content.
+"""
+
+import itertools
+from unittest import mock
+
+import aioraft
+from aioraft.sqlite import SQLiteStateMachine
+from aioraft.testing import World
+
+from . import Outcomes, config_of
+
+BUGS = {
+    "position-one-behind": (
+        mock.patch(
+            "aioraft.sqlite._machine._STORE_POSITION",
+            "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ? - 1, ?)",
+        ),
+        "applied twice|differs|has raised FatalError",
+    ),
+}
+
+
+class Orders(SQLiteStateMachine[None], raises=ValueError):
+    schema = {1: "CREATE TABLE sale (number INTEGER, at TEXT DEFAULT CURRENT_TIMESTAMP)"}  # noqa: RUF012
+
+    def apply(self, entry):
+        self.db.execute("INSERT INTO sale (number) VALUES (?)", [abs(int(entry.data))])
+        if int(entry.data) < 0:
+            raise ValueError("taken back")
+
+    def query(self, question):
+        return [number for (number,) in self.db.execute("SELECT number FROM sale")]
+
+
+class PaidOrders(Orders):
+    schema = {**Orders.schema, 2: "ALTER TABLE sale ADD paid DEFAULT 0; UPDATE sale SET paid = date('now')"}  # noqa: RUF012
+
+
+def run(seed):
+    outcomes, numbers = Outcomes(), itertools.count(1)
+
+    def build(kind):
+        async def main(process):
+            async with aioraft.Node.from_env(state_machine=kind, config=config_of(seed)) as node:
+                async for _ in process.rounds(0.5):
+                    sign, needs = process.random.choice([1, 1, -1]), process.random.choice([1, len(kind.schema)])
+                    with outcomes.of(number := next(numbers)):
+                        try:
+                            await node.propose(b"%d" % (sign * number), needs=needs, timeout=3)
+                        except aioraft.ApplyError:
+                            raise aioraft.NotCommittedError("it has changed nothing") from None
+
+        main.__name__ = kind.__name__
+        return main
+
+    async def every_row_is_there_once(node):
+        outcomes.check(await node.query(b"", needs=2))
+
+    world = World(seed, workers=2, main=build(Orders))
+    return world.run(seconds=60, deploy=[build(PaidOrders)], check=every_row_is_there_once)
