@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from ._binding._cluster._backup_replay import BackupReplay, ReplayedEntry, replay_backup
 from ._binding._cluster._calls import Calls
 from ._binding._cluster._changes import AddLearner, Change, Demote, MembershipChange, Promote, Remove, UpdateMember
 from ._binding._cluster._client import Client, connect
@@ -106,6 +107,7 @@ __all__ = [
     "AddLearner",
     "AppliedWithoutResultError",
     "ApplyError",
+    "BackupReplay",
     "Calls",
     "Change",
     "Client",
@@ -168,6 +170,7 @@ __all__ = [
     "RemoteError",
     "Remove",
     "RemovedError",
+    "ReplayedEntry",
     "Replicated",
     "Role",
     "Shard",
@@ -201,6 +204,7 @@ __all__ = [
     "query",
     "removed",
     "rename",
+    "replay_backup",
     "retire_migrations",
     "transactional",
     "using",

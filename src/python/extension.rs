@@ -31,7 +31,7 @@ pub mod _core {
             owner::notice_fork,
             recover::recover,
             replay::order_replay,
-            restore::{check_backup, cluster_of_backup, read_backup, restore},
+            restore::{check_backup, cluster_of_backup, open_backup, read_backup, restore},
             rows::{drop_from_subjects, ReadyItems, RowParts, Rows},
             sigterm::{defer_sigterm, end_by_sigterm, is_sigterm_deferred},
             tail::TailEntries,

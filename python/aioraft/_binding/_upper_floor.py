@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from ..objects._for_binding import is_ready_made as is_ready_made
     from ..objects._for_binding import objects_of_group as objects_of_group
     from ..objects._for_binding import restore_without_objects as restore_without_objects
+    from ..objects._for_binding import skip_to_state_machine as skip_to_state_machine
 else:
 
     def __getattr__(name: str) -> object:

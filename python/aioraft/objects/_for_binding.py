@@ -14,6 +14,7 @@ from .._binding._log._log import Log
 from .._binding._state_machine import StateMachine
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
 from ._evolution._registry._states import has_rows
+from ._former.snapshots import read_chunks
 from ._log._object_log import ObjectLog
 from ._ready_made_bases import ready_made_base
 from ._replica import _applier  # noqa: F401  # pyright: ignore[reportUnusedImport] - it registers itself
@@ -37,6 +38,7 @@ __all__ = [
     "is_ready_made",
     "objects_of_group",
     "restore_without_objects",
+    "skip_to_state_machine",
 ]
 
 
@@ -109,6 +111,19 @@ def is_ready_made(make: object) -> bool:
 
 
 # A node that has lost its objects
+
+
+def skip_to_state_machine(chunks: Iterator[bytes]) -> bool | None:
+    """Read past the objects in a snapshot of `Objects`, whose first chunk is read already. Return whether the state
+    machine after them has a single value in place of chunks; None if there is no state machine.
+    """
+    for content in read_chunks(chunks):
+        match content:
+            case ["machine", is_single_value]:
+                return bool(is_single_value)
+            case _:
+                pass
+    return None
 
 
 def restore_without_objects(chunks: Iterator[bytes], machine: StateMachine[Any] | None) -> None:

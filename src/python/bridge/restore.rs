@@ -1,18 +1,20 @@
 //! Functions for backups: they start a new cluster from one, check it, or read it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
 use super::chunks::Chunks;
 use super::errors::{ConfigError, RaftError};
-use super::tail::{Tail, TailEntries};
+use super::tail::TailEntries;
 use crate::driver::restore::{check, restore as restore_into, Founder, Restored};
 use crate::engine::snapshot::Meta;
+use crate::engine::versions::VersionHistory;
 use crate::engine::NodeId;
 use crate::hints::AnyDict;
-use crate::storage::snapshot::backup;
+use crate::storage::snapshot::{backup, SnapshotFile, SnapshotForm};
 use crate::storage::tail;
 
 /// Write the state in the backup `file` into an empty directory, for the only member of a new cluster. Return what
@@ -84,10 +86,39 @@ type BackupContent = (Chunks, Option<TailEntries>, u64, usize);
 #[pyfunction]
 #[pyo3(signature = (file: "str", group: "tuple[str, str] | None" = None))]
 pub fn read_backup(py: Python<'_>, file: PathBuf, group: Option<(String, String)>) -> PyResult<BackupContent> {
-    fn unreadable(error: impl ToString) -> PyErr {
-        RaftError::new_err(error.to_string())
-    }
-    let backup = py.detach(|| backup::open(&file)).map_err(unreadable)?;
+    let (snapshot, groups) = open_snapshot(py, &file, group)?;
+    let timestamp_ns = Meta::decode(&snapshot.head().meta).map_err(unreadable)?.timestamp_ns;
+    let state = tail::read_state(&snapshot).map_err(unreadable)?;
+    let chunks = Chunks::new(state.map_or_else(|| Box::new(std::iter::empty()) as _, |state| state.chunks));
+    Ok((chunks, TailEntries::of(&snapshot), timestamp_ns, groups))
+}
+
+/// What `open_backup` returns.
+type BackupState = (Option<Chunks>, bool, u64, Option<TailEntries>);
+
+/// As `read_backup`, for a state machine. Return its state, unless the log begins without one; whether `snapshot` has
+/// returned that as chunks; its version; and the entries that follow it. Private: use `aioraft.replay_backup`.
+#[pyfunction]
+#[pyo3(signature = (file: "str", group: "tuple[str, str] | None"))]
+pub fn open_backup(py: Python<'_>, file: PathBuf, group: Option<(String, String)>) -> PyResult<BackupState> {
+    let (snapshot, _) = open_snapshot(py, &file, group)?;
+    let state = tail::read_state(&snapshot).map_err(unreadable)?;
+    let is_chunked = state.as_ref().is_some_and(|state| state.form == SnapshotForm::Chunks);
+    let version = VersionHistory::of_snapshot(&snapshot.head().meta).newest();
+    Ok((state.map(|state| Chunks::new(state.chunks)), is_chunked, version, TailEntries::of(&snapshot)))
+}
+
+fn unreadable(error: impl ToString) -> PyErr {
+    RaftError::new_err(error.to_string())
+}
+
+/// Returns the snapshot of one group, and how many groups the cluster had besides the first.
+fn open_snapshot(
+    py: Python<'_>,
+    file: &Path,
+    group: Option<(String, String)>,
+) -> PyResult<(Arc<dyn SnapshotFile>, usize)> {
+    let backup = py.detach(|| backup::open(file)).map_err(unreadable)?;
     let table = Meta::decode(&backup.first.head().meta).map_err(unreadable)?.groups;
     let snapshot = match group {
         None => backup.first,
@@ -103,8 +134,5 @@ pub fn read_backup(py: Python<'_>, file: PathBuf, group: Option<(String, String)
             position.and_then(|position| backup.open_group(position)).ok_or_else(missing)?.map_err(unreadable)?
         }
     };
-    let timestamp_ns = Meta::decode(&snapshot.head().meta).map_err(unreadable)?.timestamp_ns;
-    let state = tail::read_state(&snapshot).map_err(unreadable)?;
-    let chunks = Chunks::new(state.map_or_else(|| Box::new(std::iter::empty()) as _, |state| state.chunks));
-    Ok((chunks, Tail::of(&snapshot).map(TailEntries::new), timestamp_ns, table.iter().count()))
+    Ok((snapshot, table.iter().count()))
 }

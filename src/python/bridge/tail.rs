@@ -7,7 +7,7 @@ use pyo3::prelude::*;
 
 use super::entry::Entry;
 use super::errors::RaftError;
-use crate::engine::versions;
+use crate::engine::versions::{self, Version, VersionHistory};
 use crate::port::AppliedCommand;
 use crate::storage::snapshot::{SnapshotFile, SnapshotForm};
 use crate::storage::tail::{read_commands, Parts};
@@ -45,12 +45,12 @@ impl Tail {
 
 /// An iterator over the entries in the tail of a backup. Private: see `read_backup`.
 #[pyclass(frozen, module = "aioraft._core")]
-pub struct TailEntries(Mutex<Tail>);
+pub struct TailEntries(Mutex<(Tail, Version)>);
 
 impl TailEntries {
-    /// Reads from `tail`.
-    pub fn new(tail: Tail) -> Self {
-        Self(Mutex::new(tail))
+    /// `None` if the snapshot has no tail.
+    pub fn of(file: &Arc<dyn SnapshotFile>) -> Option<Self> {
+        Some(Self(Mutex::new((Tail::of(file)?, VersionHistory::of_snapshot(&file.head().meta).newest()))))
     }
 }
 
@@ -61,16 +61,18 @@ impl TailEntries {
         slf
     }
 
-    /// The next entry, whose `version` is always 1: only a state machine can decide a rise. Raises `RaftError` if the
-    /// file cannot be read.
+    /// The next entry. Raises `RaftError` if the file cannot be read.
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Entry>> {
-        let next = {
-            let mut tail = self.0.lock();
+        let (next, version) = {
+            let (tail, version) = &mut *self.0.lock();
             let next = tail.peek().map(|commands| commands.first().cloned());
             tail.advance(1);
-            next
+            // A tail has only the rises that have taken effect.
+            *version =
+                next.iter().flatten().find_map(|applied| versions::asked_by(&applied.command)).unwrap_or(*version);
+            (next, *version)
         };
         let next = next.map_err(|error| RaftError::new_err(error.to_string()))?;
-        next.map(|applied| Entry::from_applied(py, &applied, versions::FIRST)).transpose()
+        next.map(|applied| Entry::from_applied(py, &applied, version)).transpose()
     }
 }

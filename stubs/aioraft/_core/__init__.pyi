@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "TailEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "TailEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -1153,8 +1153,7 @@ class TailEntries:
         """
     def __next__(self, /) -> Entry:
         """
-        The next entry, whose `version` is always 1: only a state machine can decide a rise. Raises `RaftError` if the
-        file cannot be read.
+        The next entry. Raises `RaftError` if the file cannot be read.
         """
 
 @final
@@ -1276,6 +1275,12 @@ def notice_fork() -> None:
     """
     If this process is a fork that no handler has reported, as a worker of uWSGI is, mark the nodes and clients of its
     parent as foreign, and close their files. Private.
+    """
+
+def open_backup(file: "str", group: "tuple[str, str] | None") -> tuple[Chunks | None, bool, int, TailEntries | None]:
+    """
+    As `read_backup`, for a state machine. Return its state, unless the log begins without one; whether `snapshot` has
+    returned that as chunks; its version; and the entries that follow it. Private: use `aioraft.replay_backup`.
     """
 
 def order_replay(data_dir: "str", groups: "list[int | None]", *, skip: "int | None" = None, source: "int | None" = None) -> None:

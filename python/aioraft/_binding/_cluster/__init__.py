@@ -10,6 +10,7 @@
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_start`, `_one_cluster` | how a node binds its address, gets its id, and avoids a second cluster |
 | `_state_folder` | the folder that a state machine gets for its database |
+| `_backup_replay` | opens a backup in a state machine, without a node |
 | `_acceptance` | when the members begin to count a node that has started |
 | `_stop_log` | logs a failure once, however often the node starts again |
 | `_policy`, `_forgotten` | `voters=`, and how a node hands its votes over; how a removed node sets its files aside |

@@ -52,11 +52,18 @@ class StateFolder:
 async def open_state_folder(machine: StateMachine[Any], data_dir: str | None) -> StateFolder:
     """Raises `ConfigError` if the folder is in use or cannot be made, and `FatalError` if `open_folder` raises."""
     if data_dir is None:
-        path = pathlib.Path(tempfile.mkdtemp(prefix="aioraft-"))
-        release: weakref.finalize[..., Any] = weakref.finalize(machine, shutil.rmtree, path, True)
-    else:
-        path = pathlib.Path(data_dir, FOLDER_NAME)
-        release = weakref.finalize(machine, runtime.close_file, await _create_and_lock(data_dir, path))
+        return open_temporary_folder(machine)
+    path = pathlib.Path(data_dir, FOLDER_NAME)
+    return _open(machine, path, weakref.finalize(machine, runtime.close_file, await _create_and_lock(data_dir, path)))
+
+
+def open_temporary_folder(machine: StateMachine[Any]) -> StateFolder:
+    """Raises `FatalError` if `open_folder` raises."""
+    path = pathlib.Path(tempfile.mkdtemp(prefix="aioraft-"))
+    return _open(machine, path, weakref.finalize(machine, shutil.rmtree, path, True))
+
+
+def _open(machine: StateMachine[Any], path: pathlib.Path, release: weakref.finalize[..., Any]) -> StateFolder:
     release.atexit = False  # a forked child would delete its parent's folder at its own exit
     folder = StateFolder(machine, path, release)
     runtime.note_state_folder(folder)
@@ -66,9 +73,7 @@ async def open_state_folder(machine: StateMachine[Any], data_dir: str | None) ->
         release()
         if isinstance(error, RaftError) or not isinstance(error, Exception):
             raise
-        raise FatalError(
-            f"open_folder raised {safe_repr(error)} for {path}, so the node has not started: see the cause"
-        ) from error
+        raise FatalError(f"open_folder raised {safe_repr(error)} for {path}: see the cause") from error
     return folder
 
 

@@ -1,0 +1,172 @@
+"""`replay_backup`: opens a backup in a state machine, without a node."""
+
+from __future__ import annotations
+
+import dataclasses
+import io
+import itertools
+import os
+from collections.abc import Iterator
+from typing import Any, Generic, Self, TypeVar, cast
+
+from ... import _core
+from ..._core import Entry
+from .. import _upper_floor
+from .._errors import ConfigError, FatalError, safe_repr
+from .._replica._snapshots import OBJECTS_MAGIC
+from .._state_machine import (
+    StateMachine,
+    call_upgrade,
+    claim,
+    has_batch,
+    has_folder,
+    has_snapshot,
+    read_durable_applied,
+    restore_at_once,
+)
+from .._wire._entries import APPLICATION, RISE
+from ._state_folder import StateFolder, open_temporary_folder
+
+R = TypeVar("R")
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class ReplayedEntry(Generic[R]):
+    """A command in a backup of a moment, and what `apply` has made of it."""
+
+    entry: Entry
+    """As `apply` has got it."""
+    result: R | None
+    """What `apply` has returned; None if it has raised. It is no copy, so later entries may change it."""
+    error: Exception | None
+    """What `apply` has raised, which its caller got as the `__cause__` of an `ApplyError`."""
+
+
+class BackupReplay(Iterator[ReplayedEntry[R]]):
+    """What `replay_backup` returns. Each step of the iteration applies one command."""
+
+    def __init__(self, machine: StateMachine[R], entries: Iterator[Entry], folder: StateFolder | None) -> None:
+        """Private: see `replay_backup`."""
+        self._machine, self._entries, self._folder = machine, entries, folder
+
+    def __next__(self) -> ReplayedEntry[R]:
+        """Raises what would stop a node: a fault in `apply`, and `FatalError` if the version cannot rise."""
+        for entry in self._entries:
+            if entry.kind == APPLICATION:
+                return self._apply(entry)
+            if entry.kind == RISE:
+                self._rise(entry)
+        raise StopIteration
+
+    def _apply(self, entry: Entry) -> ReplayedEntry[R]:
+        machine = self._machine
+        if has_batch(machine):
+            (outcome,) = machine.apply_batch([entry])
+            error = outcome if isinstance(outcome, Exception) else None
+        else:
+            try:
+                outcome, error = machine.apply(entry), None
+            except Exception as raised:
+                outcome = error = raised
+        if error is None:
+            return ReplayedEntry(entry, cast("R", outcome), None)
+        if StateMachine[R].is_fault(machine, error, None if self._folder is None else self._folder.path):
+            raise error
+        return ReplayedEntry(entry, None, error)
+
+    def _rise(self, entry: Entry) -> None:
+        """A backup has only the rises that have succeeded."""
+        if entry.version > self._machine.__known_version__:
+            raise FatalError(f"at entry {entry.index} {_describe_older_build(self._machine, entry.version)}")
+        try:
+            call_upgrade(self._machine, entry)
+        except Exception as error:
+            raise FatalError(
+                f"upgrade({entry.version}) raised {safe_repr(error)} at entry {entry.index}, where it has succeeded in "
+                "the cluster: see the cause"
+            ) from error
+
+    def close(self) -> None:
+        """Close the backup, and delete the state machine's temporary folder, if it has one."""
+        self._entries = iter(())
+        if self._folder is not None:
+            self._folder.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def replay_backup(
+    path: str | os.PathLike[str], machine: StateMachine[R], *, group: str | None = None
+) -> BackupReplay[R]:
+    """Restore a backup into `machine`, a new instance, without a node or the network.
+
+    ```python
+    stock = Stock()
+    for replayed in aioraft.replay_backup("before.backup", stock):
+        print(replayed.entry.data, replayed.result, replayed.error)
+    print(stock.items)
+    ```
+
+    After the call, `machine` has the state of a plain backup. For a backup of a moment it has that of the base, and the
+    iteration applies each command since then, and calls `upgrade` where the version has risen. Replicated objects
+    beside the state machine are left out. `group` names a group as "kind/name"; by default it is the cluster's own log.
+
+    It never touches a live database. A state machine with `open_folder` gets a temporary folder, which lasts until the
+    result's `close()`, the end of its `with`, or that of the state machine.
+
+    Raises `ConfigError` if `machine` has served before, has no `restore`, has a `durable_applied()` that is not None,
+    or does not know the backup's version, and if the backup lacks the group. Raises `RaftError` if the file cannot be
+    read, and what `restore` raises.
+    """
+    kind, _, name = ("" if group is None else group).partition("/")
+    if group is not None and not name:
+        raise ConfigError(f'group = {safe_repr(group)}: it must be "kind/name", such as "rooms/lobby"')
+    state, is_chunked, version, tail = _core.open_backup(os.fspath(path), None if group is None else (kind, name))
+    claim(machine)
+    if _upper_floor.is_loaded() and isinstance(machine, _upper_floor.Objects):
+        raise ConfigError("replay_backup takes your own state machine: read objects with `aioraft export --from`")
+    if version > machine.__known_version__:
+        raise ConfigError(f"before this backup, {_describe_older_build(machine, version)}")
+    folder = open_temporary_folder(machine) if has_folder(machine) else None
+    replay = BackupReplay(machine, iter(()) if tail is None else tail, folder)
+    try:
+        if (position := read_durable_applied(machine)) is not None:
+            raise ConfigError(
+                f"{type(machine).__name__}.durable_applied() is {position}, so its database may be that of a node, "
+                "which the backup would overwrite: give it a new, empty one"
+            )
+        if state is not None:
+            _restore(machine, state, is_chunked=is_chunked)
+    except BaseException:
+        replay.close()
+        raise
+    if folder is not None:
+        folder.release.atexit = True  # a script need not close it
+    return replay
+
+
+def _describe_older_build(machine: StateMachine[Any], version: int) -> str:
+    known = f"{type(machine).__name__} knows only version {machine.__known_version__}"
+    return f"the state machine has risen to version {version}, and {known}: use a build whose class has that version"
+
+
+def _restore(machine: StateMachine[Any], chunks: Iterator[bytes], *, is_chunked: bool) -> None:
+    if not has_snapshot(machine):
+        raise ConfigError(
+            f"{type(machine).__name__} has no snapshot() and restore(), so it cannot take a backup's state"
+        )
+    first = list(itertools.islice(chunks, 1))
+    if is_chunked and first and first[0].startswith(OBJECTS_MAGIC):
+        if (is_single_value := _upper_floor.skip_to_state_machine(chunks)) is None:
+            return  # its state machine came later, or never, and has begun with its initial state
+        first, is_chunked = [], not is_single_value
+    if is_chunked:
+        restore_at_once(machine, itertools.chain(first, chunks))
+        return
+    value = io.BytesIO()
+    value.writelines(itertools.chain(first, chunks))
+    restore_at_once(machine, value.getvalue())
