@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
@@ -22,7 +23,7 @@ from ._binding._cluster._workers import Worker
 from ._binding._errors import RaftError
 from ._binding._runtime._reaching import SyncCalls, unwrapped
 from ._binding._wire._metrics import Histogram, Metrics
-from ._binding._wire._status import GroupHealth, MemoryStatus, Status, impairments_of
+from ._binding._wire._status import GroupHealth, MemoryStatus, Status, history_share, impairments_of
 from ._prometheus_series import SERIES, samples_of
 
 try:
@@ -300,6 +301,13 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
         lambda status, _: status.python_applied,
     ),
     _gauge("aioraft_log_bytes", "Bytes of the log's files.", lambda status, _: status.log_bytes),
+    _node_gauge(
+        "aioraft_history_ratio",
+        "How much of Config.log_retention the node's logs reach back; 1 while they have lost nothing.",
+        lambda status, _: history_share(
+            status.retention_ns, status.retained_since_ns, is_whole=status.is_history_whole, now_ns=time.time_ns()
+        ),
+    ),
     _gauge("aioraft_snapshot_bytes", "Bytes of the newest snapshot.", lambda status, _: status.snapshot_bytes),
     _counters("aioraft_proposals", "Proposals of this process, by outcome.", "outcome", _proposals),
     _HistogramFamily(

@@ -1160,6 +1160,7 @@ fn draw_tuning(rng: &mut Rng) -> Tuning {
         snapshot_trail: 0,
         log_bytes: 256 << 20,
         retention: None,
+        remembered_retention_memory_bytes: None,
         snapshot_rate: 1 << 26,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,

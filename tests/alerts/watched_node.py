@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import random
 import shutil
 import sys
 import time
@@ -74,7 +75,14 @@ async def main() -> None:
         state_machine=machine,
         objects={"mails": mails, "bills": bills},
         cluster="alerts",
-        config=aioraft.Config(tls=tls, propose_timeout=1),
+        config=aioraft.Config(
+            tls=tls,
+            propose_timeout=1,
+            log_retention=3600,
+            log_retention_bytes=1 << 20,
+            log_bytes=4 << 20,
+            snapshot_trail=0,
+        ),
     )
     prometheus_client.REGISTRY.register(RaftCollector(node))
     prometheus_client.start_http_server(int(sys.argv[3]), "127.0.0.1")
@@ -101,11 +109,20 @@ async def main() -> None:
                     own, *_ = [await groups.open(name, timeout=30) for name in "abc"]  # one on each node
                     with contextlib.suppress(aioraft.RaftError):
                         await own.propose(b"1")
+                case "lose the history":
+                    await fill_log(node)
                 case "differ":
                     machine.factor = 2
                 case "stand still":
                     time.sleep(1000)
         working.cancel()
+
+
+async def fill_log(node: aioraft.Node[Any]) -> None:
+    """Only this node compacts its log."""
+    while node.status().is_history_whole:
+        await node.propose(b"0" + bytes(random.choices(b" \t\n\r", k=500_000)))
+        await node.snapshot()
 
 
 async def work(node: aioraft.Node[Any], mails: Queue[float]) -> None:

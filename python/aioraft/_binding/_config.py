@@ -132,7 +132,9 @@ class Config:
     to undo mistakes: from an earlier backup, `aioraft backup --base` can write the state of any moment in that time.
     `commits()` can begin that far back too. The oldest entries go sooner if `log_retention_bytes` is reached, if the
     disk fills, or if their index would take an eighth of the memory limit; `Status.retained_since_ns` says what is
-    left. With None, only `snapshot_trail` is kept. A lagging member gets a snapshot in either case."""
+    left, and the node warns. With 0, only `snapshot_trail` is kept, and a history that exists is deleted at the start.
+    With None, a history that an earlier run has kept goes on for one more duration, with a warning. A lagging member
+    gets a snapshot in any case."""
     log_retention_bytes: int = 1024 * _MIB
     """How much disk space `log_retention` may take in addition to `log_bytes`, for all groups together. It may be at
     most 32 times `log_bytes`, because the log would otherwise keep too many files open."""
@@ -219,7 +221,7 @@ class Config:
         _check_int_field(self, "snapshot_bytes", least=1 * _KIB, most=2**50, optional=True)
         _check_int_field(self, "snapshot_trail", least=0, most=2**40)
         _check_int_field(self, "log_bytes", least=4 * _MIB, most=2**50)
-        _check_seconds_field(self, "log_retention", least=1, most=1e9, optional=True, usual_max=31 * 86_400)
+        _check_seconds_field(self, "log_retention", least=0, most=1e9, optional=True, usual_max=31 * 86_400)
         _check_int_field(self, "log_retention_bytes", least=1 * _MIB, most=2**50)
         _check_int_field(self, "snapshot_rate", least=1 * _KIB, most=2**40)
         _check_int_field(self, "max_clients", least=0, most=1_000_000)
@@ -240,7 +242,7 @@ class Config:
                 f"{self.heartbeat_interval!r}, so one lost heartbeat could start an election: make it at least "
                 f"{3 * self.heartbeat_interval:g} seconds, or lower heartbeat_interval"
             )
-        if self.log_retention is not None and self.log_retention_bytes > _RETAINED_LOGS_MAX * self.log_bytes:
+        if self.log_retention and self.log_retention_bytes > _RETAINED_LOGS_MAX * self.log_bytes:
             raise ConfigError(
                 f"Config.log_retention_bytes = {self.log_retention_bytes} is more than {_RETAINED_LOGS_MAX} times "
                 f"log_bytes = {self.log_bytes}, so the log would keep too many files open: make log_bytes at least "

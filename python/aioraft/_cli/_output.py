@@ -47,6 +47,13 @@ def plural(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
+def format_duration(seconds: float) -> str:
+    """Return a duration in the largest unit of which it has two."""
+    units = ("d", 86_400), ("h", 3600), ("min", 60)
+    unit, size = next((it for it in units if seconds >= 2 * it[1]), ("s", 1))
+    return f"{round(seconds / size, 1):g} {unit}"
+
+
 def local_time(unix_s: float | None) -> str:
     return "-" if unix_s is None else time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s))
 

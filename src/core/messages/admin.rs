@@ -536,9 +536,15 @@ crate::counter_table!(message_with_counters {
         /// First index in the log.
         #[prost(uint64, tag = "12")]
         pub first_index: u64,
-        /// The wall time of the oldest entry, retained ones included; `None` without a retention, and from older builds.
+        /// The wall time from which its logs have all entries; `None` without a retention, and from older builds.
         #[prost(uint64, optional, tag = "47")]
         pub retained_since_ns: Option<u64>,
+        /// For how long entries are to be retained; 0 without a retention, and from older builds.
+        #[prost(uint64, tag = "50")]
+        pub retention_ns: u64,
+        /// Whether its logs have lost no entry yet.
+        #[prost(bool, tag = "51")]
+        pub is_history_whole: bool,
         /// Last index in the log.
         #[prost(uint64, tag = "13")]
         pub last_index: u64,
@@ -605,6 +611,9 @@ pub struct ListedPeer {
     /// As [`Status::known_version`], for the peer; `None` unless it is connected, and from older builds.
     #[prost(uint64, optional, tag = "8")]
     pub known_version: Option<u64>,
+    /// As [`Status::retained_since_ns`], for the peer; `None` unless it has reported that.
+    #[prost(uint64, optional, tag = "9")]
+    pub retained_since_ns: Option<u64>,
 }
 
 /// The members, in the state that the answering node has applied.
@@ -751,6 +760,7 @@ mod tests {
         let peers = proptest::collection::vec(peer, 0..4).prop_map(|peers| {
             let peer = |([id, matched], address, connected, trouble): ([u64; 2], _, bool, Option<String>)| ListedPeer {
                 known_version: connected.then_some(id),
+                retained_since_ns: connected.then_some(matched),
                 id,
                 address,
                 connected,

@@ -30,6 +30,7 @@
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
 //! | `roles` | which members vote, lead and are forgotten, if the cluster chooses that; a closing node's hand-over |
 //! | `versions` | which versions of the state machine the members know |
+//! | `history` | how far back the logs of the members reach |
 //! | `hangs` | which nodes have an application that hangs |
 //! | `disk_watch` | which nodes have a disk that hangs |
 //! | [`impairments`] | which members could carry the cluster, and why the others could not |
@@ -58,6 +59,7 @@ pub mod gate;
 mod group_clients;
 pub mod groups;
 mod hangs;
+mod history;
 pub mod identity;
 pub mod impairments;
 mod internal_calls;
@@ -178,6 +180,7 @@ pub struct Node {
     snapshot_files: SnapshotFiles,
     closing: Closing,
     reporting: Reporting,
+    history: crate::storage::LogHistory,
     /// Why the node must stop at its next poll, after an event of the network.
     fault: Option<Fault>,
 }
@@ -277,6 +280,7 @@ impl Node {
                 log_limiter: LogLimiter::default(),
                 refusing_peers: BTreeSet::new(),
             },
+            history: Default::default(),
             fault: None,
         };
         node.share_versions();

@@ -40,6 +40,9 @@ pub struct Tuning {
     pub log_bytes: u64,
     /// How long the log retains compacted entries, if it does.
     pub retention: Option<Retention>,
+    /// Set if the application has said nothing about a retention. One that the data directory remembers then goes on,
+    /// with this [`Retention::memory_bytes`].
+    pub remembered_retention_memory_bytes: Option<u64>,
     /// The most bytes of snapshots that are sent in a second, to all peers together.
     pub snapshot_rate: u64,
     /// The time limit for a handshake.
@@ -130,6 +133,7 @@ pub fn short_timeouts() -> Tuning {
         snapshot_trail: 0,
         log_bytes: 256 << 20,
         retention: None,
+        remembered_retention_memory_bytes: None,
         snapshot_rate: 1 << 26,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,

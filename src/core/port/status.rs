@@ -76,8 +76,13 @@ pub struct Status {
     pub applied: u64,
     /// First index in the log.
     pub first_index: u64,
-    /// The wall time of the oldest entry, retained ones included; `None` without a retention.
+    /// The wall time from which the log has all entries, retained ones included; `None` without a retention. The node's
+    /// own status counts its groups too.
     pub retained_since_ns: Option<u64>,
+    /// For how long entries are to be retained; 0 without a retention.
+    pub retention_ns: u64,
+    /// Whether the node's logs have lost no entry yet.
+    pub is_history_whole: bool,
     /// Last index in the log.
     pub last_index: u64,
     /// Index of the newest snapshot that the log durably refers to; 0 without one.
@@ -159,6 +164,8 @@ pub struct PeerStatus {
     pub known_version: Option<Version>,
     /// See [`GroupReport::builds`](crate::messages::GroupReport::builds). Only in the status of the first group.
     pub builds: BTreeMap<String, Build>,
+    /// Its [`Status::retained_since_ns`], if it has reported that.
+    pub retained_since_ns: Option<u64>,
     /// The peer's id.
     pub id: NodeId,
     /// The peer's address.

@@ -10,7 +10,9 @@ use prost::Message;
 use raft::eraftpb::Entry;
 
 use super::LogChange;
-use super::{GroupState, LogReader, LogStats, LogWriter, Retention, StorageError, WriteBatch};
+use super::{
+    EarlyLoss, EarlyLosses, GroupState, LogHistory, LogReader, LogStats, LogWriter, Retention, StorageError, WriteBatch,
+};
 use crate::engine::command;
 use crate::ids::GroupId;
 
@@ -34,6 +36,7 @@ pub fn open_retaining(retention: Option<Retention>) -> MemoryLog {
         writer: Box::new(MemoryWriter {
             groups: groups.clone(),
             retention,
+            early_losses: EarlyLosses::default(),
             failure: None,
             figures: LogStats::default(),
         }),
@@ -53,22 +56,28 @@ struct GroupLog {
 impl GroupLog {
     /// Removes the entries below an index, except those that are retained. All other groups have `other_bytes`.
     ///
-    /// This log has no clock, so it measures the age of an entry from the newest one.
-    fn compact(&mut self, below: u64, retention: Option<Retention>, other_bytes: u64) {
+    /// This log has no clock, so it measures the age of an entry from the newest one. Returns the wall time of the
+    /// newest entry that it has removed, and the limit that has removed one early.
+    fn compact(&mut self, below: u64, retention: Option<Retention>, other_bytes: u64) -> (u64, Option<EarlyLoss>) {
+        let (mut removed_ns, mut early_loss) = (0, None);
         let newest_ns = retention.and_then(|_| self.entries.iter().rev().find_map(command::wall_ns_of)).unwrap_or(0);
         while let Some(oldest) = self.entries.front().filter(|entry| entry.index < below) {
-            let is_retained = |retention: Retention| {
+            let is_young = |retention: &Retention| {
                 let oldest_ns = self.entries.iter().find_map(command::wall_ns_of).unwrap_or(newest_ns);
                 Duration::from_nanos(newest_ns.saturating_sub(oldest_ns)) <= retention.duration
-                    && other_bytes + self.bytes <= retention.bytes.min(retention.memory_bytes)
             };
-            if retention.is_some_and(is_retained) {
-                break;
+            match (retention.filter(is_young), other_bytes + self.bytes) {
+                (Some(limits), bytes) if bytes > limits.bytes => early_loss = Some(EarlyLoss::Size),
+                (Some(limits), bytes) if bytes > limits.memory_bytes => early_loss = Some(EarlyLoss::Memory),
+                (Some(_), _) => break,
+                (None, _) => {}
             }
+            removed_ns = retention.and_then(|_| command::wall_ns_of(oldest)).unwrap_or(removed_ns);
             self.start = (oldest.index, oldest.term);
             self.bytes -= oldest.encoded_len() as u64;
             self.entries.pop_front();
         }
+        (removed_ns, early_loss)
     }
 }
 
@@ -77,6 +86,7 @@ type GroupLogs = Arc<RwLock<BTreeMap<GroupId, GroupLog>>>;
 struct MemoryWriter {
     groups: GroupLogs,
     retention: Option<Retention>,
+    early_losses: EarlyLosses,
     failure: Option<String>,
     figures: LogStats,
 }
@@ -112,7 +122,8 @@ impl LogWriter for MemoryWriter {
     fn abandon(self: Box<Self>) {}
 
     fn stats(&self) -> LogStats {
-        self.figures
+        let retention = self.retention.map(|retention| retention.duration).unwrap_or_default();
+        LogStats { history: LogHistory { retention, ..self.figures.history }, ..self.figures }
     }
 }
 
@@ -146,7 +157,12 @@ impl MemoryWriter {
             }
             if change.compact_below.is_some() || write.drops_retained {
                 let retention = self.retention.filter(|_| !write.drops_retained);
-                group.compact(truncated.0.saturating_add(1), retention, self.figures.bytes - bytes_before);
+                let (removed_ns, early_loss) =
+                    group.compact(truncated.0.saturating_add(1), retention, self.figures.bytes - bytes_before);
+                early_loss.into_iter().for_each(|cause| self.early_losses.note(cause));
+                if write.group != crate::ids::FIRST_GROUP {
+                    self.figures.history.groups_since_ns = self.figures.history.groups_since_ns.max(removed_ns);
+                }
             }
             if let Some(first) = write.entries.first().map(|entry| entry.index) {
                 while group.entries.back().is_some_and(|entry| entry.index >= first) {

@@ -10,6 +10,7 @@
 //! | `state` | how a write changes a [`GroupState`], in memory and on disk |
 //! | [`snapshot`] | the traits and names of snapshot files |
 //! | [`tail`] | the content of a snapshot that has an earlier state, and the commands since |
+//! | `early_loss` | warns when retained entries go early |
 //! | `error` | [`StorageError`] |
 
 use std::collections::BTreeMap;
@@ -23,9 +24,11 @@ pub mod memory;
 pub mod snapshot;
 pub mod tail;
 
+mod early_loss;
 mod error;
 mod state;
 
+pub use early_loss::{EarlyLoss, EarlyLosses};
 pub use error::{StorageError, MULTIPLE_WORKERS_ADVICE};
 pub use state::LogChange;
 
@@ -174,6 +177,17 @@ pub struct LogStats {
     pub compaction_requests: u64,
     /// Free bytes on the disk at the last check.
     pub free_bytes: u64,
+    /// Its retained entries.
+    pub history: LogHistory,
+}
+
+/// What a log says about its retained entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogHistory {
+    /// For how long they are to stay; zero if none are retained.
+    pub retention: Duration,
+    /// The wall time from which the groups other than the first have all entries; 0 if they have lost none.
+    pub groups_since_ns: u64,
 }
 
 /// The highest id of a group. The log itself uses the ids above it.

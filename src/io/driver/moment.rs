@@ -17,12 +17,14 @@ use std::sync::Arc;
 
 use self::cut::{Base, Cut, Moment, MomentError};
 use crate::engine::group_table::{Group, GroupTable};
-use crate::engine::GroupId;
+use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::backup::{self, Backup, BackupError, BackupWriter, MissingGroups};
 use crate::storage::snapshot::SnapshotFile;
 use crate::transport::admin::client::ToolCall;
 use crate::transport::admin::download::Downloaded;
-use crate::transport::admin::log::{GroupLog, RemoteLogs};
+use crate::transport::admin::log::{AllMembers, GroupLog, RemoteLogs};
+
+const WITHOUT_GROUPS: &str = "with --no-groups you get the cluster's own log alone, and with --group one group";
 
 /// What to write.
 pub struct Order<'a> {
@@ -30,10 +32,20 @@ pub struct Order<'a> {
     pub base: &'a Path,
     /// The new one.
     pub file: &'a Path,
-    /// The moment. An index is that of `group`, or else of the first group.
+    /// The moment. An index is that of the only wanted group, or else of the first group.
     pub moment: Moment,
-    /// The kind and name of the only group that is wanted. The first group then stays as it is in the base.
-    pub group: Option<(String, String)>,
+    /// Which logs are brought there.
+    pub logs: WantedLogs,
+}
+
+/// The logs of an [`Order`].
+pub enum WantedLogs {
+    /// The first group and all others.
+    All,
+    /// Only the first group: the cluster's own log.
+    First,
+    /// Only the group of this kind and name. The first group stays as it is in the base.
+    Group(String, String),
 }
 
 /// A backup of an earlier moment.
@@ -51,15 +63,16 @@ pub struct Written {
 pub fn write(call: &ToolCall, order: &Order<'_>, is_cancelled: &AtomicBool) -> Result<Written, MomentError> {
     backup::check_backup_path(order.file)?;
     let bases = Bases::open(order.base)?;
-    let calls = call.for_all_members(is_cancelled)?;
-    let members = calls.iter().map(|call| call.logs(is_cancelled)).collect();
+    let AllMembers { calls, disconnected } = call.for_all_members(is_cancelled)?;
+    let members = calls.iter().map(|(node, call)| (*node, call.logs(is_cancelled))).collect();
     let mut file = BackupWriter::begin(order.file)?;
     file.set_cluster(&call.cluster);
-    let mut writer = Writer { members, file };
+    let mut writer = Writer { members, disconnected, file };
     let first = Base::of_backup(Arc::clone(&bases.backup.first))?;
-    match &order.group {
-        None => writer.add_all(&bases, &first, order.moment),
-        Some((kind, name)) => writer.add_only(&bases, &first, (kind, name), order.moment),
+    match &order.logs {
+        WantedLogs::All => writer.add_all(&bases, &first, order.moment),
+        WantedLogs::First => writer.add_first(&first, order.moment),
+        WantedLogs::Group(kind, name) => writer.add_only(&bases, &first, (kind, name), order.moment),
     }
     .and_then(|added| writer.finish(added))
 }
@@ -100,7 +113,9 @@ struct Added {
 
 struct Writer<'a> {
     /// The node that the operator has named comes first.
-    members: Vec<RemoteLogs<'a>>,
+    members: Vec<(NodeId, RemoteLogs<'a>)>,
+    /// The members to which that node is not connected.
+    disconnected: Vec<NodeId>,
     file: BackupWriter,
 }
 
@@ -118,13 +133,20 @@ impl Writer<'_> {
             let moment = Moment::Time(wall_ns.ok_or_else(no_time)?);
             let added =
                 bases.of_group(first, group, row).and_then(|base| self.add(&base.known_to_be_earlier(), moment));
-            match added.map_err(|error| error.in_group(row))? {
+            match added.map_err(|error| error.in_group(row).with_remark(WITHOUT_GROUPS))? {
                 Some(_) => groups += 1,
                 None if row.is_being_removed => missing.removed.push(group),
                 None => missing.without_copy.push(group),
             }
         }
         Ok(Added { cut, table, groups, missing })
+    }
+
+    fn add_first(&mut self, first: &Base, moment: Moment) -> Result<Added, MomentError> {
+        let cut = self.add(first, moment)?.ok_or_else(removed_error)?;
+        let table = cut.state.groups.clone();
+        let without_copy = table.iter().map(|(group, _)| group).collect();
+        Ok(Added { cut, table, groups: 0, missing: MissingGroups { removed: Vec::new(), without_copy } })
     }
 
     fn add_only(
@@ -156,7 +178,9 @@ impl Writer<'_> {
     /// group has been removed, and its log with it.
     fn add(&mut self, base: &Base, moment: Moment) -> Result<Option<Cut>, MomentError> {
         let mut failure = None::<MomentError>;
-        for member in &mut self.members {
+        let mut unasked =
+            self.disconnected.iter().map(|node| format!("node {node} (it is not connected)")).collect::<Vec<_>>();
+        for (node, member) in &mut self.members {
             let added = GroupLog::open(member, base.group()).map_err(MomentError::from).and_then(|log| {
                 let Some(mut log) = log else { return Ok(None) };
                 let cut = base.cut(&mut log, moment)?;
@@ -164,11 +188,22 @@ impl Writer<'_> {
                 Ok(Some(cut))
             });
             match added {
-                Err(error) if error.may_be_of_one_node() => failure = Some(error.or_better(failure)),
+                Err(error) if error.may_be_of_one_node() => {
+                    if let MomentError::Call(reason) = &error {
+                        unasked.push(format!("node {node} ({reason})"));
+                    }
+                    failure = Some(error.or_better(failure));
+                }
                 added => return added,
             }
         }
-        Err(failure.unwrap_or_else(removed_error))
+        let failure = failure.unwrap_or_else(removed_error);
+        if unasked.is_empty() {
+            return Err(failure);
+        }
+        let unasked = unasked.join(", ");
+        Err(failure
+            .with_remark(&format!("this command could not ask {unasked}, which may have the history: run it there")))
     }
 
     fn finish(self, Added { cut, table, groups, missing }: Added) -> Result<Written, MomentError> {

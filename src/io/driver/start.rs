@@ -18,6 +18,7 @@ use crate::messages::DurableState;
 use crate::node::gate::Members;
 use crate::node::groups::{GroupReplicas, GroupStore, StoredGroup};
 use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
+use crate::storage::disk::RetentionSetting;
 use crate::storage::snapshot::{self, SnapshotName, SnapshotStore};
 use crate::storage::MULTIPLE_WORKERS_ADVICE;
 use crate::storage::{self, GroupState, LogWriter, OpenLog, StorageError, WriteBatch};
@@ -134,7 +135,12 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
     let opened = match &options.data_dir {
         Some(dir) => {
             options.tuning.fit_to_disk(storage::disk::log_bytes_max(dir));
-            storage::disk::open_sized(dir, options.tuning.log_bytes, options.tuning.retention)?
+            let retention = match (options.tuning.retention, options.tuning.remembered_retention_memory_bytes) {
+                (Some(retention), _) => RetentionSetting::Given(retention),
+                (None, Some(memory_bytes)) => RetentionSetting::Missing { memory_bytes },
+                (None, None) => RetentionSetting::Off,
+            };
+            storage::disk::open_for_node(dir, options.tuning.log_bytes, retention)?
         }
         None => crate::storage::OpenLog::in_memory_retaining(options.tuning.retention),
     };

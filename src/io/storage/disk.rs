@@ -26,7 +26,8 @@
 //! its hard state with the index of the last configuration change. So opening a log decodes no entries. The log uses
 //! four groups of its own at the end of the id space: one for the sequence number of the batch, one for the node's
 //! records, and two for the probe entries that clear raft-engine's block cache (defect 8). A group that retains compacted
-//! entries has a fourth record, which says where they begin (`disk/retention.rs`).
+//! entries has a fourth record, which says where they begin (`disk/retention.rs`). The node remembers
+//! its retention in a record of its own (`disk/history.rs`).
 //!
 //! # Defects of raft-engine
 //!
@@ -63,6 +64,7 @@ mod directory;
 mod files;
 mod guard;
 mod guard_timer;
+mod history;
 mod page_cache;
 mod places;
 #[cfg(feature = "mutants")]
@@ -114,6 +116,8 @@ use self::files::LogFiles;
 #[cfg(fuzzing)]
 pub use self::fuzzing::read_anything;
 use self::guard::{Guard, GuardFile};
+use self::history::HistoryRecord;
+pub use self::history::RetentionSetting;
 use self::presence::PresenceCheck;
 use self::reader::DiskReader;
 use self::records::Record;
@@ -150,6 +154,8 @@ struct LogOptions {
     /// How often the log checks that the data directory still has its files; `None` for never.
     presence_period: Option<Duration>,
     retention: Option<Retention>,
+    /// That of a node, which decides `retention` together with what the directory remembers. `None` for tools.
+    retention_setting: Option<RetentionSetting>,
 }
 
 /// The size at which a log is purged, if its volume is large enough.
@@ -186,6 +192,7 @@ impl Default for LogOptions {
             guard_pause_factor: 10,
             presence_period: None,
             retention: None,
+            retention_setting: None,
         }
     }
 }
@@ -201,17 +208,19 @@ impl Default for LogOptions {
 /// [`StorageError::MissingGuard`], [`StorageError::LostTail`] and [`StorageError::Damaged`] if data is missing or
 /// damaged. The log's files are then unchanged.
 pub fn open(dir: &Path) -> Result<OpenLog, StorageError> {
-    open_sized(dir, LOG_BYTES, Some(Retention::UNLIMITED))
+    let sized = LogOptions::sized(LOG_BYTES.min(log_bytes_max(dir)));
+    into_open_log(dir, open_with(dir, LogOptions { retention: Some(Retention::UNLIMITED), ..sized })?)
 }
 
 /// As [`open`], for a log that is purged at a size of about `log_bytes`, or at `log_bytes_max(dir)` if that is less.
-/// An existing log may have files of other sizes. Without a `retention`, it loses the entries that it has retained.
+/// An existing log may have files of other sizes. Unless `retention` lets its history go on, it loses that.
 ///
 /// # Errors
 ///
 /// As [`open`].
-pub fn open_sized(dir: &Path, log_bytes: u64, retention: Option<Retention>) -> Result<OpenLog, StorageError> {
-    let options = LogOptions { retention, ..LogOptions::sized(log_bytes.min(log_bytes_max(dir))) };
+pub fn open_for_node(dir: &Path, log_bytes: u64, retention: RetentionSetting) -> Result<OpenLog, StorageError> {
+    let options =
+        LogOptions { retention_setting: Some(retention), ..LogOptions::sized(log_bytes.min(log_bytes_max(dir))) };
     into_open_log(dir, open_with(dir, options)?)
 }
 
@@ -255,7 +264,7 @@ fn into_open_log(
     })
 }
 
-fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader, Recovered), StorageError> {
+fn open_with(dir: &Path, mut options: LogOptions) -> Result<(DiskWriter, DiskReader, Recovered), StorageError> {
     let log_dir = dir.join("log");
     directory::create(dir, fs::DirBuilder::new())?;
     let lock = Arc::new(directory::lock(dir)?);
@@ -294,6 +303,10 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
         tracing::info!(file = %cut.path.display(), bytes = cut.bytes, "cut off the incomplete end of the log");
     }
     let mut recovered = read_records(&store, sequence)?;
+    let mut history = HistoryRecord::read(&recovered.node_records);
+    if let Some(setting) = options.retention_setting {
+        (history, options.retention) = history.at_start(setting, &recovered.groups, std::time::SystemTime::now());
+    }
     if options.retention.is_none() {
         recovered.groups.values_mut().for_each(retention::forget);
     }
@@ -304,7 +317,7 @@ fn open_with(dir: &Path, options: LogOptions) -> Result<(DiskWriter, DiskReader,
     directory::sync(&log_dir)?;
     let store = Arc::new(store);
     let presence = options.presence_period.map(|period| PresenceCheck::new(dir, period)).transpose()?;
-    let mut writer = DiskWriter::new(store.clone(), &recovered, options, presence);
+    let mut writer = DiskWriter::new(store.clone(), &recovered, options, history, presence);
     writer.start()?;
     Ok((writer, DiskReader(store), recovered))
 }

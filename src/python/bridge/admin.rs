@@ -148,12 +148,14 @@ impl AdminClient {
     }
 
     /// Write a backup of an earlier moment to `file`, from the backup `base` and the members' logs. The moment is `at`:
-    /// a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there. Return
-    /// what `backup` does, and the wall time of the backup's last entry, if that is known.
+    /// a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there, and
+    /// without `has_groups` only the cluster's own log. Return what `backup` does, and the wall time of the backup's
+    /// last entry, if that is known.
     ///
     /// If the log does not lead from `base` to that moment, the `AdminError` has a `reach`.
     #[pyo3(signature = (
-        file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None
+        file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None,
+        has_groups: "bool" = true
     ))]
     #[allow(clippy::too_many_arguments)] // they are the options of one command
     fn backup_moment(
@@ -165,11 +167,17 @@ impl AdminClient {
         is_index: bool,
         timeout: f64,
         group: Option<GroupName>,
+        has_groups: bool,
     ) -> PyResult<(BackupRow, Option<u64>)> {
+        let logs = match group {
+            Some((kind, name)) => moment::WantedLogs::Group(kind, name),
+            None if has_groups => moment::WantedLogs::All,
+            None => moment::WantedLogs::First,
+        };
         let call = self.prepare_call(AdminOperation::Status(()), timeout)?;
         let moment = if is_index { Moment::Index(at) } else { Moment::Time(at) };
         let written = self.run_on_thread(py, move |cancelled| {
-            Ok(moment::write(&call, &Order { base: &base, file: &file, moment, group }, cancelled))
+            Ok(moment::write(&call, &Order { base: &base, file: &file, moment, logs }, cancelled))
         })?;
         match written {
             Ok(Written { backup, wall_ns }) => Ok((backup_row(backup), wall_ns)),

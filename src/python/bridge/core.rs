@@ -171,8 +171,10 @@ impl Core {
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut settings = Settings::read(config)?;
-        if let Some((retention, bytes)) = settings.tuning.retention.as_mut().zip(retention_memory_bytes) {
-            retention.memory_bytes = bytes;
+        let given = settings.tuning.retention.as_mut().map(|retention| &mut retention.memory_bytes);
+        let limit = given.or(settings.tuning.remembered_retention_memory_bytes.as_mut());
+        if let Some((limit, bytes)) = limit.zip(retention_memory_bytes) {
+            *limit = bytes;
         }
         let mut core =
             Self::new_unstarted(&r#loop.0, settings.into(), node_id, state_machine, batch, snapshots, waker)?;

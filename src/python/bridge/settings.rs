@@ -39,6 +39,7 @@ impl Settings {
                 snapshot_trail: config.getattr("snapshot_trail")?.extract()?,
                 log_bytes: config.getattr("log_bytes")?.extract()?,
                 retention: retention(config)?,
+                remembered_retention_memory_bytes: config.getattr("log_retention")?.is_none().then_some(u64::MAX),
                 snapshot_rate: config.getattr("snapshot_rate")?.extract()?,
                 handshake_timeout: seconds(config, "handshake_timeout")?,
                 max_clients: config.getattr("max_clients")?.extract()?,
@@ -64,7 +65,7 @@ fn count_or_max(config: &Bound<'_, PyAny>, field: &str) -> PyResult<u64> {
 
 /// The node limits its memory later, which `Config` does not know.
 fn retention(config: &Bound<'_, PyAny>) -> PyResult<Option<Retention>> {
-    if config.getattr("log_retention")?.is_none() {
+    if !config.getattr("log_retention")?.is_truthy()? {
         return Ok(None);
     }
     let bytes = config.getattr("log_retention_bytes")?.extract()?;

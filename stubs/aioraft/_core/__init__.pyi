@@ -29,11 +29,12 @@ class AdminClient:
         backup is complete and durable, return its index, size, CRC-32, number of groups, and the kind and name of each
         group that it lacks. `timeout` applies separately to taking each snapshot, and to transferring each piece of it.
         """
-    def backup_moment(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
+    def backup_moment(self, /, file: "str", base: "str", at: "int", is_index: "bool", timeout: "float", group: "tuple[str, str] | None" = None, has_groups: "bool" = True) -> tuple[tuple[int, int, int, int, list[tuple[str, str]]], int | None]:
         """
         Write a backup of an earlier moment to `file`, from the backup `base` and the members' logs. The moment is `at`:
-        a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there. Return
-        what `backup` does, and the wall time of the backup's last entry, if that is known.
+        a wall time in nanoseconds, or with `is_index` an index. With `group`, only that group is brought there, and
+        without `has_groups` only the cluster's own log. Return what `backup` does, and the wall time of the backup's
+        last entry, if that is known.
 
         If the log does not lead from `base` to that moment, the `AdminError` has a `reach`.
         """

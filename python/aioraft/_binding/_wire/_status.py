@@ -214,8 +214,12 @@ class Status:
     voters_trouble: str | None = None
     """Which voters do not count although they are connected, and why; None in the status of a group."""
     retained_since_ns: int | None = None
-    """How far back the log reaches: the wall time of its oldest entry, in nanoseconds since 1970. None without
-    `Config.log_retention`, and while the log has no entry with a time."""
+    """How far back the log reaches, and those of this node's groups too: a wall time, in nanoseconds since 1970. None
+    without `Config.log_retention`, and while the log has no entry with a time."""
+    retention_ns: int | None = None
+    """How far back it is meant to reach: `Config.log_retention`, or the one that the data directory remembers."""
+    is_history_whole: bool = False
+    """Whether this node's logs have lost no entry yet, so that a short history only means a young cluster."""
     machine_version: int = 1
     """The version of the state machine that is in effect: see `StateMachine`."""
     known_version: int = 1
@@ -264,6 +268,13 @@ def from_core(figures: dict[str, Any]) -> Status:
         group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),
     )
+
+
+def history_share(retention_ns: int | None, since_ns: int | None, *, is_whole: bool, now_ns: int) -> float | None:
+    """Return how much of its retention a node has, from 0 to 1; None without one."""
+    if retention_ns is None:
+        return None
+    return 1.0 if is_whole else 0.0 if since_ns is None else min(1.0, max(0, now_ns - since_ns) / retention_ns)
 
 
 def impairments_of(status: Status) -> dict[int, Impairment]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import time
 from typing import Any, Final
 
@@ -10,7 +11,8 @@ from aioraft import _core
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster
-from .._output import printable, write_result
+from .._output import exact_time, printable, write_notice, write_result
+from ._members import status_and_members
 
 _POLL_S: Final = 0.25
 _TAKEOVER_S: Final = 15.0
@@ -42,9 +44,28 @@ def _wait(arguments: argparse.Namespace) -> dict[str, Any]:
     return state
 
 
+def _warn_of_last_history(arguments: argparse.Namespace) -> None:
+    """A machine that replaces this one gets a snapshot, and none of the entries before it."""
+    with contextlib.suppress(CommandError):  # the drain itself says why the node does not answer
+        status, membership = call_cluster(arguments, status_and_members, changes=False)
+        if status["retained_since_ns"] is None:
+            return
+        since_ns = max(status["retained_since_ns"], time.time_ns() - (status["retention_ns"] or time.time_ns()))
+        leaving = {member["id"] for member in membership["members"] if "aioraft.departure" in member["metadata"]}
+        others = (peer["retained_since_ns"] for peer in status["peers"] if peer["id"] not in leaving)
+        if not any(other is not None and other <= since_ns for other in others):
+            write_notice(
+                "aioraft drain",
+                f"node {status['id']} is the last member that is known to reach back to {exact_time(since_ns)}: that "
+                "history ends with its data directory, so first make the backups of the moments that you may need",
+            )
+
+
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     if len(arguments.nodes) > 1:
         raise CommandError("--node must name only the node to drain", ExitStatus.USAGE)
+    if not arguments.cancel:
+        _warn_of_last_history(arguments)
     state = _wait(arguments)
     node, detail = state["node"], printable(state["detail"])
     if not state["finished"]:
@@ -72,7 +93,7 @@ a preStop hook.
 
 The exit status is 0 once the drain has finished. If the command ends before that, the node goes on handing over: repeat
 it to wait again. Without --leave, a node keeps a vote that no other member can take. The command fails if the node's
-stop would then cost the cluster or a group its majority.
+stop would then cost the cluster or a group its majority. It warns if no other member's log reaches as far back.
 """,
     add_arguments=_add_arguments,
     run=_run,

@@ -5,6 +5,7 @@ others act on it.
 from __future__ import annotations
 
 import argparse
+import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import TypeAlias, TypedDict, cast
 
@@ -15,7 +16,7 @@ from aioraft._binding._wire._status import MemoryStatus, failures_tolerated, is_
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster, exit_status_of_admin
-from .._output import columns, exact_time, plural, sections, write_result
+from .._output import columns, exact_time, format_duration, plural, sections, write_result
 from .._parser import member, node_address, node_id
 
 _FULL = 0.99
@@ -175,12 +176,21 @@ def _log_lines(status: StatusAnswer) -> Iterator[str]:
         yield f"no entries, begins at {status['first_index']}"
     else:
         yield f"entries {status['first_index']} to {status['last_index']}, {format_bytes(status['log_bytes'])} on disk"
-    if status["retained_since_ns"] is not None:
-        yield f"reaches back to {exact_time(status['retained_since_ns'])}"
+    if (since_ns := status["retained_since_ns"]) is not None:
+        yield f"reaches back to {exact_time(since_ns)}{_compare_with_retention(status, since_ns)}"
+    elif status["retention_ns"] is not None:
+        yield f"has no history{_compare_with_retention(status, time.time_ns())}"
     behind = status["applied"] - status["python_applied"]
     yield f"committed through {status['commit']}, applied through {status['python_applied']}" + (
         f" ({behind} wait for the application)" if behind > 0 else ""
     )
+
+
+def _compare_with_retention(status: StatusAnswer, since_ns: int) -> str:
+    if status["retention_ns"] is None:
+        return ""
+    has, asked = (format_duration(max(0, it) / 1e9) for it in (time.time_ns() - since_ns, status["retention_ns"]))
+    return f": {has}{', which is all,' if status['is_history_whole'] else ''} for a log_retention of {asked}"
 
 
 def _format_ms(nanoseconds: int) -> str:
@@ -231,6 +241,7 @@ class Peer(TypedDict):
     state: str | None
     impairment: str | None
     known_version: int | None
+    retained_since_ns: int | None
 
 
 class CountedGroups(TypedDict):
@@ -285,6 +296,8 @@ class NodeStatus(TypedDict):
     difference: str | None
     failed_jobs: int
     machine_version: int
+    retention_ns: int | None
+    is_history_whole: bool
     known_version: int
     unswitched_logs: int
     """How many of the node's logs, its own and those of its groups, wait for `aioraft switch`."""

@@ -170,7 +170,9 @@ def _report_backup(backup: Backup, arguments: argparse.Namespace) -> str:
     if arguments.base is None:
         return f"{where} holds {_state_in(backup)}: {size}\n{_lacking(backup, 'no node could save')}"
     of_time = f", as of {backup['time']}" if backup["time"] else ""
-    if arguments.group is None:
+    if arguments.no_groups:
+        state, lacking = _state_in(backup), "it has no group\n"
+    elif arguments.group is None:
         state, lacking = _state_in(backup), _lacking(backup, "have been removed since then")
     else:
         state = f"the state of {printable('/'.join(arguments.group))} after its entry {backup['index']}"

@@ -27,9 +27,11 @@ def add_moment_arguments(parser: argparse.ArgumentParser) -> None:
         "--at", metavar="TIME", type=wall_time_ns, help="the moment, with its zone: 2026-03-14T14:05+01:00"
     )
     moment.add_argument("--at-index", metavar="INDEX", type=_index, help="or the last entry that it is to include")
-    options.add_argument(
+    logs = options.add_mutually_exclusive_group()
+    logs.add_argument(
         "--group", metavar="KIND/NAME", type=parse_group, help="bring only this group there; INDEX is one of its log"
     )
+    logs.add_argument("--no-groups", action="store_true", help="bring only the cluster's own log there")
 
 
 def _index(text: str) -> int:
@@ -43,8 +45,8 @@ def check_moment_arguments(arguments: argparse.Namespace) -> None:
     has_moment = arguments.at is not None or arguments.at_index is not None
     problem = None
     if arguments.base is None:
-        if has_moment or arguments.group is not None:
-            problem = "--at, --at-index and --group need --base, a backup from before the moment"
+        if has_moment or arguments.group is not None or arguments.no_groups:
+            problem = "--at, --at-index, --group and --no-groups need --base, a backup from before the moment"
     elif not has_moment:
         problem = "--base needs the moment: add --at or --at-index"
     elif arguments.stale:
@@ -69,7 +71,7 @@ def write_moment(arguments: argparse.Namespace, base: str, path: str) -> Written
 
     def write(client: _core.AdminClient, timeout: float) -> Written:
         try:
-            return client.backup_moment(path, base, moment, is_index, timeout, arguments.group)
+            return client.backup_moment(path, base, moment, is_index, timeout, arguments.group, not arguments.no_groups)
         except AdminError as error:
             if error.reach is None:
                 raise

@@ -23,6 +23,11 @@ impl Engine {
         self.raw.store().has_retention()
     }
 
+    /// Whether the first entry that the log has ever had can still be read.
+    pub fn has_whole_log(&self) -> bool {
+        self.raw.store().readable_after().0 <= self.raw.store().origin
+    }
+
     /// Reads applied entries of any kind after the index `after`: at most `count`, and about `max_bytes`.
     ///
     /// # Errors
@@ -47,7 +52,7 @@ impl Engine {
     }
 
     /// The wall time of the oldest entry that has one. `None` without such an entry, and if the log retains nothing.
-    pub(super) fn retained_since_ns(&self) -> Option<u64> {
+    pub fn retained_since_ns(&self) -> Option<u64> {
         if !self.has_retention() {
             return None;
         }

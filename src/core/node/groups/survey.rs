@@ -120,6 +120,11 @@ impl Survey {
         peer.map_or(Some(&self.builds), |peer| self.peers.get(&peer).map(|report| &report.builds))
     }
 
+    /// The last report of a peer that is connected.
+    pub fn report_of(&self, peer: NodeId) -> Option<&GroupReport> {
+        self.peers.get(&peer)
+    }
+
     /// Asks the peers where their logs of a group end, or stops asking.
     pub fn inquire(&mut self, inquiry: Option<Inquiry>) {
         self.inquiry = inquiry;
@@ -323,10 +328,12 @@ impl Node {
         let mut members = self.replica.engine.membership().members.iter();
         let is_awaited = members.any(|(id, it)| it.departure().is_some() && routes.is_connected(*id));
         let locks = std::mem::take(&mut self.groups.survey.have_locks_changed).then(|| self.locks_to_report());
+        let retained_since_ns = self.retained_since_ns();
         let (survey, now) = (&mut self.groups.survey, self.now.uptime);
         let elapsed = now.saturating_sub(std::mem::replace(&mut survey.measured_at, now));
         let rate = (std::mem::take(&mut survey.commits) as f64 / elapsed.as_secs_f64()).round() as u64;
         let mut has_changed = std::mem::replace(&mut survey.own.commits_per_s, rate) != rate;
+        has_changed |= std::mem::replace(&mut survey.own.retained_since_ns, retained_since_ns) != retained_since_ns;
         let copied = survey.copied_entries + routes.snapshot_bytes_received();
         if copied > survey.own.copied {
             (survey.own.copied, survey.copied_at) = (copied, now);

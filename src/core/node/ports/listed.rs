@@ -34,6 +34,8 @@ impl PortService<'_> {
             application_applied: self.ports.first.cursor.applied(),
             first_index: status.first_index,
             retained_since_ns: status.retained_since_ns,
+            retention_ns: status.retention_ns,
+            is_history_whole: status.is_history_whole,
             last_index: status.last_index,
             snapshot_index: status.snapshot_index,
             snapshot_bytes: status.snapshot_bytes,
@@ -87,7 +89,28 @@ impl PortService<'_> {
 }
 
 fn listed_peer(status: PeerStatus) -> ListedPeer {
-    let PeerStatus { id, address, connected, trouble, matched, state, impairment, known_version, .. } = status;
+    let PeerStatus {
+        id,
+        address,
+        connected,
+        trouble,
+        matched,
+        state,
+        impairment,
+        known_version,
+        retained_since_ns,
+        ..
+    } = status;
     let impairment = impairment.map(|impairment| impairment.name().to_owned());
-    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned), impairment, known_version }
+    ListedPeer {
+        id,
+        address,
+        connected,
+        trouble,
+        matched,
+        state: state.map(str::to_owned),
+        impairment,
+        known_version,
+        retained_since_ns,
+    }
 }

@@ -131,6 +131,7 @@ impl PortService<'_> {
             id: *id,
             known_version: known_version(*id),
             builds: builds(*id).unwrap_or_default(),
+            retained_since_ns: self.node.peer_retained_since_ns(*id),
             address: self.node.address_of(*id, self.network.routes()),
             level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
             votes: votes(id),
@@ -259,6 +260,7 @@ impl PortService<'_> {
         status.applied = engine.applied;
         status.first_index = engine.first_index;
         status.retained_since_ns = engine.retained_since_ns;
+        status.retention_ns = u64::try_from(self.node.history.retention.as_nanos()).unwrap_or(u64::MAX);
         status.last_index = engine.last_index;
         status.snapshot_index = engine.snapshot_index;
         status.snapshot_bytes = engine.snapshot_bytes;
@@ -278,6 +280,8 @@ impl PortService<'_> {
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {
+            (status.retained_since_ns, status.is_history_whole) =
+                (self.node.retained_since_ns(), self.node.is_history_whole());
             status.leader_absence = self.ports.reported.leader.absence();
             status.group_health = self.node.group_health();
             status.failed_jobs = self.node.groups.survey.failed_jobs();

@@ -83,6 +83,14 @@ impl MomentError {
         earlier.filter(|earlier| since_ns(earlier) <= since_ns(&self)).unwrap_or(self)
     }
 
+    /// Adds a remedy, if the log does not reach.
+    pub(super) fn with_remark(self, remark: &str) -> Self {
+        match self {
+            Self::OutOfReach(reason, reach) => Self::OutOfReach(format!("{reason}; {remark}"), reach),
+            error => error,
+        }
+    }
+
     /// Names the group that the error is about.
     pub(super) fn in_group(self, Group { kind, name, .. }: &Group) -> Self {
         let named = |reason| format!("group {name:?} of {kind:?}: {reason}");

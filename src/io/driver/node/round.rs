@@ -37,6 +37,7 @@ impl Environment for Driver {
         if is_low_on_space {
             self.free_disk_space();
         }
+        self.node.handle_log_history(report.figures.history);
         self.ports.record_log(report.figures, report.fsyncs);
         if let Some(failure) = report.failure {
             return Err(failure.into());

@@ -9,7 +9,7 @@
 use std::time::SystemTime;
 
 use super::places::FileKey;
-use crate::storage::{GroupState, Retention};
+use crate::storage::{EarlyLoss, GroupState, Retention};
 
 /// The key of the record in [`GroupState::records`]. Its value is the index and the term before the first retained entry.
 pub(super) const KEY: &[u8] = b"retained";
@@ -62,13 +62,14 @@ pub(super) struct Retained<'a> {
 }
 
 impl Retained<'_> {
-    /// Returns how many of the oldest files a purge may take. `written_at` is the time of a file's last write.
+    /// Returns how many of the oldest files a purge may take, and the tightest limit, which takes those that have not
+    /// expired. `written_at` is the time of a file's last write.
     pub fn released_files(
         &self,
         limits: Retention,
         now: SystemTime,
         written_at: impl Fn(FileKey) -> Option<SystemTime>,
-    ) -> usize {
+    ) -> (usize, EarlyLoss) {
         let unneeded = self.closed.partition_point(|(file, _)| *file < self.oldest);
         let bytes_before = |position: usize| position.checked_sub(1).map_or(0, |previous| self.closed[previous].1);
         let bytes_from = |position| bytes_before(self.closed.len()) - bytes_before(position);
@@ -77,12 +78,17 @@ impl Retained<'_> {
         let memory_bytes = self.entries.saturating_mul(ENTRY_MEMORY_BYTES).max(1);
         let within_memory = u128::from(bytes) * u128::from(limits.memory_bytes) / u128::from(memory_bytes);
         let within_disk = bytes_from(0).saturating_sub(self.missing_disk_bytes);
-        let bytes_max = limits.bytes.min(within_disk).min(u64::try_from(within_memory).unwrap_or(u64::MAX));
-        let is_expired = |file| {
-            let age = written_at(file).and_then(|written_at| now.duration_since(written_at).ok());
-            age.is_some_and(|age| age > limits.duration)
-        };
+        let others =
+            [(within_disk, EarlyLoss::Disk), (u64::try_from(within_memory).unwrap_or(u64::MAX), EarlyLoss::Memory)];
+        let tighter = |one: (u64, _), other: (u64, _)| if other.0 < one.0 { other } else { one };
+        let (bytes_max, tightest) = others.into_iter().fold((limits.bytes, EarlyLoss::Size), tighter);
+        let is_expired = |file| has_expired(written_at(file), limits, now);
         let is_kept = |position: &usize| bytes_from(*position) <= bytes_max && !is_expired(self.closed[*position].0);
-        (unneeded..self.closed.len()).find(is_kept).unwrap_or(self.closed.len())
+        ((unneeded..self.closed.len()).find(is_kept).unwrap_or(self.closed.len()), tightest)
     }
+}
+
+/// Whether the entries of a file whose last write was at this time are old enough to go.
+pub(super) fn has_expired(written_at: Option<SystemTime>, limits: Retention, now: SystemTime) -> bool {
+    written_at.and_then(|written_at| now.duration_since(written_at).ok()).is_some_and(|age| age > limits.duration)
 }

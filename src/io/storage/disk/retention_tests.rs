@@ -122,9 +122,18 @@ fn retained_files_yield_to_a_disk_that_fills() {
     let closed = (1..=10).map(|number| (FileKey::new(FileQueue::Append, number), number * 100)).collect::<Vec<_>>();
     let released = |missing_disk_bytes| {
         let retained = Retained { closed: &closed, oldest: closed[1].0, entries: 1, missing_disk_bytes };
-        retained.released_files(Retention::UNLIMITED, SystemTime::now(), |_| None)
+        retained.released_files(Retention::UNLIMITED, SystemTime::now(), |_| None).0
     };
     assert_eq!([0, 100, 101, 450, 5000].map(released), [1, 1, 2, 5, 10]);
+
+    let cause = |bytes, memory_bytes| {
+        let retained = Retained { closed: &closed, oldest: closed[1].0, entries: 10, missing_disk_bytes: 450 };
+        retained
+            .released_files(Retention { bytes, memory_bytes, ..Retention::UNLIMITED }, SystemTime::now(), |_| None)
+            .1
+    };
+    use crate::storage::EarlyLoss::{Disk, Memory, Size};
+    assert_eq!([cause(900, 1000), cause(200, 1000), cause(900, 128)], [Disk, Size, Memory]);
 }
 
 #[test]

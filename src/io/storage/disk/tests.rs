@@ -26,6 +26,7 @@ pub(super) const SMALL: LogOptions = LogOptions {
     guard_pause_factor: 10,
     presence_period: None,
     retention: None,
+    retention_setting: None,
 };
 
 pub(super) fn open_small(dir: &Path) -> (DiskWriter, DiskReader, Recovered) {
@@ -97,14 +98,14 @@ fn the_disk_conforms() {
     let next = std::cell::Cell::new(0);
     conformance::conformance(|| {
         next.set(next.get() + 1);
-        open_sized(&root.path().join(next.get().to_string()), LOG_BYTES, None).unwrap()
+        open_for_node(&root.path().join(next.get().to_string()), LOG_BYTES, RetentionSetting::Off).unwrap()
     });
 }
 
 #[test]
 fn written_data_survives_reopening() {
     let dir = tempfile::tempdir().unwrap();
-    conformance::reopening(|| open_sized(dir.path(), LOG_BYTES, None).unwrap());
+    conformance::reopening(|| open_for_node(dir.path(), LOG_BYTES, RetentionSetting::Off).unwrap());
 }
 
 #[test]

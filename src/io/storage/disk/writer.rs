@@ -4,14 +4,16 @@ mod purging;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use aioraft_core::spans;
+use prost::Message;
 use raft_engine::{Command, LogBatch};
 
 use self::purging::Purge;
 use super::directory::{self, FileQueue};
 use super::guard_timer::GuardTimer;
+use super::history::{self, HistoryRecord};
 use super::presence::PresenceCheck;
 use super::purge::PurgePlan;
 use super::space::DiskSpace;
@@ -21,7 +23,10 @@ use super::{block_cache, records, retention, LogOptions, Recovered, NODE_GROUP, 
 use crate::engine::level;
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::snapshot::snapshot_name;
-use crate::storage::{check_group, GroupState, GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
+use crate::storage::{
+    check_group, EarlyLoss, EarlyLosses, GroupState, GroupWrite, LogHistory, LogStats, LogWriter, StorageError,
+    WriteBatch,
+};
 
 /// The log's writer, with the state of all groups and records after the last write. A record is a key and a value that
 /// the log stores besides its entries, such as a group's hard state.
@@ -34,6 +39,8 @@ pub(super) struct DiskWriter {
     /// Sequence number of the last synced batch.
     synced: u64,
     options: LogOptions,
+    history: HistoryRecord,
+    early_losses: EarlyLosses,
     plan: PurgePlan,
     purge: Option<Purge>,
     /// The size of the writes since the last maintenance.
@@ -58,6 +65,7 @@ impl DiskWriter {
         store: Arc<LogStore>,
         recovered: &Recovered,
         options: LogOptions,
+        history: HistoryRecord,
         presence: Option<PresenceCheck>,
     ) -> Self {
         Self {
@@ -67,6 +75,8 @@ impl DiskWriter {
             sequence: recovered.sequence,
             synced: 0,
             options,
+            history,
+            early_losses: EarlyLosses::default(),
             plan: PurgePlan::new(options.purge_threshold_bytes, options.retention.is_some()),
             purge: None,
             written_bytes: 0,
@@ -103,10 +113,32 @@ impl DiskWriter {
                 put_all_records(&mut batch, *group, state)?;
             }
         }
+        if self.history != HistoryRecord::read(&self.node_records) {
+            self.put_history(&mut batch)?;
+        }
         self.write_probes(batch)?;
         self.publish_bounds(self.groups.keys().copied());
         self.space.check(&self.store.files, self.options.purge_threshold_bytes);
         self.store.files.update_guard()
+    }
+
+    fn put_history(&mut self, batch: &mut LogBatch) -> Result<(), StorageError> {
+        let record = self.history.encode_to_vec();
+        put(batch, NODE_GROUP, records::record_key(history::KEY), records::seal(NODE_GROUP, &record))?;
+        self.node_records.insert(history::KEY.to_vec(), record);
+        Ok(())
+    }
+
+    /// Another node's snapshot replaces the log of `group`.
+    fn end_history(&mut self, batch: &mut LogBatch, group: GroupId) -> Result<(), StorageError> {
+        let had_entries = self.groups.get(&group).is_some_and(|log| log.last_index > retention::start_of(log).0);
+        if had_entries && self.history.duration_at(SystemTime::now()) > Duration::ZERO {
+            self.early_losses.note(EarlyLoss::Snapshot);
+        }
+        match group != FIRST_GROUP && self.history.note_loss_in_group(SystemTime::now()) {
+            true => self.put_history(batch),
+            false => Ok(()),
+        }
     }
 
     fn write_batch(&mut self, batch: WriteBatch) -> Result<(), StorageError> {
@@ -164,6 +196,9 @@ impl DiskWriter {
             self.plan.record_compaction();
             log.add_command(group, Command::Clean);
             return Ok(());
+        }
+        if write.drops_retained {
+            self.end_history(log, group)?;
         }
         let is_new = !self.groups.contains_key(&group);
         let state = self.groups.entry(group).or_default();
@@ -300,7 +335,9 @@ impl LogWriter for DiskWriter {
 
     fn stats(&self) -> LogStats {
         let DiskSpace { compaction_requests, free_bytes, .. } = self.space;
-        LogStats { bytes: self.store.files.bytes(), compaction_requests, free_bytes, ..self.figures }
+        let retention = self.history.duration_at(SystemTime::now());
+        let history = LogHistory { retention, groups_since_ns: self.history.groups_since_ns };
+        LogStats { bytes: self.store.files.bytes(), compaction_requests, free_bytes, history, ..self.figures }
     }
 }
 

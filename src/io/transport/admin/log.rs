@@ -36,6 +36,14 @@ pub struct RemoteLogs<'a> {
     connection: Option<ToolConnection<'a>>,
 }
 
+/// What [`ToolCall::for_all_members`] returns.
+pub struct AllMembers {
+    /// Each with the id of its node. The node that the operator has named comes first.
+    pub calls: Vec<(u64, ToolCall)>,
+    /// The ids of the members to which that node is not connected.
+    pub disconnected: Vec<u64>,
+}
+
 impl ToolCall {
     /// The logs of this call's node. The call's timeout applies to each request.
     pub fn logs<'a>(&'a self, is_cancelled: &'a AtomicBool) -> RemoteLogs<'a> {
@@ -46,13 +54,16 @@ impl ToolCall {
     ///
     /// # Errors
     /// The node does not answer.
-    pub fn for_all_members(&self, is_cancelled: &AtomicBool) -> Result<Vec<Self>, CallError> {
+    pub fn for_all_members(&self, is_cancelled: &AtomicBool) -> Result<AllMembers, CallError> {
         let mut connection = self.connect(is_cancelled)?;
         let Answer::Status(status) = connection.ask(AdminOperation::Status(()), self.timeout)? else {
             return Err(mismatched_answer());
         };
-        let peers = status.peers.into_iter().filter(|peer| peer.connected && !peer.address.is_empty());
-        Ok([self.clone()].into_iter().chain(peers.map(|peer| Self { address: peer.address, ..self.clone() })).collect())
+        let (reached, others): (Vec<_>, _) =
+            status.peers.into_iter().partition(|peer| peer.connected && !peer.address.is_empty());
+        let of_peers = reached.into_iter().map(|peer| (peer.id, Self { address: peer.address, ..self.clone() }));
+        let calls = [(status.id, self.clone())].into_iter().chain(of_peers).collect();
+        Ok(AllMembers { calls, disconnected: others.iter().map(|peer| peer.id).collect() })
     }
 }
 
@@ -219,7 +230,7 @@ impl ToolCall {
         is_cancelled: &AtomicBool,
     ) -> Result<ListingStart, CallError> {
         let (mut best, mut first_error) = (None::<ListingStart>, None);
-        for call in self.for_all_members(is_cancelled)? {
+        for (_, call) in self.for_all_members(is_cancelled)?.calls {
             match call.find_own_listing(group, since_ns, is_cancelled) {
                 Ok(found) if found.oldest_ns.is_none() => return Ok(found),
                 Ok(found) => best = best.into_iter().chain([found]).min_by_key(|start| start.after),

@@ -96,7 +96,7 @@ async def test_every_acknowledged_row_is_there_once(tmp_path):
 
         await site.start(3)
         scratch = tmp_path / "3/state-machine/scratch"
-        while MIB > 100 and not any(scratch.glob("*/copy")):  # noqa: ASYNC110
+        while MIB > 100 and not any(scratch.glob("*/copy")):
             await asyncio.sleep(0.05)
         await site.kill(3)  # with a large database, in the middle of its restore
         await site.start(3)

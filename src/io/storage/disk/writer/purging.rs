@@ -11,9 +11,9 @@ use super::super::retention::{self, Retained};
 use super::super::stored_entry::{Entries, StoredEntry};
 use super::super::{records, NODE_GROUP};
 use super::{put, put_all_records, retain_after, too_large_error, DiskWriter};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, FIRST_GROUP};
 use crate::storage::snapshot::snapshot_name;
-use crate::storage::{LogReader, StorageError};
+use crate::storage::{EarlyLoss, LogReader, StorageError};
 
 /// A purge that has begun.
 pub(super) struct Purge {
@@ -70,6 +70,7 @@ impl DiskWriter {
 
     /// Removes the retained entries that are in the file `through`, or in an older one.
     fn release_retained(&mut self, through: FileKey) -> Result<(), StorageError> {
+        let (_, tightest) = self.released_files(&self.store.files.closed_files());
         let (mut batch, mut touched, reader) = (LogBatch::default(), Vec::new(), DiskReader(self.store.clone()));
         for (group, state) in self.groups.iter_mut().filter(|(_, state)| retention::start_of(state) < state.truncated) {
             let Some(last) = self.store.files.places().read().last_index_through(*group, through) else { continue };
@@ -80,6 +81,14 @@ impl DiskWriter {
             touched.push(*group);
         }
         if !touched.is_empty() {
+            let (written_at, now) = (self.store.files.written_at(through), SystemTime::now());
+            let has_expired =
+                self.options.retention.is_some_and(|limits| retention::has_expired(written_at, limits, now));
+            tightest.filter(|_| !has_expired).into_iter().for_each(|cause| self.early_losses.note(cause));
+            let has_group = touched.iter().any(|group| *group != FIRST_GROUP);
+            if has_group && self.history.note_loss_in_group(written_at.unwrap_or(now)) {
+                self.put_history(&mut batch)?;
+            }
             // The purge syncs this before it deletes a file.
             self.commit(batch, false)?;
             self.publish_bounds(touched);
@@ -87,15 +96,16 @@ impl DiskWriter {
         Ok(())
     }
 
-    /// Returns how many of the `closed` files are not kept for retained entries.
-    fn released_files(&self, closed: &[(FileKey, u64)]) -> usize {
-        let Some(limits) = self.options.retention else { return closed.len() };
+    /// Returns how many of the `closed` files are not kept for retained entries, and the tightest limit on those.
+    fn released_files(&self, closed: &[(FileKey, u64)]) -> (usize, Option<EarlyLoss>) {
+        let limits = self.options.retention.filter(|_| !self.history.has_ended(SystemTime::now()));
+        let Some(limits) = limits else { return (closed.len(), None) };
         let files = &self.store.files;
         let counts =
             self.groups.iter().map(|(group, state)| (*group, state.truncated.0 - retention::start_of(state).0));
         let counts = counts.filter(|(_, count)| *count > 0).collect::<Vec<_>>();
         let oldest = counts.iter().filter_map(|(group, _)| Some(files.places().read().extent(*group)?.0)).min();
-        let Some(oldest) = oldest else { return closed.len() };
+        let Some(oldest) = oldest else { return (closed.len(), None) };
         // Retained entries yield long before the disk counts as almost full, and leave room for the next snapshots.
         let snapshots = self.groups.values().filter_map(|state| snapshot_name(state).ok().flatten());
         let wanted_bytes =
@@ -107,7 +117,8 @@ impl DiskWriter {
         let missing_disk_bytes = free_bytes.map_or(0, |free| wanted_bytes.saturating_sub(free));
         let entries = counts.iter().map(|(_, count)| count).sum();
         let retained = Retained { closed, oldest, entries, missing_disk_bytes };
-        retained.released_files(limits, SystemTime::now(), |file| files.written_at(file))
+        let (count, tightest) = retained.released_files(limits, SystemTime::now(), |file| files.written_at(file));
+        (count, Some(tightest))
     }
 
     fn usage(&self) -> LogUsage {
@@ -115,7 +126,7 @@ impl DiskWriter {
         let mut closed = files.closed_files();
         let bytes_of = |closed: &[(FileKey, u64)]| closed.last().map_or(0, |(_, bytes)| *bytes);
         let closed_bytes = bytes_of(&closed);
-        closed.truncate(self.released_files(&closed));
+        closed.truncate(self.released_files(&closed).0);
         let places = files.places().read();
         let extents = self.groups.iter().filter_map(|(group, state)| {
             let (oldest, bytes) = places.extent_after(*group, state.truncated.0)?;

@@ -54,6 +54,9 @@ pub fn open(path: &Path) -> Result<Backup, BackupError> {
     let blob: Arc<dyn Blob> = Arc::new(File::open(path).map_err(|error| file_error::io(path, "open", error))?);
     let read_error = |error| file_error::io(path, "read", error);
     let Some(head) = head_with_groups(blob.as_ref()).map_err(read_error)? else {
+        if let Some(tool) = packed_by(blob.as_ref()).map_err(read_error)? {
+            return Err(BackupError::new(path, format!("it is compressed with {tool}: unpack it first")));
+        }
         return former::open_plain(path, blob);
     };
     let contents = BackupContents::read_end(blob.as_ref()).map_err(read_error)?;
@@ -84,6 +87,22 @@ pub fn cluster_of(path: &Path) -> Option<String> {
     let file = File::open(path).ok()?;
     head_with_groups(&file).ok()??;
     Some(BackupContents::read_end(&file).ok()??.cluster).filter(|name| !name.is_empty())
+}
+
+/// Returns the program that has compressed a file, by its first bytes.
+fn packed_by(file: &dyn Blob) -> std::io::Result<Option<&'static str>> {
+    const MARKS: [(&[u8], &str); 5] = [
+        (b"\x1f\x8b", "gzip"),
+        (b"\x28\xb5\x2f\xfd", "zstd"),
+        (b"\xfd7zX", "xz"),
+        (b"BZh", "bzip2"),
+        (b"PK\x03\x04", "zip"),
+    ];
+    let mut head = [0; 4];
+    if file.len()? >= head.len() as u64 {
+        read_exact(file, &mut head, 0)?;
+    }
+    Ok(MARKS.iter().find(|(mark, _)| head.starts_with(mark)).map(|(_, tool)| *tool))
 }
 
 /// Returns the file's head if it is that of a backup with groups.

@@ -1,0 +1,39 @@
+//! Warns when a log loses entries before their [`Retention`](super::Retention) is over (rule A4).
+
+/// Why it has lost them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlyLoss {
+    /// They have reached their size.
+    Size,
+    /// The disk has too little room.
+    Disk,
+    /// They take too much memory.
+    Memory,
+    /// Another node's snapshot has replaced the log.
+    Snapshot,
+}
+
+/// The causes that this run has warned of. A limit stays reached, so once is enough.
+#[derive(Default)]
+pub struct EarlyLosses(Vec<EarlyLoss>);
+
+impl EarlyLosses {
+    /// The log has lost entries for this `cause`.
+    pub fn note(&mut self, cause: EarlyLoss) {
+        if self.0.contains(&cause) {
+            return;
+        }
+        self.0.push(cause);
+        let reason = match cause {
+            EarlyLoss::Size => "it has reached log_retention_bytes: raise that, or make backups more often",
+            EarlyLoss::Disk => "the disk has too little room for it: free some, or make backups more often",
+            EarlyLoss::Memory => {
+                "it would take over an eighth of the memory limit: raise that, or make backups more often"
+            }
+            EarlyLoss::Snapshot => {
+                "a snapshot from another node has replaced a log: make a backup, unless another member has the history"
+            }
+        };
+        tracing::warn!("this node's history is shorter than Config.log_retention, because {reason}");
+    }
+}
