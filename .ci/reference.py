@@ -90,8 +90,12 @@ Most variables have a short and a long name, and the long one wins if both are s
 use the long names in that case. `AIORAFT_NODE`, `AIORAFT_CLUSTER` and `AIORAFT_TLS_...` are not settings of a node:
 they tell the [command line](cli.md) how to reach one.
 
-Write times as numbers of seconds, and sizes as numbers of bytes. In a variable or a file, write `false` to set a field
-of `Config` to None. There you can also write `{{id}}` and `{{name}}`, which stand for the node's id and name.
+Write times as numbers of seconds, and sizes as numbers of bytes. In a variable or a file, a time may also have one of
+the units `ms`, `s`, `min`, `h` and `d`: `AIORAFT_LOG_RETENTION=2d`, or `log_retention = "2d"`. A retention below ten
+minutes without a unit causes a warning there, because days or hours were probably meant.
+
+In a variable or a file, write `false` to set a field of `Config` to None. There you can also write `{{id}}` and
+`{{name}}`, which stand for the node's id and name.
 
 ## Node
 

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import argparse
+import datetime
 import math
 import os
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
-from aioraft._binding._config import check_id, is_utf8, parse_address
+from aioraft._binding._config import check_id, is_utf8, parse_address, warn_if_milliseconds
+from aioraft._binding._durations import UNITS, parse_duration
 from aioraft._binding._errors import ConfigError, contains_pem, safe_repr
 
 from ._output import printable
@@ -23,13 +25,21 @@ def count(text: str) -> int:
     raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of 1 or more")
 
 
-def seconds(text: str, most: float = _SECONDS_MAX) -> float:
+def seconds(text: str, most: float = _SECONDS_MAX, *, may_be_zero: bool = False) -> float:
+    """Parse a number of seconds, or a number with its unit."""
+    duration = parse_duration(text)
+    if duration is not None:
+        warn_if_milliseconds(text, duration)  # for a `timedelta` it only notes that later checks are not to warn
     try:
-        value = float(text)
+        value = float(text) if duration is None else duration.total_seconds()
     except ValueError:
         value = math.nan
+    if may_be_zero and value == 0:
+        return 0.0
     if not 0 < value < math.inf:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds above 0")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a number of seconds above 0, nor such a number with one unit ({UNITS})"
+        )
     if value > most:
         raise argparse.ArgumentTypeError(f"{text!r} is too long: give {most:.0f} seconds at most")
     return value
@@ -37,8 +47,6 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
 
 def wall_time_ns(text: str) -> int:
     """Parse a time with its zone, and return it in nanoseconds since 1970."""
-    import datetime  # most commands do not need it
-
     try:
         moment = datetime.datetime.fromisoformat(text.strip().upper())
     except ValueError:

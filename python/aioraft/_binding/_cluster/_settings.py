@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final, cast
 
 from .._config import TLS, Config
+from .._durations import UNITS, parse_duration
 from .._errors import ConfigError, safe_repr
 from .._usage import warn_of_usage
 
@@ -60,6 +61,14 @@ _OPTIONAL_CONFIG_KEYS: Final = frozenset(
 )
 """The keys of `Config` that may be None. TOML has no null, so `false` stands for None there."""
 
+_DURATION_KEYS: Final = frozenset(
+    {"forget_after", *(field.name for field in dataclasses.fields(Config) if "float" in str(field.type))}
+)
+"""The keys of the sections `node` and `config` whose values may have a unit."""
+
+_USUAL_RETENTION_MIN_S: Final = 600
+"""A shorter history is over before a mistake is noticed, so such a number was probably meant in hours or days."""
+
 
 def node_variable(environment: Mapping[str, str], key: str) -> str | None:
     """Return the text for a key of the section `node`, under either name."""
@@ -104,7 +113,7 @@ def parse_environment(environment: Mapping[str, str]) -> dict[str, dict[str, Any
             )
             raise ConfigError(f"the environment has {variable}: {hint}")
         value = _read_variable(variable, section, key, text)
-        # A number or a flag was parsed as TOML, which drops a comment.
+        # The comment after a number, a duration or a flag has been dropped.
         if isinstance(value, str | list | dict):
             warn_if_unprocessed(variable, text, is_secret=key == "token")
         sections.setdefault(section, {})[key] = value
@@ -179,6 +188,10 @@ def _read_variable(variable: str, section: str, key: str, typed: str) -> Any:
         return _read_members(variable, text)
     if (section, key) == ("node", "data_dir"):
         return _read_data_dir(variable, typed.strip())
+    if section != "objects" and key in _DURATION_KEYS:
+        duration = parse_duration(unquote(text.partition("#")[0]))
+        if duration is not None:
+            return duration
     if section == "config" or key in ("id", "bootstrap_expect", "insecure", "voters", "priority", "forget_after"):
         import tomllib
 
@@ -203,7 +216,22 @@ def fill_placeholders(section: dict[str, Any], placeholders: Mapping[str, object
     return filled
 
 
+def _with_durations(section: dict[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return a section with a `timedelta` for each duration that is still text. Errors have `prefix` before the key."""
+    parsed = dict(section)
+    for key, value in section.items():
+        if key in _DURATION_KEYS and isinstance(value, str):
+            parsed[key] = parse_duration(value)
+            if parsed[key] is None:
+                raise ConfigError(
+                    f"{prefix}{key} = {safe_repr(value)}: it must be a number of seconds, or a number with one unit "
+                    f'({UNITS}), such as "5min"'
+                )
+    return parsed
+
+
 def node_arguments(node: dict[str, Any]) -> dict[str, Any]:
+    node = _with_durations(node)
     members = node.get("members")
     if isinstance(members, dict):  # TOML keys are strings, but ids are numbers
         by_text = cast("dict[str, Any]", members)
@@ -223,6 +251,18 @@ def make_config(
     if tls and "ca" not in tls:
         raise ConfigError(f"{no_ca}: name the file with the certificates of the CA")
     given: dict[str, Any] = {
-        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value for key, value in config.items()
+        key: None if value is False and key in _OPTIONAL_CONFIG_KEYS else value
+        for key, value in _with_durations(config, "Config.").items()
     }
-    return dataclasses.replace(base, **given, tls=TLS(**tls) if tls else None)
+    made = dataclasses.replace(base, **given, tls=TLS(**tls) if tls else None)
+    _warn_if_retention_lacks_unit(given.get("log_retention"))
+    return made
+
+
+def _warn_if_retention_lacks_unit(retention: object) -> None:
+    if isinstance(retention, int | float) and 0 < retention < _USUAL_RETENTION_MIN_S:
+        warn_of_usage(
+            f"Config.log_retention = {retention:g} means {retention:g} seconds, too short to undo a mistake: write "
+            f'"{retention:g}d" for days, "{retention:g}h" for hours, or "{retention:g}s" if seconds were meant',
+            UserWarning,
+        )

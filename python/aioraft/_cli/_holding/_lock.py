@@ -39,7 +39,7 @@ def _add_lock_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--timeout",
         metavar="SECONDS",
-        type=lambda text: 0.0 if text == "0" else seconds(text),
+        type=lambda text: seconds(text, may_be_zero=True),
         help="give up if the lock was not free in this time; 0 takes it only if it is free (default: wait for ever)",
     )
     parser.add_argument(

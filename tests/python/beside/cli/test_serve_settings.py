@@ -49,10 +49,17 @@ def test_the_example_explains_every_key() -> None:
 def test_the_example_shows_the_defaults() -> None:
     found = all_keys()
     config = aioraft.Config()
+    del found["config"]["log_retention"]  # an example, since it has none by default
     assert found["config"] == {key: getattr(config, key) for key in found["config"]}
     assert found["log"]["level"] == Logging().level
     assert found["http"]["insecure"] == Http().insecure
     assert found["node"]["cluster"] == inspect.signature(aioraft.Node).parameters["cluster"].default
+
+
+def test_the_example_has_a_retention_and_durations_with_units() -> None:
+    settings = read_settings(re.sub(r"^#(?=log_retention|forget_after)", "", example(), flags=re.MULTILINE), id=1)
+    assert settings.config.log_retention == 2 * 86_400
+    assert settings.node["forget_after"].total_seconds() == 3600
 
 
 def test_the_node_section_has_a_key_for_each_plain_argument_of_node() -> None:
