@@ -18,6 +18,10 @@ from ._output import printable
 
 _SECONDS_MAX = 1e6
 
+_DATE_AND_MINUTES: Final = r"\d{4}-?(\d\d-?\d\d|W\d\d(-?\d)?)(\Z|\D\d\d:?\d\d(?![.,]))"
+"""How a time must begin. `fromisoformat` also takes an hour alone: it reads "14-05" as 14:00 in the zone -05:00, and
+before Python 3.14 "14.05" as 14:00:00.05. A date alone matches, so that its error can suggest a whole time."""
+
 
 def count(text: str) -> int:
     if text.isascii() and text.isdigit() and int(text) > 0:
@@ -47,11 +51,16 @@ def seconds(text: str, most: float = _SECONDS_MAX, *, may_be_zero: bool = False)
 
 def wall_time_ns(text: str) -> int:
     """Parse a time with its zone, and return it in nanoseconds since 1970."""
+    iso = re.sub(r"\s*UTC\Z", "Z", text.strip().upper())
+    example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
     try:
-        moment = datetime.datetime.fromisoformat(text.strip().upper())
+        moment = datetime.datetime.fromisoformat(iso)
     except ValueError:
-        example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
         raise argparse.ArgumentTypeError(f"{text!r} is not a date, a time and a zone, such as {example}") from None
+    if not re.match(_DATE_AND_MINUTES, iso):
+        raise argparse.ArgumentTypeError(
+            f"{text!r} lacks hours and minutes before its zone: write them with a colon, as in {example}"
+        )
     if not 1971 <= moment.year < 2500:  # the core counts nanoseconds in 64 bits
         raise argparse.ArgumentTypeError(f"{text!r} is not between the years 1971 and 2499")
     if moment.utcoffset() is None:

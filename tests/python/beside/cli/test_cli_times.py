@@ -1,0 +1,56 @@
+"""The times that `--at`, `--since` and `--until` take."""
+
+import argparse
+import datetime
+
+import pytest
+
+from aioraft._cli._parser import wall_time_ns
+
+pytestmark = pytest.mark.unit
+
+MOMENT_NS = int(datetime.datetime(2026, 3, 14, 14, 5, tzinfo=datetime.UTC).timestamp()) * 10**9
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2026-03-14T14:05Z",
+        "2026-03-14t15:05+01:00",
+        "2026-03-14 09:05-05",
+        "2026-03-14_14:05:00.000+0000",
+        "20260314T1405Z",
+        "20260314-140500Z",
+        "2026-W11-6T14:05Z",
+        "2026-03-14 14:05 UTC",
+        "2026-03-14T14:05:00utc",
+    ],
+)
+def test_a_time_with_minutes_and_a_zone_is_read(text):
+    assert wall_time_ns(text) == MOMENT_NS
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "2026-03-14_14-05",
+        "2026-03-14-14-05",
+        "20260314T14-0500",
+        "2026-03-14T14Z",
+        "2026-03-14 14 UTC",
+        "2026-03-14T14.05Z",
+        "2026-03-14T14,05+01:00",
+        "2026-03-14T14:05.30Z",
+        "2026-03-14T14.05",
+        "2026-03-14 UTC",
+        "2026-03-14T14:05 UTC+1",
+    ],
+)
+def test_a_time_that_could_be_misread_is_refused_with_an_example(text):
+    with pytest.raises(argparse.ArgumentTypeError, match=r"(as in|such as) \d{4}-"):
+        wall_time_ns(text)
+
+
+def test_the_error_for_a_date_alone_suggests_its_midnight():
+    with pytest.raises(argparse.ArgumentTypeError, match="2026-03-14T00:00:00Z"):
+        wall_time_ns("2026-03-14")
