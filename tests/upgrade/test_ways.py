@@ -1,5 +1,7 @@
 """A subclass with a query, and a `Map` with enum keys (rule E15), between both releases."""
 
+import json
+
 import pytest
 
 from releases import FORMER, THIS
@@ -43,3 +45,12 @@ async def test_either_release_imports_the_export_of_the_other(run, writer, reade
         await run(1, "[await it.clear() for it in (orders, sales, regions)]")
         await run.tool("import", str(file), release=reader)
         assert await run(1, f"{READ}, await orders.get('a') == Order(count=1)") == [1, {"EU": 1}, True]
+
+
+async def test_the_former_release_migrates_a_line_that_is_picked_from_an_export_of_this_one(run):
+    await run.start(NODES, FORMER)
+    await run(1, "await orders.update({'a': Order(count=1), 'b': Order(count=2)})")
+    _, second = (await run.tool("export", "orders", release=THIS)).splitlines()
+    (file := run.folder / "file").write_text(json.dumps(json.loads(second) | {"object": "stock"}))
+    await run.tool("import", str(file), "--drop-fields", release=FORMER)
+    assert await run(1, "{key: it.amount for key, it in (await stock.items()).items()}") == {"b": 2}

@@ -120,8 +120,8 @@ class BackupObjects:
             number = {"format": 3} if "job" in record else number
             try:
                 fields = {key: to_json(value) for key, value in record.items()}
-                if types is not None:
-                    number, fields["types"], types = {"format": 3}, types, None
+                if types is not None and "value" in record:
+                    number, fields["types"] = {"format": 3}, types
                 yield {"object": name, "kind": kind, **number, **fields}
             except TypeError as error:
                 raise CommandError(f"{name!r} cannot be exported: {error}", ExitStatus.REFUSED) from error

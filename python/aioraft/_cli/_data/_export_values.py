@@ -19,8 +19,8 @@ from ._content import Record
 class ExportedValues:
     """Each value is written as it is stored, with all its fields.
 
-    The first line's types have the "shapes" of their "lineage", with the renames and defaults. If the object has had
-    several shapes, every line has its own types, so that a sorted or filtered file is not misread.
+    A line that is picked from the file must be imported as in the whole file. So every line has all that its conversion
+    needs: its own shape, and the "shapes" of its "lineage", with the renames and defaults.
     """
 
     def __init__(self, kind: str, keys: bytes, revisions: Iterable[Any], current: int) -> None:
@@ -35,25 +35,27 @@ class ExportedValues:
         self._needs_types = registered.history.may_have_prefixes or any(
             it.name for it in load(builtin(keys), []).walk()
         )
-        self._types: dict[Writers, Record | None] = {}
-        """For the further lines with each prefix."""
+        self._types: dict[Writers, Record] = {}
+        """For the values with each prefix."""
 
     def decode(self, stored: Any) -> tuple[Any, Record | None]:
-        """Return the value of the next line as builtin types, and the line's types if it needs some."""
+        """Return a value as builtin types, and the types of its line if it needs some."""
         if not self._registered.value_tables:
-            is_first, self._needs_types = self._needs_types, False
-            return stored, self._of_keys or None if is_first else None
+            return stored, self._of_keys if self._needs_types and self._of_keys else None
         writers, data = split_prefix(bytes(stored))
-        return builtin(data), self._types[writers] if writers in self._types else self._first_types(writers)
+        if self._needs_types and writers not in self._types:
+            self._types[writers] = self._describe(writers)
+        return builtin(data), self._types.get(writers)
 
-    def _first_types(self, writers: Writers) -> Record | None:
-        history, current, is_first = self._registered.history, self._registered.current, not self._types
-        if not self._needs_types:
-            return None
-        name = hashlib.blake2b(encoder()((history.revisions, current)), digest_size=6).hexdigest()
-        types = {**self._of_keys, "value": dump(history.shape(writers), {}), "lineage": name, "tag": writers}
-        self._types[writers] = None if len(history.revisions) == 1 else types
-        return {**types, "shapes": [base64.b64encode(history.packed).decode(), current]} if is_first else types
+    def _describe(self, writers: Writers) -> Record:
+        history, current = self._registered.history, self._registered.current
+        return {
+            **self._of_keys,
+            "value": dump(history.shape(writers), {}),
+            "lineage": hashlib.blake2b(encoder()((history.revisions, current)), digest_size=6).hexdigest(),
+            "tag": writers,
+            "shapes": [base64.b64encode(history.packed).decode(), current],
+        }
 
 
 def _read_pair(row: bytes) -> tuple[Any, Any]:

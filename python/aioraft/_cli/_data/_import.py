@@ -41,12 +41,12 @@ from .._connect import add_cluster_arguments, add_group_argument, add_timeout_ar
 from .._files import LineError, progress
 from .._output import plural, printable, write_notice
 from ._content import Record, records
-from ._import_types import Choices, TypedLine, check_types, convert_lines, share_lineages
+from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines
 from ._kinds import KINDS, Call
 
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
-`limits`. Format 3 adds `types`, in the first line of an object, or in each if they differ; and a queue's `job`."""
+`limits`. Format 3 adds `types`, and a queue's `job`."""
 
 _BATCH_LEVELS_MAX: Final = 90
 """A line with more levels than this gets its own command: a batch nests its values one level deeper."""
@@ -166,26 +166,7 @@ def _call_for(batch: list[_Line]) -> Call:
 
 
 def _run_import(arguments: argparse.Namespace) -> ExitStatus:
-    data = _read(arguments.file)
-    kind_by_object: dict[str, str] = {}
-    lines: list[_Line] = []
-    try:
-        with progress(lambda: f"{len(lines)} lines read"):
-            for number, record in records(data):
-                lines.append(line := _Line(number, record))
-                if kind_by_object.setdefault(line.object, line.kind) != line.kind:
-                    raise LineError(
-                        number, f"{line.object!r} is a {line.kind}, and was a {kind_by_object[line.object]} before"
-                    )
-    except LineError as error:
-        raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
-    share_lineages(lines)
-    # Types count until the next ones of their object. The first also count backwards: the file may have been sorted.
-    types = {line.object: line.types for line in reversed(lines) if line.types is not None}
-    for line in lines:
-        if line.object in types:
-            line.types = types[line.object] = line.types or types[line.object]
-    lines = _select(lines, arguments)
+    lines = _select(_parse_lines(_read(arguments.file)), arguments)
     kind_by_object = {line.object: line.kind for line in lines}
     names = ", ".join(map(repr, kind_by_object)) or "no object"
     if arguments.group is not None and lines:
@@ -200,6 +181,27 @@ def _run_import(arguments: argparse.Namespace) -> ExitStatus:
         keys = f"{'at least ' if done.unknown else ''}{plural(done.existing, 'existing key')}"
         sys.stdout.write(f"{keys} left unchanged\n" if arguments.absent else f"{keys} replaced\n")
     return ExitStatus.OK
+
+
+def _parse_lines(data: bytes) -> list[_Line]:
+    """Return the lines of a file. Those with equal types share one instance of them. Raises `CommandError`."""
+    kind_by_object: dict[str, str] = {}
+    types_by_text: dict[str, Record] = {}
+    lines: list[_Line] = []
+    try:
+        with progress(lambda: f"{len(lines)} lines read"):
+            for number, record in records(data):
+                lines.append(line := _Line(number, record))
+                if kind_by_object.setdefault(line.object, line.kind) != line.kind:
+                    raise LineError(
+                        number, f"{line.object!r} is a {line.kind}, and was a {kind_by_object[line.object]} before"
+                    )
+                if line.types is not None:
+                    line.types = types_by_text.setdefault(json.dumps(line.types), line.types)
+    except LineError as error:
+        raise CommandError(f"{error}; nothing was imported", ExitStatus.USAGE) from error
+    complete_types(lines)
+    return lines
 
 
 def _select(lines: list[_Line], arguments: argparse.Namespace) -> list[_Line]:

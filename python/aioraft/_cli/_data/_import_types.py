@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import dataclasses
-import json
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -49,19 +48,21 @@ class TypedLine:
     """A line of the file, as far as its types matter."""
 
     number: int
+    object: str
     types: Record | None
     decoded: Record
 
 
-def share_lineages(lines: Sequence[TypedLine]) -> None:
-    """Give equal types one instance, with the "shapes" of their "lineage" if any line has those."""
+def complete_types(lines: Sequence[TypedLine]) -> None:
+    """Give the lines what only others of their object say: releases up to 0.2.0 did not repeat the types."""
     shapes = {str(it.types.get("lineage")): it.types["shapes"] for it in lines if it.types and "shapes" in it.types}
-    shared: dict[str, Record] = {}
+    # Types count until the next ones of their object. The first also count backwards: the file may have been sorted.
+    types = {line.object: line.types for line in reversed(lines) if line.types is not None}
     for line in lines:
         if line.types is not None:
-            line.types.pop("shapes", None)
-            whole = {**line.types, "shapes": shapes.get(str(line.types.get("lineage")))}
-            line.types = shared.setdefault(json.dumps(line.types), whole)
+            line.types.setdefault("shapes", shapes.get(str(line.types.get("lineage"))))
+            types[line.object] = line.types
+        line.types = types.get(line.object)
 
 
 async def convert_lines(target: Any, kind: str, lines: Sequence[TypedLine], choices: Choices) -> None:

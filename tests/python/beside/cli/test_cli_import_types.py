@@ -7,9 +7,10 @@ from typing import Annotated
 import pytest
 
 from aioraft._cli._command import ExitStatus as Status
-from aioraft.objects import Dict, List, Map, Queue
+from aioraft.objects import Dict, List, Map, Queue, Set, Topic
 from aioraft.testing import Cluster
-from records import BOLT, Item, doubled, migrated, record
+from deployments import Deployment
+from records import BOLT, Item, OwnDict, doubled, migrated, record, renamed
 from typed import Typed
 
 pytestmark = pytest.mark.asyncio
@@ -17,6 +18,7 @@ pytestmark = pytest.mark.asyncio
 Migrated = migrated(record(name=str, amount=int), doubled)
 Cents = migrated(Annotated[int, "exported cents"], lambda euros: 100 * euros)
 Size = enum.Enum("Size", "S L")
+Part = enum.StrEnum("Part", "bolt nut")
 Short = record(count=int)
 
 
@@ -66,3 +68,58 @@ async def test_what_would_be_misread_is_refused(tmp_path, capsys, old, value, ha
         if option is not None:
             await typed("import", str(file), option, "--node", node.address)
         assert await node.objects["new"].get("a") == result
+
+
+async def test_every_line_with_a_named_type_has_all_its_types(capsys):
+    def objects():
+        named = {"d": Dict[Item](), "l": List[Item](), "m": Map[Item, int](), "q": Queue[Item]()}
+        return {**named, "s": Set[Part](), "t": Topic[Item](), "own": OwnDict[Item](), "plain": Dict[int]()}
+
+    async with Cluster(1, objects=objects) as cluster:
+        [node] = cluster.nodes
+        it = node.objects
+        for item in BOLT, Item("nut", 1):
+            await it["d"].put(item.name, item)
+            await it["l"].append(item)
+            await it["m"].put(item, 1)
+            await it["q"].put(item)
+            await it["s"].add(Part(item.name))
+            await it["t"].publish(item)
+            await it["own"].put(item.name, item)
+            await it["plain"].put(item.name, 1)
+        lines = [*map(json.loads, (await Typed(capsys)("export", "--node", node.address)).splitlines())]
+    for name in objects():
+        first, second = (line.get("types") for line in lines if line["object"] == name)
+        assert first == second, name
+        assert (first is None) == (name == "plain")
+
+
+@pytest.mark.parametrize("kind", [Dict, OwnDict])
+async def test_a_picked_line_is_migrated(tmp_path, capsys, kind):
+    typed, file = Typed(capsys), tmp_path / "file"
+    async with Cluster(1, objects=lambda: {"old": kind[Item](), "new": kind[Migrated]()}) as cluster:
+        [node] = cluster.nodes
+        await node.objects["old"].update({"a": BOLT, "b": BOLT})
+        _, second = (await typed("export", "old", "--node", node.address)).splitlines()
+        file.write_text(json.dumps(json.loads(second) | {"object": "new"}))
+        await typed("import", str(file), "--node", node.address)
+        assert await node.objects["new"].items() == {"b": Migrated("bolt", 14)}
+
+
+@pytest.mark.parametrize("form", ["picked", "of 0.2.0"])
+async def test_a_line_gets_the_renames_and_defaults_that_only_the_exported_object_knows(tmp_path, capsys, form):
+    typed, file = Typed(capsys), tmp_path / "file"
+    second = renamed(record(name=str, n=int, paid=(bool, True)), count="n")
+    third = record(name=str, n=int, paid=(bool, False))
+    async with Deployment(tmp_path, it=Dict[Item]) as cluster:
+        await cluster[1].update({"a": BOLT, "b": BOLT})
+        await cluster.deploy(it=Dict[second])
+        await cluster[1].put("c", second("nut", 1))
+        a, b, _ = map(json.loads, (await typed("export", "--node", cluster.nodes[0].address)).splitlines())
+    if form == "of 0.2.0":
+        del b["types"]["shapes"]
+    file.write_text("\n".join(map(json.dumps, [b] if form == "picked" else [b, a])))
+    async with Cluster(1, objects=lambda: {"it": Dict[third]()}) as cluster:
+        [node] = cluster.nodes
+        await typed("import", str(file), "--node", node.address)
+        assert await node.objects["it"].get("b") == third("bolt", 7, True)
