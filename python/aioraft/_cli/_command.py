@@ -34,7 +34,9 @@ _MEANINGS = {
         "not start from"
     ),
     ExitStatus.USAGE: "the arguments are wrong",
-    ExitStatus.UNREADABLE: "a file or directory cannot be used: missing, no permission, a newer format, or in use",
+    ExitStatus.UNREADABLE: (
+        "a file or directory cannot be used: missing, no permission, a newer format, in use, or too large for memory"
+    ),
     ExitStatus.UNREACHABLE: (
         "no node accepted the request: unreachable, of another cluster, or closed to commands from this machine"
     ),

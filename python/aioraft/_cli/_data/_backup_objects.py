@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from aioraft import _core, objects
@@ -22,16 +22,25 @@ from ._offline import OfflineReplay, read_snapshot
 
 
 class BackupObjects:
-    def __init__(self, chunks: Iterator[bytes], tail: Iterable[_core.Entry] | None, now_ns: int) -> None:
-        """The arguments are from `_core.read_backup`. Raises `CommandError`, and `RaftError` for a damaged file."""
+    def __init__(
+        self, chunks: Iterator[bytes], tail: Iterable[_core.Entry] | None, now_ns: int, wanted: Collection[str] = ()
+    ) -> None:
+        """The first three arguments are from `_core.read_backup`. If any objects are `wanted`, only they are kept.
+
+        A `tail` needs all objects in memory, because a transaction in it may depend on any of them.
+
+        Raises `CommandError`, MemoryError, and `RaftError` for a damaged file.
+        """
+        self._wanted = wanted
         self._now = now_ns / 1e9
         self._described: dict[str, bytes] = {}
         self._registered: dict[str, ExportedValues] = {}
         self._changed_fields: dict[str, set[str]] = {}
         """The fields that do not have their initial values, by the names of their objects."""
         self.names: set[str] = set()
+        """Of all objects, wanted or not."""
         self.targets: dict[str, Replicated] = {}
-        """The objects that can be exported, as instances of the ready-made classes that they are or extend."""
+        """The wanted objects that can be exported, as instances of the ready-made classes that they are or extend."""
         self.own_state: dict[str, set[str]] = {}
         """The fields and tables with data that a subclass adds. Only its own code could import them."""
         self.unknown_since: dict[str, int] = {}
@@ -62,7 +71,7 @@ class BackupObjects:
         registry = head["catalog"]
         self._registered = {name: ExportedValues(*it) for name, it in registry.get("held", {}).items()}
         self.names = {*commands_by_name, *self._registered} - {*registry.get("dropped", ())}
-        for name in sorted(self.names):
+        for name in sorted(self.names.intersection(self._wanted or self.names)):
             initial_fields = head["new"].get(name, {})
             if name in self._registered:
                 self.targets[name] = self._registered[name].target

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
+import gc
 import json
 import sys
 
@@ -33,6 +35,17 @@ def _export_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run_export(arguments: argparse.Namespace) -> ExitStatus:
+    with contextlib.suppress(MemoryError):
+        return _export(arguments)
+    gc.collect()  # the objects have cycles, and the message needs memory too
+    raise CommandError(
+        "the objects do not fit into this process's memory, so the output is incomplete: raise its limit, use a larger "
+        "machine, or name fewer objects (a backup of a moment needs memory for all objects, whichever are named)",
+        ExitStatus.UNREADABLE,
+    )
+
+
+def _export(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.file is None:
         backup, has, has_instead = _download_objects(arguments), "the nodes have", "they have"
     elif arguments.nodes:
@@ -84,7 +97,7 @@ def _download_objects(arguments: argparse.Namespace) -> BackupObjects:
                 )
             _note_groups(len(groups))
             chunks, tail, now_ns, _ = _core.read_backup(path, arguments.group)
-            return BackupObjects(iter(chunks), tail, now_ns)
+            return BackupObjects(iter(chunks), tail, now_ns, arguments.objects)
         except (OSError, RaftError) as error:
             raise CommandError(str(error), ExitStatus.UNREADABLE) from error
 
@@ -94,7 +107,7 @@ def _read_objects(arguments: argparse.Namespace) -> BackupObjects:
         try:
             chunks, tail, now_ns, groups = _core.read_backup(path, arguments.group)
             _note_groups(groups if arguments.group is None else 0)
-            return BackupObjects(iter(chunks), tail, now_ns)
+            return BackupObjects(iter(chunks), tail, now_ns, arguments.objects)
         except RaftError as error:
             status = ExitStatus.REFUSED if isinstance(error, ConfigError) else ExitStatus.UNREADABLE
             raise CommandError(str(error).replace(path, display_name(arguments.file)), status) from error

@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, cast
 
 from aioraft._binding._codec._values import decoder, decoder_of
+from aioraft._binding._errors import MemoryLimitError
+from aioraft._binding._memory import check_read
 from aioraft._binding._replica._snapshots import OBJECTS_MAGIC
 from aioraft._binding._wire._entries import OBJECT, TIME
 from aioraft._core import Entry
@@ -27,13 +29,30 @@ from aioraft.objects._wire._transactions import RECEIPTS, Commit, Guarded, entry
 
 _AFTER_ALL_ENTRIES: Final = 2**63
 
+_ROW_BYTES: Final = 256
+"""About how much memory the row that an entry adds takes beside its data."""
+
 
 def read_snapshot(chunks: Iterator[bytes]) -> tuple[dict[str, Any], Iterator[Any]] | None:
     """Return the head of a snapshot, and the content of its other chunks. None if it is not one of objects."""
     first = next(chunks, b"")
     if not first.startswith(OBJECTS_MAGIC):
         return None
-    return todays_head(decoder(Any)(first[len(OBJECTS_MAGIC) :])), read_chunks(chunks)
+    return todays_head(decoder(Any)(first[len(OBJECTS_MAGIC) :])), read_chunks(_within_memory(chunks))
+
+
+def _within_memory(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        _check_memory(len(chunk))
+        yield chunk
+
+
+def _check_memory(needed_bytes: int) -> None:
+    """Raise MemoryError shortly before the limit. At the limit a container kills the process, and the core aborts."""
+    try:
+        check_read(needed_bytes)
+    except MemoryLimitError as error:
+        raise MemoryError from error
 
 
 class OfflineReplay:
@@ -60,7 +79,7 @@ class OfflineReplay:
         self._doubtful_keys: set[str] = set()
         """The idempotency keys of the calls that may or may not have been applied."""
         if (first := next(base, b"")).startswith(OBJECTS_MAGIC):
-            self._objects.restore(self._registered_chunks(first, base))
+            self._objects.restore(self._registered_chunks(first, _within_memory(base)))
 
     def _registered_chunks(self, first: bytes, others: Iterator[bytes]) -> Iterator[bytes]:
         """Yield the chunks that a replica without any class can restore, and set the others aside."""
@@ -88,6 +107,7 @@ class OfflineReplay:
                 pass
 
     def apply(self, entry: Entry) -> None:
+        _check_memory(len(entry.data) + _ROW_BYTES)
         if self._outside_alarm <= entry.timestamp or self._outside_date <= (entry.wall_time or 0):
             self._note_outside_change(entry)
         data = self._what_to_apply(entry)

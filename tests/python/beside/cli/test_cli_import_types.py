@@ -117,7 +117,7 @@ async def test_a_line_gets_the_renames_and_defaults_that_only_the_exported_objec
         await cluster[1].put("c", second("nut", 1))
         a, b, _ = map(json.loads, (await typed("export", "--node", cluster.nodes[0].address)).splitlines())
     if form == "of 0.2.0":
-        del b["types"]["shapes"]
+        b["types"].pop("shapes", None)
     file.write_text("\n".join(map(json.dumps, [b] if form == "picked" else [b, a])))
     async with Cluster(1, objects=lambda: {"it": Dict[third]()}) as cluster:
         [node] = cluster.nodes
