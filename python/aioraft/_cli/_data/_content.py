@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any, TypeAlias, cast
 
@@ -17,19 +18,31 @@ def records(data: bytes) -> Iterator[tuple[int, Record]]:
 
     Raises `LineError`.
     """
-    for number, line in enumerate(decode_text(data).split("\n"), start=1):
-        if line.strip():
+    for number, line in enumerate(re.finditer(r"^.*", decode_text(data), re.MULTILINE), start=1):
+        if line[0].strip():
             yield number, _parse_record(number, line)
 
 
-def _parse_record(number: int, line: str) -> Record:
+def _parse_record(number: int, line: re.Match[str]) -> Record:
     try:
-        parsed = json.loads(line, parse_constant=_refuse_constant, object_pairs_hook=_refuse_duplicate_keys)
+        parsed = json.loads(line[0], parse_constant=_refuse_constant, object_pairs_hook=_refuse_duplicate_keys)
     except (ValueError, RecursionError) as error:
-        raise LineError(number, f"it is not JSON: {error}") from error
+        raise LineError(number, _on_several_lines(line) or f"it is not JSON: {error}") from error
     if not isinstance(parsed, dict):
         raise LineError(number, 'it must be an object, such as {"object": "hits", "kind": "Counter", "value": 5}')
     return cast("Record", parsed)
+
+
+def _on_several_lines(line: re.Match[str]) -> str | None:
+    """Return what to do if this line begins JSON that ends in a later one, as jq and editors format it."""
+    try:
+        value, end = json.JSONDecoder().raw_decode(line.string, line.end() - len(line[0].lstrip()))
+    except (ValueError, RecursionError):
+        return None
+    if end <= line.end():
+        return None
+    selector = "'.[]'" if isinstance(value, list) else "."
+    return f"its JSON goes on over several lines, and each item must be on one: convert the file with jq -c {selector}"
 
 
 def _refuse_constant(constant: str) -> Any:

@@ -38,7 +38,7 @@ from aioraft.objects._evolution._registry._declaring import replica_class
 from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
-from .._files import LineError, progress
+from .._files import PIPE, LineError, display_name, progress
 from .._output import plural, printable, write_notice
 from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines
@@ -47,6 +47,12 @@ from ._kinds import KINDS, Call
 _FORMAT: Final = 3
 """The newest format of a line. A line without a number has format 1. Format 2 adds a queue's `attempts`, `failed` and
 `limits`. Format 3 adds `types`, and a queue's `job`."""
+
+_OTHER_FORMS: Final = {
+    b"\x1f\x8b": "is compressed with gzip: unpack it first, as in `gunzip < FILE | aioraft import -`",
+    b"aiosnaps": "is a backup, not an export: take its objects with `aioraft export --from FILE | aioraft import -`",
+}
+"""What to say about files that are mistaken for an export, by their first bytes."""
 
 _BATCH_LEVELS_MAX: Final = 90
 """A line with more levels than this gets its own command: a batch nests its values one level deeper."""
@@ -221,10 +227,13 @@ def _select(lines: list[_Line], arguments: argparse.Namespace) -> list[_Line]:
 
 def _read(file: str) -> bytes:
     try:
-        if file == "-":
-            return sys.stdin.buffer.read()
-        with open(file, "rb") as opened:
-            return opened.read()
+        with contextlib.nullcontext(sys.stdin.buffer) if file == PIPE else open(file, "rb") as opened:
+            # A backup may be larger than the memory, so look at the beginning first.
+            beginning = opened.read(max(map(len, _OTHER_FORMS)))
+            for magic, problem in _OTHER_FORMS.items():
+                if beginning.startswith(magic):
+                    raise CommandError(f"{display_name(file)} {problem}; nothing was imported", ExitStatus.USAGE)
+            return beginning + opened.read()
     except OSError as error:
         raise CommandError(f"{file} cannot be read: {error.strerror}", ExitStatus.UNREADABLE) from error
 

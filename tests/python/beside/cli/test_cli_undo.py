@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import dataclasses
 import datetime
+import gzip
+import io
 import itertools
 import json
 import pathlib
@@ -223,6 +225,19 @@ async def test_export_says_what_is_wrong_with_a_file(raft_cluster, typed):
         assert file in await typed("export", "--from", file, status=Status.UNREADABLE)
     assert "either --from or --node" in await typed("export", "--from", "whole", "--node", "a:1", status=Status.USAGE)
     assert "has no keys" in await typed("export", "hits", "--from", "whole", "--prefix", "a", status=Status.USAGE)
+
+
+async def test_import_names_a_backup_and_a_gzipped_file(raft_cluster, typed, monkeypatch):
+    async with raft_cluster(1, objects=ready_made) as cluster:
+        node = await cluster.leader()
+        await node.objects["hits"].add(1)
+        at = "--node", node.address
+        await typed("backup", "night", *at)
+        pathlib.Path("packed").write_bytes(gzip.compress((await typed("export", *at)).encode()))
+        for file, form in ("night", "is a backup"), ("packed", "is compressed with gzip"):
+            assert f"{file} {form}" in await typed("import", file, *at, status=Status.USAGE)
+            monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(pathlib.Path(file).read_bytes())))
+            assert f"standard input {form}" in await typed("import", "-", *at, status=Status.USAGE)
 
 
 @pytest.mark.slow

@@ -89,3 +89,18 @@ def test_a_file_is_read_as_an_editor_has_saved_it(encoding: str, end: str) -> No
 def test_an_error_names_its_line(second: bytes, reason: str) -> None:
     with pytest.raises(LineError, match=reason):
         list(records(b'{"a": 1}\n' + second + b"\n"))
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n"])
+@pytest.mark.parametrize(("value", "advice"), [(LINE, "jq -c ."), ([LINE, LINE], "jq -c '.[]'")])
+def test_json_on_several_lines_is_named(value: object, advice: str, end: str) -> None:
+    text = f"{json.dumps(LINE)}\n\n {json.dumps(value, indent=2)}\n{json.dumps(LINE)}".replace("\n", end)
+    with pytest.raises(LineError, match=r"line 3: .*several lines") as caught:
+        list(records(text.encode()))
+    assert str(caught.value).endswith(advice)
+
+
+@pytest.mark.parametrize("first", ['{"a": 1', '{"a": 1} {"a": 2}', "{"])
+def test_a_damaged_line_is_not_taken_for_json_on_several_lines(first: str) -> None:
+    with pytest.raises(LineError, match="line 1: it is not JSON"):
+        list(records(f"{first}\n{json.dumps(LINE)}\n".encode()))
