@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import argparse
+import datetime
 import math
 import os
 import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
-from aioraft._binding._config import check_id, is_utf8, parse_address
+from aioraft._binding._config import check_id, is_utf8, parse_address, warn_if_milliseconds
+from aioraft._binding._durations import UNITS, parse_duration
 from aioraft._binding._errors import ConfigError, contains_pem, safe_repr
 
 from ._output import printable
 
 _SECONDS_MAX = 1e6
+
+_DATE_AND_MINUTES: Final = r"\d{4}-?(\d\d-?\d\d|W\d\d(-?\d)?)(\Z|\D\d\d:?\d\d(?![.,]))"
+"""How a time must begin. `fromisoformat` also takes an hour alone: it reads "14-05" as 14:00 in the zone -05:00, and
+before Python 3.14 "14.05" as 14:00:00.05. A date alone matches, so that its error can suggest a whole time."""
 
 
 def count(text: str) -> int:
@@ -23,13 +29,21 @@ def count(text: str) -> int:
     raise argparse.ArgumentTypeError(f"{text!r} is not a whole number of 1 or more")
 
 
-def seconds(text: str, most: float = _SECONDS_MAX) -> float:
+def seconds(text: str, most: float = _SECONDS_MAX, *, may_be_zero: bool = False) -> float:
+    """Parse a number of seconds, or a number with its unit."""
+    duration = parse_duration(text)
+    if duration is not None:
+        warn_if_milliseconds(text, duration)  # for a `timedelta` it only notes that later checks are not to warn
     try:
-        value = float(text)
+        value = float(text) if duration is None else duration.total_seconds()
     except ValueError:
         value = math.nan
+    if may_be_zero and value == 0:
+        return 0.0
     if not 0 < value < math.inf:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds above 0")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a number of seconds above 0, nor such a number with one unit ({UNITS})"
+        )
     if value > most:
         raise argparse.ArgumentTypeError(f"{text!r} is too long: give {most:.0f} seconds at most")
     return value
@@ -37,13 +51,16 @@ def seconds(text: str, most: float = _SECONDS_MAX) -> float:
 
 def wall_time_ns(text: str) -> int:
     """Parse a time with its zone, and return it in nanoseconds since 1970."""
-    import datetime  # most commands do not need it
-
+    iso = re.sub(r"\s*UTC\Z", "Z", text.strip().upper())
+    example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
     try:
-        moment = datetime.datetime.fromisoformat(text.strip().upper())
+        moment = datetime.datetime.fromisoformat(iso)
     except ValueError:
-        example = datetime.datetime.now().astimezone().isoformat(timespec="minutes")
         raise argparse.ArgumentTypeError(f"{text!r} is not a date, a time and a zone, such as {example}") from None
+    if not re.match(_DATE_AND_MINUTES, iso):
+        raise argparse.ArgumentTypeError(
+            f"{text!r} lacks hours and minutes before its zone: write them with a colon, as in {example}"
+        )
     if not 1971 <= moment.year < 2500:  # the core counts nanoseconds in 64 bits
         raise argparse.ArgumentTypeError(f"{text!r} is not between the years 1971 and 2499")
     if moment.utcoffset() is None:
