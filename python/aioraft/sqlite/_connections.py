@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, MutableSet
 from typing import Any, Final, NoReturn, Self, TypeVar
 
 from ._functions import EqualFunctions
-from ._statements import split_script, why_refused
+from ._statements import changes_schema, is_plain, split_script, why_refused
 
 C = TypeVar("C", bound=sqlite3.Connection)
 
@@ -22,6 +22,10 @@ LOCK_WAIT_S: Final = 5.0
 
 OWN_PREFIX: Final = "aioraft_"
 """Of the tables that only `SQLiteStateMachine` writes."""
+
+_UNCHECKED_MARK: Final = "\n-- unchecked"
+"""Ends each statement that the authorizer has not checked. It does not see a cached one again, so no statement of a
+command may have the same text."""
 
 _ROWID_MAX: Final = 2**63 - 1
 
@@ -106,6 +110,7 @@ class Reader(_Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._unfinished = weakref.WeakSet()
+        self.execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
 
     def end_reads(self) -> None:
         """Call this before each change. As long as a read goes on, all others would see its older state."""
@@ -121,7 +126,7 @@ class Writer(_Connection):
         super().__init__(*arguments, **options)
         # Strong references: when a statement ends must not depend on the garbage collector.
         self._unfinished = set()
-        self.own = sqlite3.Cursor(self)
+        self.own: sqlite3.Cursor = _OwnCursor(self)
         """For the statements of `SQLiteStateMachine`."""
         self.is_checking = False
         """Whether the user's code runs."""
@@ -129,6 +134,9 @@ class Writer(_Connection):
         """Those of the user's statements, also if the user's code has caught them."""
         self.refusal: str | None = None
         """Why a function or the authorizer has refused the present statement."""
+        self.veto: sqlite3.Error | None = None
+        """Set if the command has made a change that must be undone, also if its code catches this error."""
+        self.has_changed_schema = False
         self.functions = EqualFunctions(self, self._refuse)
         self.set_authorizer(self._authorize)
 
@@ -167,6 +175,8 @@ class Writer(_Connection):
 def _why_forbidden(action: int, first: str, second: str | None, database: str | None) -> str | None:
     if action == sqlite3.SQLITE_TRANSACTION:
         return _TRANSACTION
+    if action == sqlite3.SQLITE_SAVEPOINT and (second or "").lower().startswith(OWN_PREFIX):
+        return _TRANSACTION
     if action == sqlite3.SQLITE_ATTACH:
         return "an attached database is not replicated: keep all tables in this one"
     if action in _CREATES and database == "temp":
@@ -184,6 +194,13 @@ def _why_forbidden(action: int, first: str, second: str | None, database: str | 
     if changed is not None and changed.lower().startswith(OWN_PREFIX):
         return f"the tables whose names begin with {OWN_PREFIX} are aioraft's own: leave {changed} out"
     return None
+
+
+class _OwnCursor(sqlite3.Cursor):
+    __slots__ = ()
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        return super().execute(sql + _UNCHECKED_MARK, parameters)
 
 
 class _CheckedCursor(sqlite3.Cursor):
@@ -204,12 +221,14 @@ class _CheckedCursor(sqlite3.Cursor):
     def _run(self, method: Callable[[Self, str, Any], object], sql: str, parameters: Any) -> Self:
         writer: Any = self.connection
         if not writer.is_checking:
-            method(self, sql, parameters)  # of `configure`
+            method(self, sql + _UNCHECKED_MARK, parameters)  # of `configure`
             return self
         if not writer.in_transaction:  # this statement would be committed at once, without the entry's position
             raise sqlite3.OperationalError("an earlier error of this command has ended its transaction")
-        if (reason := why_refused(sql)) is not None:
-            raise sqlite3.NotSupportedError(reason)
+        if not is_plain(sql):
+            if (reason := why_refused(sql)) is not None:
+                raise sqlite3.NotSupportedError(reason)
+            writer.has_changed_schema |= changes_schema(sql)
         writer.refusal = None
         try:
             method(self, sql, parameters)
@@ -218,6 +237,12 @@ class _CheckedCursor(sqlite3.Cursor):
                 raise sqlite3.NotSupportedError(writer.refusal) from None
             writer.errors.append(error)
             raise
-        if self.lastrowid == _ROWID_MAX:
-            raise sqlite3.NotSupportedError(f"after the rowid {_ROWID_MAX}, SQLite chooses at random: use a lower one")
+        is_many = method is sqlite3.Cursor.executemany  # which leaves `lastrowid` alone
+        if (
+            writer.own.execute("SELECT last_insert_rowid()").fetchall()[0][0] if is_many else self.lastrowid
+        ) == _ROWID_MAX:
+            writer.veto = sqlite3.NotSupportedError(
+                f"after the rowid {_ROWID_MAX}, SQLite chooses at random: use a lower one"
+            )
+            raise writer.veto
         return self

@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, TypeVar, final
 
-from .. import ConfigError, Entry, StateMachine
+from .. import ConfigError, Entry, FatalError, StateMachine
 from ._connections import Reader, Writer, connect
 from ._copies import Copies, content_of, replace_content
 from ._statements import drops_table, normalised
@@ -36,11 +36,6 @@ _OWN_TABLES: Final = (
 
 # It also gives `last_insert_rowid()` and `changes()` the same values on all nodes, whatever has run there before.
 _STORE_POSITION: Final = "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ?, ?)"
-
-# The authorizer does not see a statement that is cached. These texts are none that a user's statement has.
-_BEGIN: Final = "BEGIN IMMEDIATE -- by aioraft"
-_COMMIT: Final = "COMMIT -- by aioraft"
-_ROLLBACK: Final = "ROLLBACK -- by aioraft"
 
 _OWN_METHODS: Final = ("apply_batch", "upgrade", "snapshot", "restore", "durable_applied", "make_durable")
 
@@ -122,10 +117,27 @@ class SQLiteStateMachine(StateMachine[R]):
             )
         path, self.__folder = folder / _FILE_NAME, folder
         self.__copies = Copies(path)
+        try:
+            self.__open(path)
+        except sqlite3.DatabaseError as error:
+            if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT):
+                raise
+            raise FatalError(
+                f"{path} is damaged ({error}): move it away with the other files in its folder, and take another "
+                "node's state with `aioraft replay DATA_DIR --from NODE`, or restore a backup"
+            ) from error
+        _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
+
+    def __open(self, path: pathlib.Path) -> None:
         with contextlib.ExitStack() as on_failure:
             writer = self.__writer = connect(path, Writer)
             on_failure.callback(writer.close_for_good)
+            pages_max = writer.own.execute("PRAGMA max_page_count").fetchall()
             self.configure(writer)
+            if writer.own.execute("PRAGMA max_page_count").fetchall() != pages_max:
+                raise ConfigError(
+                    "configure() sets max_page_count, but the nodes' files differ in size: limit the rows"
+                )
             for setting in _SETTINGS:
                 writer.own.execute(f"PRAGMA {setting}").fetchall()
             self.__changes_by_others = self.__count_changes_by_others()
@@ -137,7 +149,6 @@ class SQLiteStateMachine(StateMachine[R]):
             self.configure(reader)
             on_failure.pop_all()
         self.__db = reader
-        _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
 
     def close_folder(self) -> None:
         """Close the database."""
@@ -158,9 +169,10 @@ class SQLiteStateMachine(StateMachine[R]):
 
     def __check_stored_schema(self, db: sqlite3.Connection) -> None:
         """With edited SQL, a new node would get other tables than the ones that have run the old text."""
-        for version, sql in sqlite3.Cursor(db).execute("SELECT version, sql FROM aioraft_schema").fetchall():
+        as_bytes = "SELECT version, CAST(sql AS BLOB) FROM aioraft_schema"  # `configure` may set a `text_factory`
+        for version, sql in sqlite3.Cursor(db).execute(as_bytes).fetchall():
             # A version that this build lacks is refused by its node.
-            if version in self.schema and normalised(sql) != normalised(self.schema[version]):
+            if version in self.schema and normalised(sql.decode()) != normalised(self.schema[version]):
                 raise ConfigError(
                     f"{type(self).__name__}.schema[{version}] is not the SQL that this database has run: put that back "
                     "(it is in the table aioraft_schema), and make your change in a new version"
@@ -171,13 +183,27 @@ class SQLiteStateMachine(StateMachine[R]):
     @final
     def apply_batch(self, entries: Sequence[Entry]) -> list[R | Exception]:
         """Call `apply` for each entry, in one transaction. A command that raises is undone."""
+        outcomes: list[R | Exception] = []
+        while len(outcomes) < len(entries):
+            outcomes += self.__apply_in_one_transaction(entries[len(outcomes) :])
+        return outcomes
+
+    def __apply_in_one_transaction(self, entries: Sequence[Entry]) -> list[R | Exception]:
+        """Return the outcomes of the first entries, at least one."""
+        outcomes: list[R | Exception] = []
         try:
             with self.__transaction():
-                return [self.__apply_one(entry) for entry in entries]
+                self.__writer.has_changed_schema = False
+                for entry in entries:
+                    outcomes.append(self.__apply_one(entry))
+                    # For the rest of this transaction, a ROLLBACK TO would abort the statements that are running.
+                    if self.__writer.has_changed_schema:
+                        break
+            return outcomes
         except _BatchUndone as undone:
             error = undone.error
-        if len(entries) > 1:
-            return [outcome for entry in entries for outcome in self.apply_batch([entry])]
+        if outcomes:
+            return self.__apply_in_one_transaction(entries[: len(outcomes)])
         if self.__is_out_of_room(error):
             raise error
         with self.__transaction():
@@ -189,14 +215,18 @@ class SQLiteStateMachine(StateMachine[R]):
         self.__begin_entry(entry)
         writer.own.execute("SAVEPOINT aioraft_command")
         outcome: R | Exception
-        writer.is_checking = True
+        writer.is_checking, writer.veto, writer.refusal = True, None, None
         try:
             outcome = self.apply(entry)
         except Exception as error:
-            outcome = error
+            # A function may refuse a later row of a SELECT, long after `execute` has returned.
+            is_refused = type(error) is sqlite3.OperationalError and writer.refusal is not None
+            outcome = sqlite3.NotSupportedError(writer.refusal) if is_refused else error
         finally:
             writer.is_checking = False
         writer.finish_statements()
+        if writer.veto is not None and not isinstance(outcome, Exception):
+            outcome = writer.veto
         if writer.errors or isinstance(outcome, Exception) or not writer.in_transaction:
             self.__handle_errors(outcome if isinstance(outcome, Exception) else None)
         writer.own.execute("RELEASE aioraft_command")
@@ -265,16 +295,16 @@ class SQLiteStateMachine(StateMachine[R]):
         writer, outside = self.__writer, self.__db
         if outside is not None:
             self.__reader.end_reads()
-        writer.own.execute(_BEGIN)
+        writer.own.execute("BEGIN IMMEDIATE")
         self.__db = writer
         try:
             self.__warn_of_other_writers()
             yield
-            writer.own.execute(_COMMIT)
+            writer.own.execute("COMMIT")
         finally:
             self.__db = outside
             if writer.in_transaction:
-                writer.own.execute(_ROLLBACK)
+                writer.own.execute("ROLLBACK")
 
     def __count_changes_by_others(self) -> int:
         count: int = self.__writer.own.execute("PRAGMA data_version").fetchall()[0][0]
@@ -283,9 +313,9 @@ class SQLiteStateMachine(StateMachine[R]):
     def __warn_of_other_writers(self) -> None:
         if (count := self.__count_changes_by_others()) != self.__changes_by_others:
             self.__changes_by_others = count
-            _log.error(
-                "another program has written to %s, so this copy may differ from the others: only read that file, and "
-                "take another node's state with `aioraft repair`",
+            _log.warning(
+                "another program has written to %s, or has reset its WAL. If it has changed data, this copy differs "
+                "from the others: take another node's state with `aioraft repair`",
                 self.__folder / _FILE_NAME,
             )
 
@@ -340,7 +370,12 @@ class SQLiteStateMachine(StateMachine[R]):
 
     def comparable_state(self) -> bytes:
         """Return the schema and all rows, for tests."""
-        return content_of(self.__writer.own)
+        writer = self.__writer
+        text_factory, writer.text_factory = writer.text_factory, str
+        try:
+            return content_of(writer.own)
+        finally:
+            writer.text_factory = text_factory
 
 
 def _is_full(error: Exception) -> bool:

@@ -29,6 +29,15 @@ _REFUSED: Final = {
     ),
 }
 
+_READS_CLOCK: Final = re.compile(
+    r"\b(DATE|TIME|DATETIME|JULIANDAY|UNIXEPOCH|TIMEDIFF) \( (\)|'(now|subsec\w*)')"
+    r"|\b(STRFTIME|TIMEDIFF) \( ('[^']*' \)|\S+ , 'now')",
+    re.IGNORECASE,
+)
+_CLOCK_IN_INDEX: Final = (
+    "an index or a generated column must give the same value at all times, or the file is damaged: leave 'now' out"
+)
+
 
 def normalised(sql: str) -> str:
     """Return `sql` without its comments, its layout and the case of its words."""
@@ -42,16 +51,37 @@ def _words(sql: str) -> str:
 
 
 @functools.lru_cache(maxsize=256)
-def _why_refused(sql: str) -> str | None:
+def why_refused(sql: str) -> str | None:
+    """Return why this statement would let the copies differ, or damage them; None if it would not."""
     words = _words(sql)
+    if any(map(_READS_CLOCK.search, _recomputed_parts(normalised(sql)))):
+        return _CLOCK_IN_INDEX
     return next((reason for pattern, reason in _REFUSED.items() if pattern.search(words)), None)
 
 
-def why_refused(sql: str) -> str | None:
-    """Return why the outcome of this statement would depend on a node's batches; None if it would not."""
+def _recomputed_parts(statement: str) -> Iterator[str]:
+    """Yield the expressions that SQLite computes again for a stored row. `statement` is normalised."""
+    if statement.startswith(("CREATE INDEX ", "CREATE UNIQUE INDEX ")):
+        yield statement
+    elif statement.startswith(("CREATE TABLE ", "ALTER TABLE ")):
+        for generated in re.finditer(r" AS \(", statement):
+            depth = 1
+            for token in _TOKEN.finditer(statement, generated.end()):
+                depth += (token[0] == "(") - (token[0] == ")")
+                if depth == 0:
+                    yield statement[generated.end() : token.start()]
+                    break
+
+
+def is_plain(sql: str) -> bool:
+    """A quick test, which nearly all statements pass: it changes no schema, and `why_refused` would find nothing."""
     capitals = sql.upper()
-    # Nearly all statements end here. So one with long literals is neither parsed nor kept in the cache.
-    return _why_refused(sql) if "ROLLBACK" in capitals or "DEFERRED" in capitals else None
+    return not ("ROLLBACK" in capitals or "CREATE" in capitals or "ALTER" in capitals or "DROP" in capitals)
+
+
+@functools.lru_cache(maxsize=256)
+def changes_schema(sql: str) -> bool:
+    return _words(sql).startswith(("CREATE ", "ALTER ", "DROP "))
 
 
 def drops_table(script: str) -> bool:

@@ -85,16 +85,22 @@ class Disks(contextlib.ExitStack):
         if stored is None and not disk.compacted_count:
             rise_to_known_version(machine)
         stored_count = self._count_through(stored, event)
-        count = max(stored_count, disk.compacted_count)
-        if former is not None and (difference := self._difference(machine, count)):
+        if former is not None and (difference := self._difference(machine, stored_count)):
             raise Disagreement(
-                _POSITION_CHECK if count == stored_count else _DURABILITY_CHECK,
-                self._entry_before(count),
+                _POSITION_CHECK,
+                self._entry_before(stored_count),
                 f"{event}, so the node goes on after this entry. But the state is\n{difference}\n"
-                "Store each entry's own index and term in one transaction with its effect, and let make_durable() "
-                "write all that is applied.",
+                "Store each entry's own index and term in one transaction with its effect.",
             )
-        return disk, count
+        # The entries in between may have had no effect, as when `apply` has raised for them.
+        if stored_count < disk.compacted_count and (difference := self._difference(machine, disk.compacted_count)):
+            raise Disagreement(
+                _DURABILITY_CHECK,
+                self._entry_before(disk.compacted_count),
+                f"{event}, although make_durable() has followed this entry, which a node may then delete. The state "
+                f"is\n{difference}\nLet make_durable() write all that is applied.",
+            )
+        return disk, stored_count
 
     def compare_at_end(self, replicas: Iterable[SimulatedReplica[Any]]) -> None:
         """A large state was compared only after some entries."""

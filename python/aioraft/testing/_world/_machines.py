@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import dataclasses
 import inspect
@@ -28,6 +29,7 @@ from ._servers import Server
 
 Main: TypeAlias = "Callable[[Process], Awaitable[object]] | Callable[[], Awaitable[object]]"
 
+_COMPACTION_PAUSE_S: Final = 2.0, 10.0
 _RESTART_S: Final = 1.0
 _GRACE_S: Final = 60.0
 """From SIGTERM to SIGKILL."""
@@ -156,6 +158,7 @@ class Process:
         self._files: set[int] = set()
         self._rounds = weakref.WeakKeyDictionary[_Rounds, None]()
         self._state_folder: StateFolder | None = None
+        self._compacting: asyncio.Task[None] | None = None
         self._is_stopping = False
         self._ended = scheduler.director.create_future()
         site.processes[self.pid] = self
@@ -292,6 +295,15 @@ class Process:
         self._state_folder = folder
         if self.machine._state_files is None or not any(folder.path.iterdir()):
             self.machine._state_files = SimulatedFolder(folder.path, pathlib.Path(self._site.folder))
+        self._compacting = asyncio.create_task(self._compact_now_and_then(folder))
+
+    async def _compact_now_and_then(self, folder: StateFolder) -> None:
+        """A run is too short for the usual snapshots, so the node would never call `make_durable`."""
+        while folder.is_open:
+            await asyncio.sleep(self.random.uniform(*_COMPACTION_PAUSE_S))
+            if folder.is_open and (node := self.node) is not None and not self._site.is_work_over:
+                with contextlib.suppress(RaftError):
+                    await node.snapshot()
 
     def _end(self, *, loses_power: bool = False) -> None:
         if not self._ended.done():

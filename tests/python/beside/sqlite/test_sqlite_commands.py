@@ -90,6 +90,13 @@ def test_outcomes_and_rows_do_not_depend_on_the_batches(size, opened):
         ("CREATE TEMP TABLE t (a)", "temporary"),
         ("CREATE TABLE temp.t (a)", "temporary"),
         ("CREATE TEMP TRIGGER t AFTER DELETE ON item BEGIN SELECT 1; END", "temporary"),
+        ("CREATE INDEX live ON item (name) WHERE at > datetime('NOW', '-1 day')", "same value at all times"),
+        ("ALTER TABLE item ADD age AS ((unixepoch() - 1) * 2)", "same value at all times"),
+        ("CREATE TABLE t (a DEFAULT (date()), b AS (strftime('%Y')))", "same value at all times"),
+        ("RELEASE aioraft_command", "must not begin or end"),
+        ("PRAGMA user_version", "concerns one node"),
+        ("PRAGMA synchronous = FULL", "concerns one node"),
+        ("SELECT 1 UNION ALL SELECT 2 UNION ALL SELECT random()", "put it into the command"),
         ("ATTACH ':memory:' AS other", "not replicated"),
         ("ANALYZE", "order of rows"),
         ("DELETE FROM aioraft_position", "aioraft's own"),
@@ -105,6 +112,7 @@ def test_outcomes_and_rows_do_not_depend_on_the_batches(size, opened):
 )
 def test_what_would_let_the_copies_differ_is_refused_with_the_reason(statement, reason, opened):
     machine = opened()
+    machine.make_durable()  # its statements are cached now
     for _ in range(2):  # the second time, it may be cached
         with pytest.raises(sqlite3.NotSupportedError, match=reason):
             run(machine, ADD, statement)
@@ -129,6 +137,39 @@ def test_the_methods_of_the_connection_do_not_end_the_transaction_either(escape,
     with pytest.raises(sqlite3.DatabaseError):
         run(machine)
     assert machine.query(b"SELECT * FROM shelf") == []
+
+
+@pytest.mark.parametrize("method", ["execute", "executemany"])
+def test_the_highest_rowid_is_not_kept_also_if_the_command_catches_the_error(method, opened):
+    def insert(db):
+        with contextlib.suppress(sqlite3.Error):
+            row = [2**63 - 1]
+            getattr(db, method)("INSERT INTO shelf (id) VALUES (?)", row if method == "execute" else [row])
+
+    with pytest.raises(sqlite3.NotSupportedError, match="at random"):
+        run(machine := opened(with_apply(insert)))
+    assert machine.query(b"SELECT * FROM shelf") == []
+
+
+def test_a_change_of_the_schema_does_not_affect_the_next_command_of_its_batch(opened):
+    class Looping(Statements):
+        def apply(self, entry):
+            if entry.data:
+                return super().apply(entry)
+            for _ in self.db.execute("SELECT * FROM shelf"):
+                self.db.executescript("SAVEPOINT row; ROLLBACK TO row; RELEASE row")
+            return "done"
+
+    first = sql("INSERT INTO shelf (name) VALUES (1), (2), (3)", "CREATE TABLE t (a DEFAULT (date('now')), b AS (a))")
+    assert opened(Looping).apply_batch(entries_of([first, b""])) == [[], "done"]
+
+
+def test_a_damaged_file_and_a_limit_of_its_size_are_refused_with_the_remedy(opened, tmp_path):
+    (tmp_path / "state.sqlite3").write_bytes(b"no database" * 100)
+    with pytest.raises(aioraft.FatalError, match=r"is damaged .* move it away .* --from"):
+        opened(folder=tmp_path)
+    with pytest.raises(aioraft.ConfigError, match="max_page_count"):
+        opened(type("Limited", (Statements,), {"configure": lambda _, db: db.execute("PRAGMA max_page_count = 9")}))
 
 
 def test_harmless_sql_is_not_taken_for_that(opened):
@@ -235,11 +276,13 @@ def test_configure_sets_up_both_connections(opened):
                 it[0]: value for it, value in zip(cursor.description, row, strict=True)
             }
             db.execute("PRAGMA cache_size = 100")
+            db.text_factory = bytes
             db.create_function("twice", 1, lambda it: 2 * it, deterministic=True)
 
     machine = opened(Configured)
     assert run(machine, "SELECT twice(2) AS n") == machine.query(b"SELECT twice(2) AS n") == [{"n": 4}]
     assert machine.durable_applied() == (1, 1)
+    assert b"CREATE TABLE shelf" in machine.comparable_state()
 
 
 def test_a_table_that_is_built_anew_keeps_the_rows_that_refer_to_it(opened):

@@ -153,6 +153,16 @@ class Honest(NeverWrites):
         return tuple(json.loads(lines[-1])[:2]) if lines else None
 
 
+class WritesLateAndBehind(Behind):
+    def write(self, rows):
+        self.rows += rows
+
+    def make_durable(self):
+        self.file.truncate(0)
+        self.file.write(b"".join(json.dumps(row).encode() + b"\n" for row in self.rows))
+        super().make_durable()
+
+
 class SyncsItself(NeverSyncs):
     def apply(self, entry):
         total = super().apply(entry)
@@ -176,6 +186,7 @@ def test_the_simulation_passes_a_sound_state_machine_and_repeats_its_run(kind):
     ("kind", "check"),
     [
         (Behind, "a restart continues at durable_applied"),
+        (WritesLateAndBehind, "a restart continues at durable_applied"),
         (Ahead, "a restart continues at durable_applied"),
         (NeverWrites, "make_durable makes the state durable"),
         (Honest, "make_durable makes the state durable"),
@@ -211,7 +222,7 @@ def test_a_world_takes_the_folder_back_when_the_power_fails(kind):
     async def script():
         (machine,) = world.machines
         await machine.call(lambda node: node.propose(b"5"))
-        await machine.call(lambda node: node.snapshot())
+        await asyncio.sleep(11)  # the world has had it make its state durable
         await machine.call(lambda node: node.propose(b"1"))
         ledger = await machine.call(lambda node: node.state_machine.folder / "ledger")
         for end, lines in (machine.processes[0].kill, 2), (machine.cut_power, 1):
