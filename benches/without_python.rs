@@ -92,6 +92,7 @@ fn tuning() -> Tuning {
         snapshot_trail: 10_000,
         log_bytes: 256 << 20,
         retention: None,
+        remembered_retention_memory_bytes: None,
         snapshot_rate: 64 << 20,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,

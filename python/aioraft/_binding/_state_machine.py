@@ -262,9 +262,9 @@ class StateMachine(abc.ABC, Generic[R]):
         An `apply_batch` that stores its position must ask this before it commits: the next start would not apply the
         entry again. `folder` is that of the database; without it, a full SQLite file never counts as a full disk.
         """
-        if not isinstance(error, Exception) or isinstance(error, LOCAL_ERRORS):
+        if not isinstance(error, Exception):
             return True
-        if isinstance(error, ExceptionGroup) and error.subgroup(LOCAL_ERRORS) is not None:
+        if ExceptionGroup("", [error]).subgroup(LOCAL_ERRORS) is not None:  # also finds one in nested groups
             return True
         return _is_declared_or_known_fault(self, folder, error)
 

@@ -44,7 +44,7 @@ class Ledger(aioraft.StateMachine[int]):
         self.write(json.loads(data))
 
 
-class Statements(SQLiteStateMachine[list], raises=ValueError):
+class Statements(SQLiteStateMachine[list]):
     """A command is a list of statements, and its result has the rows of the last one. "raise" is a statement too."""
 
     schema = {  # noqa: RUF012

@@ -7,7 +7,7 @@ import aioraft
 from aioraft.testing import Cluster
 
 
-class Stock(aioraft.StateMachine[int], raises=ValueError):
+class Stock(aioraft.StateMachine[int]):
     """A command adds its number."""
 
     def __init__(self):

@@ -13,7 +13,8 @@ AWAY = CommandError("cannot connect", ExitStatus.UNREACHABLE)
 
 
 def drain(*answers):
-    with mock.patch.multiple(_drain, call_cluster=mock.Mock(side_effect=answers), _POLL_S=0):
+    """The first call asks about the history."""
+    with mock.patch.multiple(_drain, call_cluster=mock.Mock(side_effect=[AWAY, *answers]), _POLL_S=0):
         return _drain._run(argparse.Namespace(nodes=["app-1:7400"], timeout=60, cancel=False, json=False))
 
 

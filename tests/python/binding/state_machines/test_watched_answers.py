@@ -24,7 +24,7 @@ class ShelfModel(pydantic.BaseModel):
     items: list[str]
 
 
-class Shelves(aioraft.StateMachine[None], raises=KeyError):
+class Shelves(aioraft.StateMachine[None]):
     """A command is "shelf item". An answer is a part of the state."""
 
     def __init__(self):

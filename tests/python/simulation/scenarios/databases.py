@@ -22,13 +22,17 @@ BUGS = {
 }
 
 
-class Orders(SQLiteStateMachine[None], raises=ValueError):
+class TakenBack(Exception):
+    pass
+
+
+class Orders(SQLiteStateMachine[None], raises=TakenBack):
     schema = {1: "CREATE TABLE sale (number INTEGER, at TEXT DEFAULT CURRENT_TIMESTAMP)"}  # noqa: RUF012
 
     def apply(self, entry):
         self.db.execute("INSERT INTO sale (number) VALUES (?)", [abs(int(entry.data))])
         if int(entry.data) < 0:
-            raise ValueError("taken back")
+            raise TakenBack
 
     def query(self, question):
         return [number for (number,) in self.db.execute("SELECT number FROM sale")]
