@@ -24,6 +24,7 @@ mod overload;
 mod pipeline;
 mod reading;
 mod replays;
+mod rises;
 mod routes;
 mod snapshots;
 mod starting;

@@ -62,6 +62,16 @@ async def test_the_command_comes_at_its_time_as_an_ordinary_one(way, tmp_path):
 
 
 @pytest.mark.asyncio
+async def test_it_is_not_early_while_other_entries_move_the_time():
+    async with Cluster(3, Reminders) as cluster:
+        leader = await cluster.leader()
+        await leader.propose(b"0.5")
+        while not leader.state_machine.delays:
+            await leader.propose(b"1000")
+        assert leader.state_machine.delays[0] >= 0
+
+
+@pytest.mark.asyncio
 async def test_it_survives_a_failover_and_a_restart_from_snapshots(tmp_path):
     async with Cluster(3, Reminders, data_dir=tmp_path) as cluster:
         leader = await cluster.leader()
