@@ -40,7 +40,7 @@ groups:
         expr: aioraft_memory_fill_ratio >= 0.85
         for: 1m
         annotations: {summary: "At 1, commands that add data are refused. Delete data, or raise the memory limit or max_state_bytes."}
-      - alert: RaftHistoryIsShort # max: a new member has none, and one that has it is enough
+      - alert: RaftHistoryIsShort # max: a member that is cut off sees only its own history
         expr: max by (cluster) (aioraft_history_ratio) < 0.9
         for: 10m
         annotations: {summary: "No member reaches as far back as log_retention. Make a backup now; the nodes' logs say why."}

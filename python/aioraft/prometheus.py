@@ -303,10 +303,8 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
     _gauge("aioraft_log_bytes", "Bytes of the log's files.", lambda status, _: status.log_bytes),
     _node_gauge(
         "aioraft_history_ratio",
-        "How much of Config.log_retention the node's logs reach back; 1 while they have lost nothing.",
-        lambda status, _: history_share(
-            status.retention_ns, status.retained_since_ns, is_whole=status.is_history_whole, now_ns=time.time_ns()
-        ),
+        "How much of Config.log_retention the node and its connected members have; 1 while nothing is lost.",
+        lambda status, _: history_share(status.retention_ns, status.history_since_ns, time.time_ns()),
     ),
     _gauge("aioraft_snapshot_bytes", "Bytes of the newest snapshot.", lambda status, _: status.snapshot_bytes),
     _counters("aioraft_proposals", "Proposals of this process, by outcome.", "outcome", _proposals),

@@ -139,11 +139,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         expect_alert("RaftTimerHasStopped", timer="report")
         for number in 1, 2:
             inject(nodes[number], "lose the history")
-        lost = "query?query=count(aioraft_history_ratio%3C0.9)"
-        prometheus.wait(
-            "two short histories", lambda: [it["value"][1] for it in prometheus.get(lost)["result"]] == ["2"]
-        )
-        time.sleep(3)  # long enough for it to fire
+        time.sleep(5)  # long enough for the reports, and for it to fire
         assert "RaftHistoryIsShort" not in prometheus.firing()
         inject(nodes[3], "lose the history")
         expect_alert("RaftHistoryIsShort", cluster="alerts")

@@ -120,7 +120,8 @@ async def main() -> None:
 
 async def fill_log(node: aioraft.Node[Any]) -> None:
     """Only this node compacts its log."""
-    while node.status().is_history_whole:
+    began_ns = time.time_ns()
+    while (node.status().retained_since_ns or 0) < began_ns:
         await node.propose(b"0" + bytes(random.choices(b" \t\n\r", k=500_000)))
         await node.snapshot()
 

@@ -201,6 +201,12 @@ async def fail_once_each(count):
     return ids
 
 
+async def reach_of(node):
+    while (status := node.status()).history_since_ns is None:
+        await asyncio.sleep(0.05)
+    return status.history_since_ns
+
+
 async def main(addresses, number=None, data_dir=None, address=None):
     members = {int(id): at for id, at in json.loads(addresses).items()}
     if number is None:

@@ -44,3 +44,14 @@ async def test_a1_one_upgraded_node_serves_a_moment_and_goes_back(run):
     for release, build in ((FORMER, "first"), (THIS, "retaining")):
         await run.start([3], release, build)
         assert await run(3, "await keys.increment('a'), calls.status().difference") == [3 + (release == THIS), None]
+
+
+async def test_a4_a_history_that_the_former_release_has_deleted_counts_as_lost(run):
+    await run.start(NODES, THIS)
+    await run.start([1], THIS, "retaining")  # the only one
+    await run(1, "await (shop := await shops.open('a')).state.put('a', Order(count=3)), await shop.snapshot()")
+    await run.start([1], THIS, "retaining")
+    assert await run(1, "await reach_of(calls)") == 0
+    await run.start([1], FORMER, "first")
+    await run.start([1], THIS, "retaining")
+    assert await run(1, "await reach_of(calls)") > 0

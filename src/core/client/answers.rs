@@ -406,7 +406,7 @@ impl<C: Connection> Client<C> {
         status.applied = from.application_applied;
         status.first_index = from.first_index;
         status.retained_since_ns = from.retained_since_ns;
-        (status.retention_ns, status.is_history_whole) = (from.retention_ns, from.is_history_whole);
+        (status.retention_ns, status.history_since_ns) = (from.retention_ns, from.history_since_ns);
         status.last_index = from.last_index;
         (status.snapshot_index, status.snapshot_bytes) = (from.snapshot_index, from.snapshot_bytes);
         status.log_counters = log_counters;

@@ -542,9 +542,12 @@ crate::counter_table!(message_with_counters {
         /// For how long entries are to be retained; 0 without a retention, and from older builds.
         #[prost(uint64, tag = "50")]
         pub retention_ns: u64,
-        /// Whether its logs have lost no entry yet.
-        #[prost(bool, tag = "51")]
-        pub is_history_whole: bool,
+        /// See [`port::Status::history_since_ns`](crate::port::Status::history_since_ns).
+        #[prost(uint64, optional, tag = "51")]
+        pub history_since_ns: Option<u64>,
+        /// See [`port::Status::sole_history_until_ns`](crate::port::Status::sole_history_until_ns).
+        #[prost(uint64, optional, tag = "52")]
+        pub sole_history_until_ns: Option<u64>,
         /// Last index in the log.
         #[prost(uint64, tag = "13")]
         pub last_index: u64,
@@ -611,9 +614,6 @@ pub struct ListedPeer {
     /// As [`Status::known_version`], for the peer; `None` unless it is connected, and from older builds.
     #[prost(uint64, optional, tag = "8")]
     pub known_version: Option<u64>,
-    /// As [`Status::retained_since_ns`], for the peer; `None` unless it has reported that.
-    #[prost(uint64, optional, tag = "9")]
-    pub retained_since_ns: Option<u64>,
 }
 
 /// The members, in the state that the answering node has applied.
@@ -760,7 +760,6 @@ mod tests {
         let peers = proptest::collection::vec(peer, 0..4).prop_map(|peers| {
             let peer = |([id, matched], address, connected, trouble): ([u64; 2], _, bool, Option<String>)| ListedPeer {
                 known_version: connected.then_some(id),
-                retained_since_ns: connected.then_some(matched),
                 id,
                 address,
                 connected,

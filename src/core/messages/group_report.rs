@@ -39,9 +39,9 @@ pub struct GroupReport {
     /// The sender's state machines that have versions, by the kind of groups. That of its own log has the empty name.
     #[prost(btree_map = "string, message", tag = "9")]
     pub builds: BTreeMap<String, Build>,
-    /// How far back the sender's logs reach, as its status says.
+    /// The wall time from which the sender's logs have all entries; 0 if they have lost none, `None` without a retention.
     #[prost(uint64, optional, tag = "10")]
-    pub retained_since_ns: Option<u64>,
+    pub reach_ns: Option<u64>,
 }
 
 /// Asks all peers where their logs of a group end.

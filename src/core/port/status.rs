@@ -81,8 +81,11 @@ pub struct Status {
     pub retained_since_ns: Option<u64>,
     /// For how long entries are to be retained; 0 without a retention.
     pub retention_ns: u64,
-    /// Whether the node's logs have lost no entry yet.
-    pub is_history_whole: bool,
+    /// The wall time from which this node or a connected peer has all entries of each log; 0 if no log has lost any.
+    /// `None` without a retention, and in the status of a group.
+    pub history_since_ns: Option<u64>,
+    /// Before this wall time, the node has entries that no connected peer has which stays.
+    pub sole_history_until_ns: Option<u64>,
     /// Last index in the log.
     pub last_index: u64,
     /// Index of the newest snapshot that the log durably refers to; 0 without one.
@@ -164,8 +167,6 @@ pub struct PeerStatus {
     pub known_version: Option<Version>,
     /// See [`GroupReport::builds`](crate::messages::GroupReport::builds). Only in the status of the first group.
     pub builds: BTreeMap<String, Build>,
-    /// Its [`Status::retained_since_ns`], if it has reported that.
-    pub retained_since_ns: Option<u64>,
     /// The peer's id.
     pub id: NodeId,
     /// The peer's address.

@@ -186,7 +186,9 @@ pub struct LogStats {
 pub struct LogHistory {
     /// For how long they are to stay; zero if none are retained.
     pub retention: Duration,
-    /// The wall time from which the groups other than the first have all entries; 0 if they have lost none.
+    /// The first group has lost no entry from after this wall time; 0 if it has lost none.
+    pub first_since_ns: u64,
+    /// The same for all other groups.
     pub groups_since_ns: u64,
 }
 

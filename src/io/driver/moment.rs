@@ -20,7 +20,7 @@ use crate::engine::group_table::{Group, GroupTable};
 use crate::engine::{GroupId, NodeId};
 use crate::storage::snapshot::backup::{self, Backup, BackupError, BackupWriter, MissingGroups};
 use crate::storage::snapshot::SnapshotFile;
-use crate::transport::admin::client::ToolCall;
+use crate::transport::admin::client::{CallError, ToolCall};
 use crate::transport::admin::download::Downloaded;
 use crate::transport::admin::log::{AllMembers, GroupLog, RemoteLogs};
 
@@ -189,8 +189,10 @@ impl Writer<'_> {
             });
             match added {
                 Err(error) if error.may_be_of_one_node() => {
-                    if let MomentError::Call(reason) = &error {
-                        unasked.push(format!("node {node} ({reason})"));
+                    match &error {
+                        MomentError::Call(CallError::Problem(_)) => {} // it has answered
+                        MomentError::Call(reason) => unasked.push(format!("node {node} ({reason})")),
+                        _ => {}
                     }
                     failure = Some(error.or_better(failure));
                 }

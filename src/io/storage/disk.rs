@@ -305,7 +305,8 @@ fn open_with(dir: &Path, mut options: LogOptions) -> Result<(DiskWriter, DiskRea
     let mut recovered = read_records(&store, sequence)?;
     let mut history = HistoryRecord::read(&recovered.node_records);
     if let Some(setting) = options.retention_setting {
-        (history, options.retention) = history.at_start(setting, &recovered.groups, std::time::SystemTime::now());
+        let now = std::time::SystemTime::now();
+        (history, options.retention) = history.with_unseen_losses(&recovered, now).at_start(setting, now);
     }
     if options.retention.is_none() {
         recovered.groups.values_mut().for_each(retention::forget);

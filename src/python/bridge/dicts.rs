@@ -42,7 +42,7 @@ as_dict!(GroupHealth { leaderless, failed, failures_tolerated, commits_per_s, tr
 as_dict!(Drain { node, is_finished as finished, has_failed as failed, detail });
 as_dict!(Revival { node, lost, commit, last_index });
 as_dict!(Member { id, address, votes, connected, identity, metadata });
-as_dict!(ListedPeer { id, address, connected, trouble, matched, state, impairment, known_version, retained_since_ns });
+as_dict!(ListedPeer { id, address, connected, trouble, matched, state, impairment, known_version });
 as_dict!(MemoryReport {
     limit_bytes,
     used_bytes,
@@ -67,7 +67,8 @@ aioraft_core::counter_table!(status_as_dict {
     retention_ns => (retention_ns > 0).then_some(retention_ns),
     memory => memory.map(AsDict),
     memory_trouble, commit, applied, application_applied as python_applied, first_index, last_index, snapshot_index,
-    snapshot_bytes, retained_since_ns, is_history_whole, timestamp_ns, boot, pending_proposals,
+    snapshot_bytes, retained_since_ns, history_since_ns, sole_history_until_ns, timestamp_ns, boot,
+    pending_proposals,
     groups => groups.map(AsDict),
     group_health => group_health.map(AsDict),
     peers => peers.into_iter().map(AsDict).collect::<Vec<_>>(),

@@ -59,7 +59,7 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         first_index: qualify(status.first_index),
         retained_since_ns: status.retained_since_ns,
         retention_ns: (status.retention_ns > 0).then_some(status.retention_ns),
-        is_history_whole: status.is_history_whole,
+        history_since_ns: status.history_since_ns,
         last_index: qualify(status.last_index),
         snapshot_index: qualify(status.snapshot_index),
         snapshot_bytes: status.snapshot_bytes,

@@ -218,8 +218,9 @@ class Status:
     without `Config.log_retention`, and while the log has no entry with a time."""
     retention_ns: int | None = None
     """How far back it is meant to reach: `Config.log_retention`, or the one that the data directory remembers."""
-    is_history_whole: bool = False
-    """Whether this node's logs have lost no entry yet, so that a short history only means a young cluster."""
+    history_since_ns: int | None = None
+    """How far back the cluster's history reaches: from this wall time on, this node or a connected member has all
+    entries of each log. 0 while no log has lost any; None without a retention, and in the status of a group."""
     machine_version: int = 1
     """The version of the state machine that is in effect: see `StateMachine`."""
     known_version: int = 1
@@ -270,11 +271,11 @@ def from_core(figures: dict[str, Any]) -> Status:
     )
 
 
-def history_share(retention_ns: int | None, since_ns: int | None, *, is_whole: bool, now_ns: int) -> float | None:
-    """Return how much of its retention a node has, from 0 to 1; None without one."""
-    if retention_ns is None:
+def history_share(retention_ns: int | None, since_ns: int | None, now_ns: int) -> float | None:
+    """Return how much of its retention the cluster has, from 0 to 1; None without one."""
+    if retention_ns is None or since_ns is None:
         return None
-    return 1.0 if is_whole else 0.0 if since_ns is None else min(1.0, max(0, now_ns - since_ns) / retention_ns)
+    return min(1.0, max(0, now_ns - since_ns) / retention_ns)
 
 
 def impairments_of(status: Status) -> dict[int, Impairment]:

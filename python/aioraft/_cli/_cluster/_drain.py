@@ -12,7 +12,6 @@ from aioraft import _core
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster
 from .._output import exact_time, printable, write_notice, write_result
-from ._members import status_and_members
 
 _POLL_S: Final = 0.25
 _TAKEOVER_S: Final = 15.0
@@ -47,13 +46,10 @@ def _wait(arguments: argparse.Namespace) -> dict[str, Any]:
 def _warn_of_last_history(arguments: argparse.Namespace) -> None:
     """A machine that replaces this one gets a snapshot, and none of the entries before it."""
     with contextlib.suppress(CommandError):  # the drain itself says why the node does not answer
-        status, membership = call_cluster(arguments, status_and_members, changes=False)
-        if status["retained_since_ns"] is None:
-            return
-        since_ns = max(status["retained_since_ns"], time.time_ns() - (status["retention_ns"] or time.time_ns()))
-        leaving = {member["id"] for member in membership["members"] if "aioraft.departure" in member["metadata"]}
-        others = (peer["retained_since_ns"] for peer in status["peers"] if peer["id"] not in leaving)
-        if not any(other is not None and other <= since_ns for other in others):
+        status = call_cluster(arguments, lambda client, timeout: client.status(timeout), changes=False)
+        wanted_ns = time.time_ns() - (status["retention_ns"] or 0)
+        if status["retained_since_ns"] is not None and (status["sole_history_until_ns"] or 0) > wanted_ns:
+            since_ns = max(status["retained_since_ns"], wanted_ns)
             write_notice(
                 "aioraft drain",
                 f"node {status['id']} is the last member that is known to reach back to {exact_time(since_ns)}: that "

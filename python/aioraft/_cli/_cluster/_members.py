@@ -190,7 +190,8 @@ def _compare_with_retention(status: StatusAnswer, since_ns: int) -> str:
     if status["retention_ns"] is None:
         return ""
     has, asked = (format_duration(max(0, it) / 1e9) for it in (time.time_ns() - since_ns, status["retention_ns"]))
-    return f": {has}{', which is all,' if status['is_history_whole'] else ''} for a log_retention of {asked}"
+    is_whole = status["history_since_ns"] == 0  # a short history then only means a young cluster, or a new member
+    return f": {has} for a log_retention of {asked}{'; the cluster has lost nothing' if is_whole else ''}"
 
 
 def _format_ms(nanoseconds: int) -> str:
@@ -241,7 +242,6 @@ class Peer(TypedDict):
     state: str | None
     impairment: str | None
     known_version: int | None
-    retained_since_ns: int | None
 
 
 class CountedGroups(TypedDict):
@@ -297,7 +297,8 @@ class NodeStatus(TypedDict):
     failed_jobs: int
     machine_version: int
     retention_ns: int | None
-    is_history_whole: bool
+    history_since_ns: int | None
+    sole_history_until_ns: int | None
     known_version: int
     unswitched_logs: int
     """How many of the node's logs, its own and those of its groups, wait for `aioraft switch`."""

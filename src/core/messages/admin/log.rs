@@ -53,6 +53,9 @@ pub struct LogRange {
     /// Whether the range begins with the group's very first entry.
     #[prost(bool, tag = "10")]
     pub is_whole: bool,
+    /// No entry before the range is from after this wall time; 0 if the node does not know.
+    #[prost(uint64, tag = "11")]
+    pub lost_until_ns: u64,
     /// The identities of the cluster's founders and present members, 16 bytes each. They tell it from all other clusters,
     /// also from those of the same name (rule M1).
     #[prost(bytes = "vec", repeated, tag = "9")]

@@ -60,6 +60,11 @@ impl Node {
             now_ns: self.now.clock.wall_ns,
             has_retention: engine.has_retention(),
             is_whole: start <= first.groups().get(group).map_or(BOOTSTRAP, |row| row.start.log_id()).0,
+            lost_until_ns: if group == FIRST_GROUP {
+                self.history.first_since_ns
+            } else {
+                self.history.groups_since_ns
+            },
             identities: identities.map(|identity| identity.to_be_bytes().to_vec()).collect(),
         }))
     }

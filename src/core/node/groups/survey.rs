@@ -13,6 +13,7 @@ use crate::engine::versions::Build;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::GroupHealth;
 use crate::messages::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
+use crate::node::history::ClusterHistory;
 use crate::node::{Node, Packet, Routes};
 
 /// The pause after a survey, for each group. It keeps surveys below a hundredth of the time while groups keep changing.
@@ -65,6 +66,8 @@ pub(in crate::node) struct Survey {
     led_failed_jobs: u64,
     /// See [`GroupReport::builds`].
     builds: BTreeMap<String, Build>,
+    /// How far back the members' logs reached at the last survey.
+    pub history: ClusterHistory,
 }
 
 impl Survey {
@@ -89,7 +92,10 @@ impl Survey {
         if report.copied > before.map_or(0, |before| before.copied) {
             self.copied_at = now;
         }
-        if before.is_none_or(|before| before.health != report.health || before.inquiry != report.inquiry) {
+        let is_news = |before: &GroupReport| {
+            (&before.health, before.inquiry, before.reach_ns) != (&report.health, report.inquiry, report.reach_ns)
+        };
+        if before.is_none_or(is_news) {
             self.request();
         }
         self.peers.insert(peer, report);
@@ -248,6 +254,8 @@ impl Node {
         own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
         let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
         let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();
+        let history = self.survey_history();
+        self.reporting.is_status_changed |= std::mem::replace(&mut self.groups.survey.history, history) != history;
         let pause = PAUSE_PER_GROUP * self.group_counts().known as u32;
         let (engine, survey) = (&self.replica.engine, &mut self.groups.survey);
         let (table, running) = (engine.groups(), survey.reports_of(&connected, (me, &own)));
@@ -328,12 +336,15 @@ impl Node {
         let mut members = self.replica.engine.membership().members.iter();
         let is_awaited = members.any(|(id, it)| it.departure().is_some() && routes.is_connected(*id));
         let locks = std::mem::take(&mut self.groups.survey.have_locks_changed).then(|| self.locks_to_report());
-        let retained_since_ns = self.retained_since_ns();
+        let reach_ns = self.reach_ns();
         let (survey, now) = (&mut self.groups.survey, self.now.uptime);
         let elapsed = now.saturating_sub(std::mem::replace(&mut survey.measured_at, now));
         let rate = (std::mem::take(&mut survey.commits) as f64 / elapsed.as_secs_f64()).round() as u64;
         let mut has_changed = std::mem::replace(&mut survey.own.commits_per_s, rate) != rate;
-        has_changed |= std::mem::replace(&mut survey.own.retained_since_ns, retained_since_ns) != retained_since_ns;
+        if std::mem::replace(&mut survey.own.reach_ns, reach_ns) != reach_ns {
+            has_changed = true;
+            survey.request();
+        }
         let copied = survey.copied_entries + routes.snapshot_bytes_received();
         if copied > survey.own.copied {
             (survey.own.copied, survey.copied_at) = (copied, now);

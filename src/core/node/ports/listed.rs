@@ -35,7 +35,8 @@ impl PortService<'_> {
             first_index: status.first_index,
             retained_since_ns: status.retained_since_ns,
             retention_ns: status.retention_ns,
-            is_history_whole: status.is_history_whole,
+            history_since_ns: status.history_since_ns,
+            sole_history_until_ns: status.sole_history_until_ns,
             last_index: status.last_index,
             snapshot_index: status.snapshot_index,
             snapshot_bytes: status.snapshot_bytes,
@@ -89,28 +90,7 @@ impl PortService<'_> {
 }
 
 fn listed_peer(status: PeerStatus) -> ListedPeer {
-    let PeerStatus {
-        id,
-        address,
-        connected,
-        trouble,
-        matched,
-        state,
-        impairment,
-        known_version,
-        retained_since_ns,
-        ..
-    } = status;
+    let PeerStatus { id, address, connected, trouble, matched, state, impairment, known_version, .. } = status;
     let impairment = impairment.map(|impairment| impairment.name().to_owned());
-    ListedPeer {
-        id,
-        address,
-        connected,
-        trouble,
-        matched,
-        state: state.map(str::to_owned),
-        impairment,
-        known_version,
-        retained_since_ns,
-    }
+    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned), impairment, known_version }
 }

@@ -131,7 +131,6 @@ impl PortService<'_> {
             id: *id,
             known_version: known_version(*id),
             builds: builds(*id).unwrap_or_default(),
-            retained_since_ns: self.node.peer_retained_since_ns(*id),
             address: self.node.address_of(*id, self.network.routes()),
             level: self.node.members.borrow().record.levels.of(*id).unwrap_or(0),
             votes: votes(id),
@@ -280,8 +279,9 @@ impl PortService<'_> {
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {
-            (status.retained_since_ns, status.is_history_whole) =
-                (self.node.retained_since_ns(), self.node.is_history_whole());
+            let history = self.node.groups.survey.history;
+            status.retained_since_ns = self.node.retained_since_ns();
+            (status.history_since_ns, status.sole_history_until_ns) = (history.since_ns, history.sole_until_ns);
             status.leader_absence = self.ports.reported.leader.absence();
             status.group_health = self.node.group_health();
             status.failed_jobs = self.node.groups.survey.failed_jobs();

@@ -242,7 +242,7 @@ impl Base {
             }
             Moment::Time(wall_ns) => match cut.wall_ns {
                 Some(at) if at > wall_ns => Some("the base is from after that time: take an earlier backup".into()),
-                None if !self.is_known_to_be_earlier => {
+                None if !self.is_known_to_be_earlier && !(1..=wall_ns).contains(&range.lost_until_ns) => {
                     Some("the log no longer tells whether the base is from before that time".into())
                 }
                 _ => None,

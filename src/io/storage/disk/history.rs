@@ -8,8 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use prost::Message;
 
-use super::retention;
+use super::{retention, Recovered};
+use crate::engine::{epoch, BOOTSTRAP};
 use crate::ids::{GroupId, FIRST_GROUP};
+use crate::node::identity::{self, NodeRecord};
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{GroupState, Retention};
 
@@ -45,6 +47,16 @@ pub(super) struct HistoryRecord {
     /// not tell: a quiet group has none for days, and lacks nothing.
     #[prost(uint64, tag = "4")]
     pub groups_since_ns: u64,
+    /// The same for the node's own log, that of the first group.
+    #[prost(uint64, tag = "5")]
+    pub first_since_ns: u64,
+    /// The boot number of the last run that has kept this record. A higher one in the node's record shows that 0.2.0 or
+    /// `aioraft recover` has written to the logs since.
+    #[prost(uint64, tag = "6")]
+    boot: u64,
+    /// The log's epoch when that run began. No backup of a moment leads from one epoch into the next (rule N1).
+    #[prost(uint64, tag = "7")]
+    epoch: u64,
 }
 
 impl HistoryRecord {
@@ -53,22 +65,30 @@ impl HistoryRecord {
         node_records.get(KEY).and_then(|record| Self::decode(record.as_slice()).ok()).unwrap_or_default()
     }
 
-    /// Returns the record and the retention of a node that starts with this `setting`, and with these logs.
-    pub fn at_start(
-        self,
-        setting: RetentionSetting,
-        groups: &BTreeMap<GroupId, GroupState>,
-        now: SystemTime,
-    ) -> (Self, Option<Retention>) {
+    /// Returns this record after it has been compared with the logs that a starting node has `found`.
+    pub fn with_unseen_losses(mut self, found: &Recovered, now: SystemTime) -> Self {
+        let node = found.node_records.get(identity::KEY).and_then(|stored| NodeRecord::read(stored).ok());
+        let (last_boot, first) = (node.map_or(0, |node| node.boot), found.groups.get(&FIRST_GROUP));
+        let epoch = first.map_or(0, |log| epoch::of_term(log.hard_state.term));
+        if self.duration_ns == 0 || last_boot > self.boot {
+            let is_recovered = self.duration_ns > 0 && epoch > self.epoch;
+            if is_recovered || found.groups.iter().any(|(group, log)| *group != FIRST_GROUP && has_lost_entries(log)) {
+                self.groups_since_ns = nanoseconds(now);
+            }
+            if first.is_some_and(|log| retention::start_of(log).0 > BOOTSTRAP.0) {
+                self.first_since_ns = nanoseconds(now);
+            }
+        }
+        Self { boot: last_boot.saturating_add(1), epoch, ..self }
+    }
+
+    /// Returns the record and the retention of a node that starts with this `setting`.
+    pub fn at_start(self, setting: RetentionSetting, now: SystemTime) -> (Self, Option<Retention>) {
         let now_ns = nanoseconds(now);
         match setting {
             RetentionSetting::Given(retention) => {
-                let is_new = self.duration_ns == 0;
-                let has_lost =
-                    is_new && groups.iter().any(|(group, log)| *group != FIRST_GROUP && has_lost_entries(log));
-                let groups_since_ns = if has_lost { now_ns } else { self.groups_since_ns };
                 let duration_ns = u64::try_from(retention.duration.as_nanos()).unwrap_or(u64::MAX);
-                (Self { duration_ns, bytes: retention.bytes, ends_at_ns: 0, groups_since_ns }, Some(retention))
+                (Self { duration_ns, bytes: retention.bytes, ends_at_ns: 0, ..self }, Some(retention))
             }
             RetentionSetting::Missing { memory_bytes } if self.duration_at(now) > Duration::ZERO => {
                 let ends_at_ns = match self.ends_at_ns {
@@ -100,10 +120,11 @@ impl HistoryRecord {
     }
 
     /// Records that a group has lost entries up to this time. Returns whether the record has changed.
-    pub fn note_loss_in_group(&mut self, until: SystemTime) -> bool {
-        let is_later = self.duration_ns > 0 && nanoseconds(until) > self.groups_since_ns;
+    pub fn note_loss(&mut self, group: GroupId, until: SystemTime) -> bool {
+        let since_ns = if group == FIRST_GROUP { &mut self.first_since_ns } else { &mut self.groups_since_ns };
+        let is_later = self.duration_ns > 0 && nanoseconds(until) > *since_ns;
         if is_later {
-            self.groups_since_ns = nanoseconds(until);
+            *since_ns = nanoseconds(until);
         }
         is_later
     }
@@ -111,7 +132,8 @@ impl HistoryRecord {
 
 /// Whether a log has been compacted, and retains nothing of that.
 fn has_lost_entries(log: &GroupState) -> bool {
-    matches!(snapshot_name(log), Ok(Some(_))) && retention::start_of(log) == log.truncated
+    let is_compacted = matches!(snapshot_name(log), Ok(Some(_))) && log.truncated.0 > BOOTSTRAP.0;
+    is_compacted && retention::start_of(log) == log.truncated
 }
 
 fn nanoseconds(time: SystemTime) -> u64 {
@@ -129,7 +151,7 @@ mod tests {
         let (given, missing) = (RetentionSetting::Given(retention), RetentionSetting::Missing { memory_bytes: 9 });
         let last_start = |starts: &[(u64, RetentionSetting)]| {
             let start = |(record, _): (HistoryRecord, _), (at_s, setting): &(u64, _)| {
-                record.at_start(*setting, &BTreeMap::new(), SystemTime::UNIX_EPOCH + Duration::from_secs(*at_s))
+                record.at_start(*setting, SystemTime::UNIX_EPOCH + Duration::from_secs(*at_s))
             };
             starts.iter().fold((HistoryRecord::default(), None), start).1
         };

@@ -135,7 +135,7 @@ impl DiskWriter {
         if had_entries && self.history.duration_at(SystemTime::now()) > Duration::ZERO {
             self.early_losses.note(EarlyLoss::Snapshot);
         }
-        match group != FIRST_GROUP && self.history.note_loss_in_group(SystemTime::now()) {
+        match self.history.note_loss(group, SystemTime::now()) {
             true => self.put_history(batch),
             false => Ok(()),
         }
@@ -336,7 +336,8 @@ impl LogWriter for DiskWriter {
     fn stats(&self) -> LogStats {
         let DiskSpace { compaction_requests, free_bytes, .. } = self.space;
         let retention = self.history.duration_at(SystemTime::now());
-        let history = LogHistory { retention, groups_since_ns: self.history.groups_since_ns };
+        let HistoryRecord { first_since_ns, groups_since_ns, .. } = self.history;
+        let history = LogHistory { retention, first_since_ns, groups_since_ns };
         LogStats { bytes: self.store.files.bytes(), compaction_requests, free_bytes, history, ..self.figures }
     }
 }

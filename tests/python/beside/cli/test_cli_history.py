@@ -13,6 +13,7 @@ import time
 import pytest
 
 import aioraft
+from aioraft import _cli
 from aioraft._cli._command import ExitStatus as Status
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
@@ -96,38 +97,92 @@ async def test_a_limit_that_cuts_the_history_is_logged_once_and_shown(in_group, 
         )
         (warning,) = [it.message for it in caplog.records if SHORTER in it.message]
         assert "log_retention_bytes" in warning
-        assert share_of(node) < 0.1
+        await until(lambda: share_of(node) < 0.1, "the gauge")
         status, shown, _ = await with_notices(capsys, "status", "--node", node.address)
         assert status == Status.OK
         assert " s for a log_retention of 60 min" in shown
         await node.ready(timeout=1)
 
 
+async def until_drain(capsys, node, *, warns):
+    """The members report their reach once a second."""
+    async with asyncio.timeout(30):
+        while True:
+            _, shown, _ = await with_notices(capsys, "status", "--json", "--node", node.address)
+            status = json.loads(shown)
+            if status["history_since_ns"] is not None and bool(status["sole_history_until_ns"]) == warns:
+                break
+    _, _, notice = await with_notices(capsys, "drain", "--node", node.address, "--timeout", 1)
+    await with_notices(capsys, "drain", "--cancel", "--node", node.address)
+    assert ("is the last member that is known to reach back" in notice) == warns
+
+
 @pytest.mark.slow
 async def test_drain_warns_of_the_last_member_that_reaches_back(capsys, caplog):
-    async def warning_of_drain(node):
-        def knows_all():
-            return all(peer["retained_since_ns"] for peer in json.loads(shown)["peers"] if peer["connected"])
-
-        shown = '{"peers": [{"connected": true, "retained_since_ns": null}]}'
-        while not knows_all():
-            _, shown, _ = await with_notices(capsys, "status", "--json", "--node", node.address)
-        _, _, notice = await with_notices(capsys, "drain", "--node", node.address, "--timeout", 1)
-        await with_notices(capsys, "drain", "--cancel", "--node", node.address)
-        return "is the last member that is known to reach back" in notice
-
     async with Cluster(2, Kept, config=RETAINING, data_dir="nodes") as cluster:
         first, second = cluster.nodes
         await first.propose(b"1")
         await compact_all(cluster)
+        joined_ns = time.time_ns()
         new = await cluster.add()
         await new.propose(b"1")
-        assert share_of(new) < 0.1
-        assert (share_of(first), SHORTER in caplog.text) == (1, False)
-        assert not await warning_of_drain(first)
+        await until(lambda: (new.status().retained_since_ns or 0) > joined_ns, "the new member's own reach")
+        await until(lambda: share_of(new) == share_of(first) == 1, "the history of the cluster")
+        assert SHORTER not in caplog.text
+        await until_drain(capsys, first, warns=False)
         await first.remove(second.id)
-        assert not await warning_of_drain(new)
-        assert await warning_of_drain(first)
+        await until_drain(capsys, new, warns=False)
+        await until_drain(capsys, first, warns=True)
+        await first.aclose()
+        await until(lambda: share_of(new) < 0.1, "the loss")
+
+
+@pytest.mark.slow
+async def test_a_member_without_a_replica_does_not_count_for_the_history_of_a_group(capsys):
+    async with Cluster(3, Kept, config=RETAINING, data_dir="nodes") as cluster:
+        kinds = [node.groups("sums", Kept, replicas=1) for node in cluster.nodes]
+        group = await kinds[0].open("a")
+        await group.propose(b"1")
+        _, shown, _ = await with_notices(capsys, "groups", "--json", "--node", cluster.nodes[0].address)
+        (host,) = (node for node in cluster.nodes if [node.id] == json.loads(shown)["groups"][0]["members"])
+        others = [node for node in cluster.nodes if node is not host]
+        await with_notices(capsys, "backup", "base", "--node", host.address)
+        await until_drain(capsys, others[0], warns=False)
+        await until(lambda: share_of(others[0]) == 1, "the history of the cluster")
+        _, _, notice = await with_notices(capsys, "drain", "--node", host.address, "--timeout", 1)
+        assert "is the last member that is known to reach back" in notice
+        await host.aclose()
+        await until(lambda: all(share_of(node) < 0.1 for node in others), "the loss")
+
+
+@pytest.mark.slow
+async def test_a_quiet_log_whose_entries_have_expired_lacks_nothing(capsys):
+    config = dataclasses.replace(RETAINING, log_retention=2, log_bytes=4 << 20, log_retention_bytes=128 << 20)
+    async with Cluster(1, Sink, groups={"sinks": Sink}, config=config, data_dir="nodes") as cluster:
+        (node,) = cluster.nodes
+        group, at = await cluster.groups(1, "sinks").open("a"), ("--node", node.address)
+        await node.propose(b"1")
+        await node.snapshot()
+        while not node.status().history_since_ns:
+            await group.propose(os.urandom(50_000))
+            await group.snapshot()
+        assert share_of(node) > 0.9
+        await with_notices(capsys, "backup", "base", *at)
+        await group.propose(b"1")
+        assert (await with_notices(capsys, "backup", "x", "--base", "base", "--at", now(), *at))[0] == Status.OK
+
+
+@pytest.mark.slow
+async def test_a_recovery_begins_a_new_history():
+    async with Cluster(2, Kept, config=RETAINING, data_dir="nodes") as cluster:
+        await cluster.nodes[0].propose(b"1")
+        await until(lambda: share_of(cluster.nodes[0]) == 1, "the history")
+        for node in cluster.nodes:
+            await node.aclose()
+        assert await asyncio.to_thread(_cli.main, ["recover", "nodes/node-1", "--yes"]) == Status.OK
+        node = await cluster.restart(1)
+        await until(lambda: share_of(node) is not None, "the gauge")
+        assert share_of(node) < 0.1
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ use super::super::retention::{self, Retained};
 use super::super::stored_entry::{Entries, StoredEntry};
 use super::super::{records, NODE_GROUP};
 use super::{put, put_all_records, retain_after, too_large_error, DiskWriter};
-use crate::ids::{GroupId, FIRST_GROUP};
+use crate::ids::GroupId;
 use crate::storage::snapshot::snapshot_name;
 use crate::storage::{EarlyLoss, LogReader, StorageError};
 
@@ -85,8 +85,11 @@ impl DiskWriter {
             let has_expired =
                 self.options.retention.is_some_and(|limits| retention::has_expired(written_at, limits, now));
             tightest.filter(|_| !has_expired).into_iter().for_each(|cause| self.early_losses.note(cause));
-            let has_group = touched.iter().any(|group| *group != FIRST_GROUP);
-            if has_group && self.history.note_loss_in_group(written_at.unwrap_or(now)) {
+            let mut has_changed = false;
+            for group in &touched {
+                has_changed |= self.history.note_loss(*group, written_at.unwrap_or(now));
+            }
+            if has_changed {
                 self.put_history(&mut batch)?;
             }
             // The purge syncs this before it deletes a file.
