@@ -81,7 +81,7 @@ def temporary_path(command: str) -> Generator[str, None, None]:
 @contextlib.contextmanager
 def as_regular_file(file: str) -> Generator[str, None, None]:
     """Yield `file`, or a temporary copy if it is a pipe: a backup is read from its end first."""
-    if file != PIPE and not _is_pipe(file):
+    if not is_pipe(file):
         yield file
         return
     if file == PIPE and sys.stdin.isatty():
@@ -104,7 +104,9 @@ def as_regular_file(file: str) -> Generator[str, None, None]:
         yield path
 
 
-def _is_pipe(path: str) -> bool:
+def is_pipe(path: str) -> bool:
+    if path == PIPE:
+        return True
     try:
         return stat.S_ISFIFO(os.stat(path).st_mode)
     except OSError:  # reading the file reports it

@@ -41,6 +41,10 @@ pub struct Members {
     pub(super) version_in_effect: Version,
     /// What each peer has stated in its last handshake. This is not stored: a statement counts for one run only.
     stated_versions: BTreeMap<NodeId, Version>,
+    /// Whether this is a restored node that has yet to find out that no other cluster runs (rule M8).
+    pub withholds_clients: bool,
+    /// The nonces of each peer's earlier starts, from its last handshake with this run (rule M9).
+    pub(super) earlier_nonces: BTreeMap<NodeId, Vec<u64>>,
     /// The stage of forming the cluster, and the members.
     pub formation: Formation,
     /// The id and address of the last member of a formed cluster that has reached this node (rule M5).
@@ -83,6 +87,8 @@ impl Members {
             known_version: versions::FIRST,
             version_in_effect: versions::FIRST,
             stated_versions: BTreeMap::new(),
+            withholds_clients: false,
+            earlier_nonces: BTreeMap::new(),
             living_member: None,
             durable_state,
             last_submitted_write: 0,
@@ -213,6 +219,7 @@ impl Members {
         self.record.reached_addresses.retain(|id, _| !after.retired.contains(*id));
         self.record.levels.retain(|id| !after.retired.contains(id));
         self.stated_versions.retain(|id, _| !after.retired.contains(*id));
+        self.earlier_nonces.retain(|id, _| !after.retired.contains(*id));
         gone
     }
 
@@ -311,6 +318,7 @@ impl Members {
         let peer_record = self.record.peers.entry(hello.from).or_default();
         peer_record.check(self.record.id, hello)?;
         self.stated_versions.insert(hello.from, known_version);
+        self.earlier_nonces.insert(hello.from, hello.earlier_nonces.clone());
         let (levels, retired) = (&mut self.record.levels, &self.formation.membership().retired);
         let mut heard = hello.levels.clone();
         heard.retain(|id| !retired.contains(id));
@@ -448,6 +456,9 @@ impl messages::Gate for Gate {
                 hello.cluster
             );
             return Err(Refusal::new(RefusalCode::Cluster, reason));
+        }
+        if hello.role == Role::Client && members.withholds_clients {
+            return Err(Refusal::new(RefusalCode::Busy, format!("node {me} was restored, and is still starting")));
         }
         Ok(())
     }

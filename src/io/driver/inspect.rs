@@ -100,6 +100,13 @@ pub fn inspect(dir: &Path, selected: Option<&GroupName>) -> Result<Report, Inspe
 /// The record cannot be read. A node must not treat the directory as new in that case: each attempt to start would ask
 /// the cluster for another id, and leave a member that never runs.
 pub fn stored_node_record(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
+    match read_node_record(dir)? {
+        None if disk::restore_mark::exists(dir) => Err(StartError::UnfinishedRestore(dir.display().to_string())),
+        record => Ok(record),
+    }
+}
+
+fn read_node_record(dir: &Path) -> Result<Option<NodeRecord>, StartError> {
     let mut attempts_left = ATTEMPTS;
     loop {
         attempts_left -= 1;

@@ -17,10 +17,11 @@ use super::clock;
 use crate::engine::formation::FormationStage;
 use crate::engine::snapshot::MetaError;
 use crate::engine::{NodeId, FIRST_GROUP};
-use crate::node::identity::{NodeRecord, RecordError, StartNonces};
+use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
+use crate::storage::disk::restore_mark;
 use crate::storage::file_error;
 use crate::storage::snapshot::backup::{self, Backup, BackupError};
-use crate::storage::{self, StorageError, WriteBatch};
+use crate::storage::{self, OpenLog, StorageError, WriteBatch};
 use crate::system::nonces;
 
 /// A directory that new file systems contain.
@@ -118,22 +119,42 @@ pub struct Restored {
 }
 
 /// Makes `dir` the data directory of the only member of a new cluster, with the state in `file`. `dir` must be empty or
-/// not exist.
+/// not exist, or have a restore that was interrupted (rule M7).
 ///
 /// # Errors
-/// The backup cannot be restored. Files that were written are removed, if possible.
+/// The backup cannot be restored. Files that were written are removed, if possible. The directory of an interrupted
+/// restore stays marked as one.
 pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
-    let backup = backup::open(file)?;
-    let dir_existed = check_empty(dir)?;
     let nonces = nonces::draw().map_err(RestoreError::Random)?;
-    write(file, &backup, dir, founder, &nonces, clock::wall_ns()).inspect_err(|error| {
+    // `None` for the directory of an interrupted restore, from which nothing is removed.
+    let dir_existed = if restore_mark::exists(dir) { None } else { Some(check_empty(dir)?) };
+    let clear_own_files = || dir_existed.into_iter().for_each(|dir_existed| clear(dir, dir_existed));
+    // The mark and the lock come before the check of the backup, which takes long for a large one.
+    let mut opened = mark_and_open(dir, dir_existed.is_some()).inspect_err(|error| {
         // Another process may have begun to use the directory after the check above. Its files must stay.
-        let is_used_by_another_process =
-            matches!(error, RestoreError::NotEmpty { .. } | RestoreError::Storage(StorageError::Locked { .. }));
-        if !is_used_by_another_process {
-            clear(dir, dir_existed);
+        if !matches!(error, RestoreError::NotEmpty { .. } | RestoreError::Storage(StorageError::Locked { .. })) {
+            clear_own_files();
         }
-    })
+    })?;
+    let restored = backup::open(file)
+        .map_err(RestoreError::from)
+        .and_then(|backup| write_into(&mut opened, file, &backup, dir, founder, &nonces, clock::wall_ns()));
+    // The lock keeps other restores out while files are removed. But Windows removes no open file.
+    let _locked = cfg!(unix).then_some(opened);
+    restored.inspect_err(|_| clear_own_files())
+}
+
+/// Opens and locks a log that has no node's data.
+fn mark_and_open(dir: &Path, needs_mark: bool) -> Result<OpenLog, RestoreError> {
+    if needs_mark {
+        restore_mark::write(dir)?;
+    }
+    let opened = storage::disk::open(dir)?;
+    if !opened.groups.is_empty() || opened.node_records.contains_key(identity::KEY) {
+        return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: "the data of a node".into() });
+    }
+    opened.snapshots.retain(&[])?; // those of an interrupted restore
+    Ok(opened)
 }
 
 /// Makes all checks of `file` that [`restore`] makes, and writes nothing. Returns what would be restored.
@@ -178,22 +199,16 @@ fn has_dotdot_after_missing_folder(dir: &Path) -> bool {
     dir.ancestors().any(|part| part.ends_with("..") && !part.exists())
 }
 
-/// Removes what was written before a failure. If files cannot be removed, the next attempt names them and refuses the
-/// directory.
+/// Removes what was written before a failure.
 fn clear(dir: &Path, dir_existed: bool) {
+    restore_mark::remove_with_files(dir);
     if !dir_existed {
-        let _ = fs::remove_dir_all(dir);
-        return;
-    }
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        if entry.file_name() != LOST_AND_FOUND {
-            let path = entry.path();
-            let _ = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-        }
+        let _ = fs::remove_dir(dir);
     }
 }
 
-fn write(
+fn write_into(
+    opened: &mut OpenLog,
     file: &Path,
     backup: &Backup,
     dir: &Path,
@@ -208,10 +223,6 @@ fn write(
     first.new.meta.groups = table;
     first.new.meta.groups.former = first.groups.former.after_restore(wall_ns, params.token);
     let begin = first.new.begin;
-    let mut opened = storage::disk::open(dir)?;
-    if !opened.groups.is_empty() || !opened.node_records.is_empty() {
-        return Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), found: "the data of a node".into() });
-    }
     let mut groups = groups::write(&params, backup, opened.snapshots.as_ref())?;
     let groups_restored = groups.len();
     groups.push(first.new.write(&backup.first, opened.snapshots.as_ref())?);
@@ -219,7 +230,7 @@ fn write(
     // Only a stored record can be invalid, and this one is new.
     let record = record.map_err(|source: RecordError| StorageError::damaged(dir, source.to_string()))?;
     let record = NodeRecord { stage: FormationStage::Formed([(founder.id, nonces.identity)].into()), ..record };
-    // Until this write, a node would treat the directory as empty.
+    // This write commits the restore. Until then, a node refuses the directory.
     opened.writer.write(WriteBatch { groups, node_records: vec![record.as_stored()], sync: true })?;
     let index = backup.first.head().index;
     Ok(Restored { index, begin, former, groups: groups_restored, groups_without_copy, has_tail: backup.has_tail })

@@ -18,7 +18,7 @@ use crate::messages::DurableState;
 use crate::node::gate::Members;
 use crate::node::groups::{GroupReplicas, GroupStore, StoredGroup};
 use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
-use crate::storage::disk::RetentionSetting;
+use crate::storage::disk::{restore_mark, RetentionSetting};
 use crate::storage::snapshot::{self, SnapshotName, SnapshotStore};
 use crate::storage::MULTIPLE_WORKERS_ADVICE;
 use crate::storage::{self, GroupState, LogWriter, OpenLog, StorageError, WriteBatch};
@@ -68,6 +68,12 @@ pub enum StartError {
          member"
     )]
     NoLog(String),
+    /// The directory has the mark of a restore, and no node record.
+    #[error(
+        "a restore into the data directory {0} has not finished, so it lacks the data: wait for `aioraft restore`, or \
+         run it again"
+    )]
+    UnfinishedRestore(String),
     /// The engine cannot continue from the log.
     #[error(transparent)]
     Fault(#[from] Fault),
@@ -102,6 +108,7 @@ impl StartError {
         use std::io::ErrorKind::{AddrInUse, AddrNotAvailable, PermissionDenied};
         match self {
             Self::Members { .. } | Self::Exposed(_) | Self::ClientSocket(_) | Self::Tls(_) => true,
+            Self::UnfinishedRestore(_) => true,
             Self::Record { source, .. } => matches!(source, RecordError::Foreign { .. }),
             Self::Storage(error) => matches!(error, StorageError::NotADirectory { .. } | StorageError::Locked { .. }),
             Self::Listen { source, .. } => {
@@ -144,12 +151,19 @@ pub fn start(options: &mut NodeOptions) -> Result<Started, StartError> {
         }
         None => crate::storage::OpenLog::in_memory_retaining(options.tuning.retention),
     };
+    let restored_dir = options.data_dir.as_deref().filter(|dir| restore_mark::exists(dir));
+    if let Some(dir) = restored_dir.filter(|_| !opened.node_records.contains_key(identity::KEY)) {
+        return Err(StartError::UnfinishedRestore(dir.display().to_string()));
+    }
+    // A node with a name has asked its seeds already (rule M6).
+    let withholds_clients = restored_dir.is_some() && options.joins.is_none() && options.members.len() > 1;
     let mut nonces = nonces::draw().map_err(StartError::Random)?;
     if let Some(identity) = options.joins.as_ref().and_then(|joins| joins.identity) {
         nonces.identity = identity;
     }
     let (work_mark, is_earlier_run_working) = options.data_dir.as_deref().map(WorkMark::take).transpose()?.unzip();
     let resumed = resume(options, opened, &nonces)?;
+    resumed.members.borrow_mut().withholds_clients = withholds_clients;
     if is_earlier_run_working == Some(true) {
         let record = &mut resumed.members.borrow_mut().record;
         record.lingering_boot = record.lingering_boot.max(record.boot - 1);

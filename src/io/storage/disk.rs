@@ -74,6 +74,7 @@ mod purge;
 mod reader;
 mod records;
 mod reserve;
+pub mod restore_mark;
 mod retention;
 mod space;
 mod store;

@@ -54,7 +54,7 @@ const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
 /// this.
 ///
-/// Its methods but `join` release the GIL and block for little more than `timeout` seconds. They raise
+/// Its methods but `join` and `identify` release the GIL and block for little more than `timeout` seconds. They raise
 /// `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
 /// completes a request that it has begun. May be used from any thread.
 #[pyclass(frozen, module = "aioraft._core")]
@@ -411,6 +411,16 @@ impl AdminClient {
         let runtime = RareCalls::get(py)?;
         let answer = runtime.run_blocking(move || call.run(&cancelled))?;
         runtime.to_future(py, async move { joined(answer.await.map_err(|_| panic_error())?) }).map(FutureOf::from)
+    }
+
+    /// Ask for the identity of the node's data directory. As for `join`, that needs no operator's rights.
+    #[pyo3(signature = (timeout: "float"))]
+    fn identify<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<FutureOf<'py, Identity>> {
+        let call = self.prepare_call(AdminOperation::Join(Join::default()), timeout)?;
+        let (runtime, cancelled) = (RareCalls::get(py)?, self.is_cancelled.clone());
+        let answer = runtime.run_blocking(move || call.identify(&cancelled))?;
+        let identity = async move { answer.await.map_err(|_| panic_error())?.map_err(to_exception) };
+        runtime.to_future(py, identity).map(FutureOf::from)
     }
 
     /// Change the members, all of `changes` at once. Return the index of the change and the ids of the changed members,

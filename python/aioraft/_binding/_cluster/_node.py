@@ -63,7 +63,10 @@ from ._changes import ChangesMembers, check_metadata
 from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
 from ._inventory import Inventory
+from ._location import check_if_copied, record_location
+from ._one_cluster import OneCluster
 from ._policy import PolicySettings, Standing, check_policy
+from ._restored import has_yet_to_serve, note_serving, refuse_other_cluster
 from ._start import (
     Place,
     Seeds,
@@ -71,6 +74,7 @@ from ._start import (
     check_listen,
     check_seeds,
     founder_count,
+    is_same_address,
     log_listening,
     log_memory_storage,
     log_no_compaction,
@@ -392,7 +396,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
         Raises `ConfigError` if the address is not available; if other machines can reach it and neither `Config.tls`
         nor `Config.insecure` is set; if a file of `TLS` is wrong; or if the data directory is in use, or belongs to
-        another node or to a cluster of another name. Raises `FatalError` if the log cannot be opened or written, if
+        another node or to a cluster of another name, is a copy of a running node's, or was restored only in part or
+        beside another cluster. Raises `FatalError` if the log cannot be opened or written, if
         `restore` raises, if the replay gives another state than the node had (docs/advanced/changing-code.md), or if
         the state machine has risen to a version that this build does not know. If it fails or is cancelled, it leaves
         nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise create
@@ -406,6 +411,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         try:
             bound = await self._bind(self._listen, insecure=self._config.insecure or self._config.tls is not None)
             try:
+                if self._data_dir is not None and runtime.has_sockets:
+                    await check_if_copied(self._data_dir, self._cluster, self._config.tls)
                 if self._seeds is None:
                     await self._start_core(bound, None)
                 else:
@@ -459,7 +466,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Wait until there is a leader and this node has applied all that was committed before this call.
 
         Until it has returned once, it also waits for the copies of groups that are assigned to this node, except those
-        of groups without a majority, and until a new type has been tried on the stored values.
+        of groups without a majority, and until a new type has been tried on the stored values. A new build that a group
+        refuses does not become ready while another member is ready with other types.
 
         `timeout` is in seconds; None waits for ever. Raises `ReadTimeoutError`.
         """
@@ -541,6 +549,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             raise
 
     async def _run_core(self, bound: socket.socket, place: Place | None, on_end: Callable[[], None] | None) -> None:
+        is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
         if self._closing:
             raise self._closed_during_start_error()
         joins = None
@@ -589,10 +598,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
         )
         replica.on_end = on_end
         core = replica.open(parts, make_core, durable_index)
-        self._log.replace(replica)
+        if not is_restored:
+            self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()
         try:
             self._address = await core.start()
+            if self._data_dir is not None and is_restored:
+                await self._admit_restored_directory(core, self._data_dir)
+                self._log.replace(replica)  # only now do the application's calls reach the core
+            if self._data_dir is not None and runtime.has_sockets:
+                record_location(self._data_dir, core.status()["address"], core.status()["identity"])
             if self._host is not None:
                 self._host.on_core(core, has_joined=place is not None and place.is_new and place.is_final)
             replica.attach()
@@ -607,6 +622,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await wait_uninterrupted(core.close(0))
             replica.core = None
             raise
+
+    async def _admit_restored_directory(self, core: Core, data_dir: str) -> None:
+        """Call this once the core listens. A node with a name has asked its seeds before that (rule M6)."""
+        if self._seeds is None:
+            own = core.status()["address"]
+            others = {id: at for id, at in self._members.items() if id != self._id and not is_same_address(at, own)}
+            await refuse_other_cluster(data_dir, others, OneCluster(self._cluster, self._config.tls, own))
+        if self._closing:
+            raise self._closed_during_start_error()
+        note_serving(data_dir)
 
     def _answer(self, question: NodeQuestion) -> object:
         match question:

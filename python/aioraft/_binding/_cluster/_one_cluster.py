@@ -1,4 +1,4 @@
-"""What nodes with the same seeds tell each other, so that they never serve as two clusters (rules M5 and M6).
+"""What nodes of one cluster name tell each other, so that they never serve as two clusters (rules M5, M6 and M8).
 
 These are requests to join without an address, which add no member (src/core/node/admin/members.rs).
 """
@@ -6,6 +6,7 @@ These are requests to join without an address, which add no member (src/core/nod
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
@@ -30,6 +31,14 @@ class OneCluster:
         """Return the address of a member of a living cluster, if one has reached this founder."""
         answer = await self._send(founder, {})
         return None if answer is None else answer.leader_address
+
+    async def has_cluster(self, address: str) -> bool:
+        """Return whether a member of any cluster of this name answers there, within two seconds."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_TIMEOUT_S):
+                answer = await self._send(address, {})
+                return answer is not None and answer.kind == "refused"
+        return False
 
     async def announce(self, node_id: int, founders: Sequence[str]) -> None:
         """Tell the nodes that may run at these addresses that this node has a cluster."""

@@ -237,7 +237,7 @@ class Seeds:
         self._tls = config.tls
         self._one_cluster = OneCluster(cluster, config.tls, advertise)
         self._founders = dict(enumerate(seeds[:expect], start=1))
-        self._other_seeds = [seed for seed in seeds if not _is_same_address(seed, advertise)]
+        self._other_seeds = [seed for seed in seeds if not is_same_address(seed, advertise)]
         self.is_seed = len(self._other_seeds) < len(seeds)
         self.known_version = 1
         """That of the node's state machine."""
@@ -291,7 +291,7 @@ class Seeds:
         """Ask at these addresses as at the seeds."""
         for address in filter(None, members):
             with contextlib.suppress(ConfigError):  # it is from the network
-                if not _is_same_address(address, self.advertise) and address not in self._members:
+                if not is_same_address(address, self.advertise) and address not in self._members:
                     self._members.append(address)
 
     async def remind_founders(self, status: weakref.WeakMethod[Callable[[], Status]]) -> None:
@@ -328,7 +328,7 @@ class Seeds:
         """Return the addresses to ask. The name of a seed that is not a founder may stand for several nodes."""
         resolved = await asyncio.gather(*map(self._resolve, self._other_seeds))
         addresses = dict.fromkeys(itertools.chain(*resolved, self._members))
-        return [it for it in addresses if not _is_same_address(it, self.advertise)]
+        return [it for it in addresses if not is_same_address(it, self.advertise)]
 
     async def _resolve(self, seed: str) -> list[str]:
         if self._tls is not None or seed in self._founders.values():  # a certificate is checked against the name
@@ -350,7 +350,7 @@ class Seeds:
         return Place(node_id, self.name, dict(self._founders), identity, is_new=True, is_final=False)
 
     def _founder_id(self) -> int | None:
-        return next((it for it, address in self._founders.items() if _is_same_address(address, self.advertise)), None)
+        return next((it for it, address in self._founders.items() if is_same_address(address, self.advertise)), None)
 
     async def _admit_lone_directory(self, data_dir: str) -> None:
         """Rule M6: of several such directories only that of the first founder serves, even in a partition, because
@@ -428,7 +428,7 @@ class Seeds:
 
     def _members_with_self(self, node_id: int, members: dict[int, str]) -> dict[int, str]:
         # Omit a former member whose address is now this node's own: it must not be dialled.
-        others = {other: address for other, address in members.items() if not _is_same_address(address, self.advertise)}
+        others = {other: address for other, address in members.items() if not is_same_address(address, self.advertise)}
         return {**others, node_id: self.advertise}
 
     def _record_refusal(self, seed: str, error: AdminError) -> None:
@@ -457,7 +457,7 @@ def is_among_founders(name: str, seeds: Sequence[str], expect: int | None, adver
     if expect is None:
         return False
     own_address = _own_address(name, seeds, advertise)
-    return any(_is_same_address(own_address, founder) for founder in seeds[:expect])
+    return any(is_same_address(own_address, founder) for founder in seeds[:expect])
 
 
 def check_seeds(
@@ -483,7 +483,7 @@ def check_seeds(
         )
     for position, seed in enumerate(listed):
         check_reachable(f"seeds[{position}]", seed)
-        if any(_is_same_address(seed, other) for other in listed[:position]):
+        if any(is_same_address(seed, other) for other in listed[:position]):
             raise ConfigError(
                 f"seeds[{position}] = {safe_repr(seed)} is listed twice: each node has an address of its own"
             )
@@ -526,7 +526,7 @@ def _address_of_this_host(seed: str, listen: object) -> str:
     raise ConfigError("advertise= is missing: give the address at which others reach this node")
 
 
-def _is_same_address(one: str, other: str) -> bool:
+def is_same_address(one: str, other: str) -> bool:
     return _canonical(one) == _canonical(other)
 
 

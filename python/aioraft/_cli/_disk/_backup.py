@@ -13,11 +13,12 @@ import sys
 from typing import Final, TypedDict, cast
 
 from aioraft import _core
+from aioraft._binding._cluster._restored import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
-from .._files import PIPE, as_regular_file, display_name, progress, size_of, temporary_path
+from .._files import PIPE, as_regular_file, display_name, is_pipe, progress, size_of, temporary_path
 from .._output import exact_time, plural, printable, write_notice
 from .._parser import node_id
 from ._data_dir import _format_groups
@@ -207,7 +208,11 @@ def _restore(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.check == (arguments.data_dir is not None):
         raise CommandError("give either a DATA_DIR to restore into, or --check", ExitStatus.USAGE)
     name = display_name(arguments.file)
-    with as_regular_file(arguments.file) as path:
+    with contextlib.ExitStack() as stack:
+        if is_pipe(arguments.file) and not arguments.check:  # reading it may take longer than the restore
+            stack.enter_context(keeping_owner(arguments.data_dir))
+            stack.enter_context(marked_early(arguments.data_dir))
+        path = stack.enter_context(as_regular_file(arguments.file))
         try:
             text = _check(arguments, path, name) if arguments.check else _write_data_dir(arguments, path)
         except RaftError as error:

@@ -95,6 +95,18 @@ fn founder() -> Founder {
     Founder { id: 5, cluster: "test".into() }
 }
 
+/// A restore with these random numbers, at this time.
+fn write(
+    file: &Path,
+    backup: &Backup,
+    dir: &Path,
+    founder: &Founder,
+    nonces: &StartNonces,
+    wall_ns: u64,
+) -> Result<Restored, RestoreError> {
+    write_into(&mut mark_and_open(dir, false)?, file, backup, dir, founder, nonces, wall_ns)
+}
+
 #[test]
 fn m4_a_restored_cluster_begins_above_the_indexes_terms_and_tokens_of_the_former_one() {
     let home = tempfile::tempdir().unwrap();
@@ -285,8 +297,34 @@ fn the_files_of_a_failed_restore_are_removed() {
         let dir = home.path().join("new");
         fs::create_dir_all(dir.join("log")).unwrap();
         fs::write(dir.join("LOCK"), b"").unwrap();
+        restore_mark::write(&dir).unwrap();
         clear(&dir, dir_existed);
         assert_eq!(dir.exists(), dir_existed);
         assert_eq!(fs::read_dir(&dir).into_iter().flatten().count(), 0);
     }
+}
+
+#[test]
+fn m7_a_restore_removes_no_file_of_another_program() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("new");
+    restore_mark::write(&dir).unwrap();
+    drop(storage::disk::open(&dir).unwrap());
+    fs::write(dir.join("notes"), "keep").unwrap();
+    clear(&dir, false);
+    assert_eq!(fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(), ["notes"]);
+}
+
+#[test]
+fn m7_an_unfinished_restore_is_taken_over_unless_it_is_locked() {
+    let home = tempfile::tempdir().unwrap();
+    let (file, dir) = (backup(home.path(), &meta()), home.path().join("new"));
+    restore_mark::write(&dir).unwrap();
+    let running = storage::disk::open(&dir).unwrap();
+    let error = restore(&file, &dir, &founder()).unwrap_err();
+    assert!(matches!(error, RestoreError::Storage(StorageError::Locked { .. })), "{error}");
+    drop(running);
+    restore(&home.path().join("missing"), &dir, &founder()).unwrap_err();
+    assert!(restore_mark::exists(&dir), "the directory still lacks its data");
+    restore(&file, &dir, &founder()).unwrap();
 }

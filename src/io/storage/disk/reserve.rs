@@ -16,7 +16,7 @@ use fs2::FileExt;
 const VOLUME_SHARE_DIVISOR: u64 = 8;
 
 /// The name of the reserve's file.
-const FILE_NAME: &str = "reserve";
+pub(super) const FILE_NAME: &str = "reserve";
 
 /// The bytes that a log may use on the volume of a data directory, which need not exist yet. Unlimited if the volume's
 /// size is unknown.

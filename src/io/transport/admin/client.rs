@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use rustls::{ClientConnection, StreamOwned};
 use socket2::SockRef;
 
+use crate::engine::formation::Identity;
 use crate::messages::admin::{
     decode_response, encode_request, AdminOperation, AdminRequest, Answer, Problem, ProblemKind, RESPONSE_BYTES_MAX,
 };
@@ -88,6 +89,14 @@ impl ToolCall {
         connection.ask(self.ask.clone(), self.timeout.saturating_sub(started_at.elapsed()))
     }
 
+    /// Returns the identity of the data directory of the node at the address. It sends no request.
+    ///
+    /// # Errors
+    /// No node of this cluster's name has completed a handshake there.
+    pub fn identify(&self, is_cancelled: &AtomicBool) -> Result<Identity, CallError> {
+        Ok(self.connect(is_cancelled)?.identity)
+    }
+
     /// Connects to the node and completes the handshake.
     pub(super) fn connect<'a>(&'a self, is_cancelled: &'a AtomicBool) -> Result<ToolConnection<'a>, CallError> {
         let now = Instant::now();
@@ -98,11 +107,12 @@ impl ToolCall {
         let deadline = Rc::new(Cell::new(connect_deadline));
         let stream = self.secure(DeadlineSocket { stream, deadline: Rc::clone(&deadline), is_cancelled })?;
         let mut channel = Channel { stream, deadline };
-        let version = self.handshake(&mut channel).map_err(|problem| self.handshake_error(problem))?;
+        let (version, identity) = self.handshake(&mut channel).map_err(|problem| self.handshake_error(problem))?;
         Ok(ToolConnection {
             address: &self.address,
             channel,
             version,
+            identity,
             last_request_number: 0,
             buffered: VecDeque::new(),
         })
@@ -140,8 +150,8 @@ impl ToolCall {
         CallError::Unreachable(format!("{}: {problem}", self.address))
     }
 
-    /// Runs the handshake. Returns the protocol version of the connection.
-    fn handshake(&self, channel: &mut Channel<'_>) -> Result<u8, ChannelError> {
+    /// Runs the handshake. Returns the protocol version of the connection, and the identity of the node.
+    fn handshake(&self, channel: &mut Channel<'_>) -> Result<(u8, Identity), ChannelError> {
         let offer = HandshakeOffer::new(Hello::for_non_node(&self.cluster, self.role()));
         channel.write_all(&encode_offer(FrameKind::Hello, &offer)?)?;
         let (header, body) = channel.read_frame(HANDSHAKE_FORMAT, HANDSHAKE_BYTES_MAX)?;
@@ -155,7 +165,7 @@ impl ToolCall {
             offer.hello.check_release().map_err(ChannelError::Refused)?;
         }
         channel.write_all(&encode_confirm())?;
-        Ok(version)
+        Ok((version, offer.hello.identity))
     }
 
     fn role(&self) -> Role {
@@ -171,6 +181,7 @@ pub(super) struct ToolConnection<'a> {
     address: &'a str,
     channel: Channel<'a>,
     version: u8,
+    identity: Identity,
     last_request_number: u64,
     /// Answers that arrived while [`Self::ask`] was waiting for the answer to another request.
     buffered: VecDeque<NumberedAnswer>,

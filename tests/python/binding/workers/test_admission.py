@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 
 import aioraft
+from aioraft._binding._cluster import _location
 from aioraft._binding._cluster._notice import Notice
-from aioraft._binding._cluster._workers import _admission
 from aioraft._binding._cluster._workers._admission import Admission
 from aioraft._binding._runtime import runtime
 from aioraft.objects import Dict
@@ -88,21 +88,32 @@ async def test_the_worker_of_an_admitted_member_is_served_while_its_node_loads(l
 @pytest.mark.slow
 @pytest.mark.parametrize("node", ["loads", "is refused"])
 @pytest.mark.asyncio
-async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, node, load_for_ever, caplog):
+async def test_a_script_on_a_copied_folder_leaves_the_live_cluster_alone(live, node, load_for_ever):
     shutil.copytree(live.folder / "3", live.folder / "copy")
     async with live.worker(3) as original:
         await original.ready(timeout=DEADLINE_S)
-        assert "was copied or moved" not in caplog.text
         if node == "loads":
             load_for_ever()
         assert await live.survives(live.worker(3, data_dir=live.folder / "copy", members={3: live.spare}))
-        assert "was copied or moved" in caplog.text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_location", [True, False])
+@pytest.mark.asyncio
+async def test_a_worker_on_the_copy_of_a_running_member_is_told_so(live, has_location):
+    shutil.copytree(live.folder / "3", live.folder / "copy")
+    if not has_location:  # as 0.2.0 leaves a directory
+        (live.folder / "copy" / "LOCATION").unlink()
+    async with live.worker(3) as original:
+        await original.ready(timeout=DEADLINE_S)
+        with pytest.raises(aioraft.ConfigError, match="a node that still runs"):
+            await live.worker(3, data_dir=live.folder / "copy", members={3: live.spare}).start()
 
 
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_script_on_a_cloned_machine_leaves_the_live_cluster_alone(live, load_for_ever, monkeypatch, caplog):
-    monkeypatch.setattr(_admission, "hardware_addresses", lambda: frozenset({"02:00:00:00:00:99"}))
+    monkeypatch.setattr(_location, "hardware_addresses", lambda: frozenset({"02:00:00:00:00:99"}))
     load_for_ever()
     assert await live.survives(live.worker(3))
     assert "uses no other member" in caplog.text
@@ -157,7 +168,7 @@ async def test_a_refusal_deletes_the_record_of_a_directory_that_was_rolled_back_
 
 @pytest.fixture
 def recorded(tmp_path, monkeypatch):
-    monkeypatch.setattr(_admission, "hardware_addresses", lambda: frozenset("ab"))
+    monkeypatch.setattr(_location, "hardware_addresses", lambda: frozenset("ab"))
     (tmp_path / "data" / "processes").mkdir(parents=True)
     settings = {"id": 1, "members": {1: "one:1", 2: "two:1"}, "data_dir": str(tmp_path / "data")}
     Admission(settings).record()
@@ -170,7 +181,7 @@ def test_a_record_is_void_for_another_member_or_address(recorded, changed):
 
 
 def test_a_record_outlasts_other_peers_and_one_new_network_card(recorded, monkeypatch):
-    monkeypatch.setattr(_admission, "hardware_addresses", lambda: frozenset("bc"))
+    monkeypatch.setattr(_location, "hardware_addresses", lambda: frozenset("bc"))
     assert Admission(recorded | {"members": {1: "one:1", 3: "three:1"}}).is_valid()
 
 

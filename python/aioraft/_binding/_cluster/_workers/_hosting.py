@@ -42,7 +42,6 @@ class Hosting:
         self.node = build.make(settings)
         self._operations = Operations(self.node, self._publish)
         self._admission = Admission(settings)
-        self._admission.warn_if_copied()
         self._removal: str | None = None
         # This run may begin before a worker has read them.
         former = Notice.read(settings["data_dir"])
