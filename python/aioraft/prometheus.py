@@ -262,7 +262,7 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
     ),
     _ImpairmentFamily(
         "aioraft_member_impaired",
-        "1 for a member that does not count, by reason: disconnected, hung disk, refused, catching up or starting.",
+        "1 for a member that does not count, by its aioraft.Impairment, such as disconnected or hung disk.",
     ),
     _node_gauge(
         "aioraft_certificates_expire_timestamp_seconds",

@@ -306,12 +306,16 @@ pub enum Mutant {
     RetainWithoutSkipped,
     /// The tail of a backup also has the commands that replicas have skipped (rule A2).
     TailWithSkipped,
+    /// Two voters that cannot reach each other both count towards the failures that the cluster tolerates (rule H3).
+    OverlookCutLinks,
+    /// Members do not compare which starts of their peers they have admitted (rule M9).
+    OverlookTwins,
 }
 
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 140] = [
+    pub const ALL: [Self; 142] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -452,6 +456,8 @@ impl Mutant {
         Self::CountEveryConnection,
         Self::RetainWithoutSkipped,
         Self::TailWithSkipped,
+        Self::OverlookCutLinks,
+        Self::OverlookTwins,
     ];
 }
 

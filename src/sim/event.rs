@@ -269,6 +269,8 @@ pub struct FinalClusterState {
     pub shown_leaderless: u64,
     /// Healthy machines, each with a healthy and connected member that its status does not count, and the reason.
     pub shown_impaired: Vec<(MachineId, NodeId, Impairment)>,
+    /// The machines whose status tells of twins.
+    pub showing_twins: Vec<MachineId>,
     /// The logs on the healthy machines, unless they are never compacted by size.
     pub logs: Vec<FinalLog>,
 }

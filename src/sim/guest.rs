@@ -77,7 +77,11 @@ fn fault_name(fault: Fault) -> &'static str {
         Fault::SlowDisk { .. } | Fault::HangDisk { .. } => "slow disk",
         Fault::FailDisk { .. } => "failed disk",
         Fault::Sleep { .. } | Fault::SetWallClock { .. } | Fault::SkipTime { .. } => "clock",
-        Fault::Wipe { .. } | Fault::RollBack { .. } | Fault::Clone { .. } => "lost disk",
+        Fault::Wipe { .. }
+        | Fault::RollBack { .. }
+        | Fault::Clone { .. }
+        | Fault::Twin { .. }
+        | Fault::TwinEnds { .. } => "lost disk",
         Fault::Forge { .. } | Fault::WrongMembers { .. } => "wrong peer",
         Fault::Change { .. }
         | Fault::Move { .. }

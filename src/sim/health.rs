@@ -1,6 +1,6 @@
-//! Machines that half work: disks that hang for good or are all slow, a node that takes long to catch up, and a build
-//! that is going to be refused. Once such a fault has lasted for a while, an operator trusts the status of some node,
-//! and stops as many sound machines as it tolerates. `checkers::progress` checks that commands commit all the same.
+//! Machines that half work: disks that hang for good or are all slow, a node that takes long to catch up, a build that
+//! is going to be refused, and a cut link. Once such a fault has lasted for a while, an operator trusts the status of some
+//! node, and stops as many sound machines as it tolerates. `checkers::progress` checks that commands commit all the same.
 
 use std::time::Duration;
 
@@ -37,8 +37,8 @@ pub const SLOW_SNAPSHOTS_ARRIVE: Time = FAULTS_BEGIN + 17 * SECOND;
 pub const FOR_GOOD: Time = 1000 * SECOND;
 
 impl Plan {
-    /// Makes this a run with machines that half work.
-    pub(super) fn draw_half_working_machines(&mut self, rng: &mut Rng) {
+    /// Makes this a run without faults, in which commands must keep committing.
+    pub(super) fn draw_steady_load(&mut self, rng: &mut Rng) {
         (self.clients, self.think_time, self.padding) = (2, 150 * MS, 2000);
         (self.latency, self.fsync) = ((MS / 10, 5 * MS), (MS / 10, 5 * MS));
         let tuning = &mut self.tuning;
@@ -50,6 +50,21 @@ impl Plan {
         self.groups = *pick(rng, &[0, 0, 2]);
         self.faults.clear();
         self.commit_within = Some(COMMIT_WITHIN);
+    }
+
+    /// Makes this a run in which two machines cannot reach each other, and the operator asks a third.
+    pub(super) fn draw_cut_link(&mut self, rng: &mut Rng) {
+        self.draw_steady_load(rng);
+        let asked = rng.usize(0..self.nodes);
+        let [from, to] = [1, 2].map(|offset| (asked + offset) % self.nodes);
+        self.add_at_beginning(Fault::Cut { from, to, one_way: rng.bool(), lasts: HEALED_AT - FAULTS_BEGIN });
+        // A cut link drops its packets, so its ends notice it only by the silence.
+        self.faults.push(scheduled(FAULTS_BEGIN + 4 * SHOWN_WITHIN, Fault::StopTolerated { asked }));
+    }
+
+    /// Makes this a run with machines that half work.
+    pub(super) fn draw_half_working_machines(&mut self, rng: &mut Rng) {
+        self.draw_steady_load(rng);
         let machine = rng.usize(0..self.nodes);
         let (leader, lasts) = (Target::LeaderOr(machine), HEALED_AT - FAULTS_BEGIN);
         let mut shown_at = FAULTS_BEGIN + SHOWN_WITHIN;
@@ -103,7 +118,7 @@ impl World {
     }
 
     /// Stops as many machines as the node on `asked` says that the cluster tolerates. The operator is unlucky, and takes
-    /// the leader first, and only machines without a fault.
+    /// only machines without a fault: first those that reach all others, and of them the leader.
     pub(super) fn stop_tolerated(&mut self, asked: MachineId) {
         if self.machines[asked].process.is_none() {
             return;
@@ -112,7 +127,8 @@ impl World {
         let tolerated = working.saturating_sub(self.plan.nodes / 2 + 1);
         let leader = self.resolve(Target::LeaderOr(asked));
         let mut sound = (0..self.plan.nodes).filter(|machine| self.is_sound(*machine)).collect::<Vec<_>>();
-        sound.sort_by_key(|machine| *machine != leader);
+        let has_cut_link = |machine| (0..self.plan.nodes).any(|other| self.network.is_cut(machine, other));
+        sound.sort_by_key(|machine| (has_cut_link(*machine), *machine != leader));
         sound.into_iter().take(tolerated).for_each(|machine| self.kill(machine, FOR_GOOD));
     }
 

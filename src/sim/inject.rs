@@ -118,6 +118,8 @@ impl World {
             Fault::Wipe { target, down } => self.replace_disk(target, StorageImage::default(), down),
             Fault::RollBack { target, copied, down } => self.roll_back(number, target, copied, down),
             Fault::Clone { target, copied, lasts } => self.run_clone(number, target, copied, lasts),
+            Fault::Twin { machine, copied } => self.start_twin(machine, copied),
+            Fault::TwinEnds { machine } => self.end_twin(machine),
             Fault::Forge { from, to, forgery } => self.forge(from, to, forgery),
             Fault::WrongMembers { target, fewer, down } => self.start_with_wrong_members(number, target, fewer, down),
             Fault::Change { at, ask, timeout, twice } => self.request_change(at, ask, timeout, twice),
@@ -245,7 +247,7 @@ impl World {
         self.keeps_quorum(|id| id != lost && self.is_healthy(id))
     }
 
-    fn replace_disk(&mut self, target: Target, image: StorageImage, down: u64) {
+    pub(super) fn replace_disk(&mut self, target: Target, image: StorageImage, down: u64) {
         let machine = self.resolve(target);
         if !self.may_lose(machine) {
             return;
@@ -266,11 +268,7 @@ impl World {
 
     /// Copies a disk, for the fault that uses the copy later.
     pub(super) fn copy_disk(&mut self, number: usize) {
-        let (Fault::RollBack { target, copied, .. } | Fault::Clone { target, copied, .. }) =
-            self.plan.faults[number].fault
-        else {
-            return;
-        };
+        let Some((target, copied)) = self.plan.faults[number].fault.copied_disk() else { return };
         let machine = self.resolve_fixed(target);
         let Some(process) = &self.machines[machine].process else { return };
         let machine_state = &self.machines[machine];

@@ -20,6 +20,7 @@
 //! | `groups`, `group_remotes`, `node_sessions` | groups besides the first one, with their applications and clients |
 //! | `snapshots` | how snapshots get from one machine to another |
 //! | `replays` | checks of replays, checkpoints, and repairs |
+//! | `twins` | two copies of one node that different peers admit |
 //! | `transfers` | calls for leadership transfers |
 //! | `members` | the members as the simulator knows them, and the faults that come with membership changes |
 //! | `operator` | calls for membership changes, and machines that join |
@@ -88,6 +89,7 @@ mod state;
 mod tools;
 mod trace;
 mod transfers;
+mod twins;
 mod wiring;
 mod workload;
 mod world;

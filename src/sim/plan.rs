@@ -175,6 +175,10 @@ pub enum Fault {
     RollBack { target: Target, copied: Time, down: Time },
     /// A second process of the same node runs on an earlier copy of the disk.
     Clone { target: Target, copied: Time, lasts: Time },
+    /// The machine starts from an earlier copy of its disk, which a peer admits that has been down since then.
+    Twin { machine: usize, copied: Time },
+    /// The twin ends for good.
+    TwinEnds { machine: usize },
     /// One member sends another a message that no correct peer sends.
     Forge { from: usize, to: usize, forgery: Forgery },
     /// The node is started again with a wrong list of members: one member is missing if `fewer`, otherwise that member
@@ -189,6 +193,17 @@ pub enum Fault {
     Move { machine: usize, down: Time },
     /// All nodes are started again at other addresses, with lists of the new ones.
     MoveAll { down: Time },
+}
+
+impl Fault {
+    /// Whose disk must be copied for this fault, and when.
+    pub(super) fn copied_disk(self) -> Option<(Target, Time)> {
+        match self {
+            Self::RollBack { target, copied, .. } | Self::Clone { target, copied, .. } => Some((target, copied)),
+            Self::Twin { machine, copied } => Some((Target::Machine(machine), copied)),
+            _ => None,
+        }
+    }
 }
 
 /// The moment from which the time of a fault counts.
@@ -345,7 +360,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 40;
+pub const EDITION: u32 = 41;
 
 impl Plan {
     /// The plan of `seed`.
@@ -581,6 +596,12 @@ impl Plan {
         } else if let Some(mut rng) = rare(39, 0x9e, 12) {
             plan = plain(*pick(&mut rng, &[3, 3, 5]));
             plan.draw_half_working_machines(&mut rng);
+        } else if let Some(mut rng) = rare(41, 0xb1, 100) {
+            plan = plain(*pick(&mut rng, &[3, 3, 5]));
+            plan.draw_cut_link(&mut rng);
+        } else if let Some(mut rng) = rare(41, 0xb2, 100) {
+            plan = plain(5);
+            plan.draw_twins(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -1354,6 +1375,7 @@ mod tests {
         assert_eq!(drawn(38), 0x515f474cc4d89b08);
         assert_eq!(drawn(39), 0xa4509f14bd3690f3);
         assert_eq!(drawn(40), drawn(39));
-        assert_eq!(EDITION, 40, "a new edition needs a line of its own here");
+        assert_eq!(drawn(41), 0x78d4b3093b8ebabe);
+        assert_eq!(EDITION, 41, "a new edition needs a line of its own here");
     }
 }

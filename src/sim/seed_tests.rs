@@ -263,13 +263,14 @@ fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
     let hung_leader: IsFault = |fault| matches!(fault, Fault::HangDisk { target: Target::LeaderOr(_) });
     let restart: IsFault = |fault| matches!(fault, Fault::Crash { .. });
     let long_absence: IsFault = |fault| matches!(fault, Fault::Crash { down, .. } if *down > SECOND);
-    let faults_and_bugs: [(&[IsFault], Mutant); 6] = [
+    let faults_and_bugs: [(&[IsFault], Mutant); 7] = [
         (&[hung_leader], Mutant::HungLeaderStays),
         (&[hung_leader, restart], Mutant::HungLeaderStays),
         (&[|fault| matches!(fault, Fault::SlowDisk { .. })], Mutant::ImpatientElections),
         (&[|fault| matches!(fault, Fault::HangDisk { .. })], Mutant::CountEveryConnection),
         (&[|fault| matches!(fault, Fault::DeployFaultyBuild { .. })], Mutant::CountEveryConnection),
         (&[long_absence], Mutant::CountEveryConnection),
+        (&[|fault| matches!(fault, Fault::Cut { .. })], Mutant::OverlookCutLinks),
     ];
     for (kinds, mutant) in faults_and_bugs {
         on_all_processors(runs_with(kinds).take(rounds(2, 60)), |plan| {
@@ -281,6 +282,19 @@ fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
         set_mutant(None);
         assert_eq!(found.map(|violation| violation.checker), Some("a working majority commits"), "{mutant:?}");
     }
+}
+
+#[test]
+fn m9_members_notice_that_they_have_admitted_different_twins() {
+    let with_twins = || (1..).map(Plan::new).filter(Plan::has_twins);
+    on_all_processors(with_twins().take(rounds(6, 60)), |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    });
+    set_mutant(Some(Mutant::OverlookTwins));
+    let found = with_twins().take(1).find_map(|plan| run(&plan, false).violation);
+    set_mutant(None);
+    assert_eq!(found.map(|violation| violation.checker), Some("twins are noticed"));
 }
 
 #[test]

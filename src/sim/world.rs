@@ -22,7 +22,7 @@ use super::members::{has_quorum, NewestMembers};
 use super::moments::Moments;
 use super::network::{ConnectionId, MachineId, ProcessId, SimulatedNetwork, ACCEPTOR, DIALLER};
 use super::operator::{ChangeRetry, Operator};
-use super::plan::{Fault, Plan, Since, Target, END, HEALED_AT};
+use super::plan::{Plan, Since, Target, END, HEALED_AT};
 use super::remote_round::RemoteEvent;
 use super::remotes::Remotes;
 use super::tools::Tools;
@@ -281,7 +281,7 @@ impl World {
                 continue;
             }
             world.schedule(scheduled.at, ScheduledEvent::Fault(number));
-            if let Fault::RollBack { copied, .. } | Fault::Clone { copied, .. } = scheduled.fault {
+            if let Some((_, copied)) = scheduled.fault.copied_disk() {
                 world.schedule(copied, ScheduledEvent::Copy(number));
             }
         }
@@ -548,6 +548,7 @@ impl World {
         FinalClusterState {
             logs,
             shown_impaired,
+            showing_twins: (0..self.plan.machines()).filter(|machine| self.shows_twins(*machine)).collect(),
             shown_leaderless,
             healthy,
             must_recover,

@@ -60,6 +60,9 @@ pub struct Build {
     /// A digest of the code of its `upgrade`.
     #[prost(uint64, tag = "2")]
     pub upgrade_digest: u64,
+    /// For a kind of groups with objects, once the node is ready with them: a digest of their types (rule E21).
+    #[prost(uint64, tag = "3")]
+    pub ready_types: u64,
 }
 
 /// What became of the rises in one log. All indexes are plain ones.

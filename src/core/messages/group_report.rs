@@ -42,6 +42,29 @@ pub struct GroupReport {
     /// The wall time from which the sender's logs have all entries; 0 if they have lost none, `None` without a retention.
     #[prost(uint64, optional, tag = "10")]
     pub reach_ns: Option<u64>,
+    /// The last start of each other member that the sender has admitted (rule M9).
+    #[prost(message, repeated, tag = "11")]
+    pub admitted: Vec<AdmittedStart>,
+    /// The members of which different twins are known to have been admitted.
+    #[prost(uint64, repeated, tag = "12")]
+    pub twins: Vec<NodeId>,
+}
+
+/// One run of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct AdmittedStart {
+    /// The member.
+    #[prost(uint64, tag = "1")]
+    pub node: NodeId,
+    /// The low half of the identity of its data directory.
+    #[prost(fixed64, tag = "2")]
+    pub identity: u64,
+    /// The run's boot number.
+    #[prost(uint64, tag = "3")]
+    pub boot: u64,
+    /// The run's random number.
+    #[prost(fixed64, tag = "4")]
+    pub nonce: u64,
 }
 
 /// Asks all peers where their logs of a group end.
@@ -121,6 +144,9 @@ pub struct ReplicaHealth {
     /// Whether the node's build is refused in a group. Such a node goes on, but its calls to that group fail (rule H3).
     #[prost(bool, tag = "11")]
     pub is_refused: bool,
+    /// If the node votes: the voters to which it has no connection (rule H3).
+    #[prost(uint64, repeated, tag = "12")]
+    pub unreached: Vec<NodeId>,
 }
 
 /// Older releases read an index from every Durable frame, and ignore what follows it.
@@ -138,7 +164,9 @@ impl GroupReport {
         let ReplicaHealth { failed, leaderless, empty, growing, lagging, storing_peers, .. } = &self.health;
         let ids = failed.len() + leaderless.len() + empty.len() + growing.len() + lagging.len() + storing_peers.len();
         let builds = self.builds.len() * size_of::<(String, Build)>();
-        size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>() + builds
+        let members =
+            size_of_val(&*self.admitted) + (self.health.unreached.len() + self.twins.len()) * size_of::<NodeId>();
+        members + size_of_val(&*self.locks.locks) + size_of_val(&*self.log_ends) + ids * size_of::<GroupId>() + builds
     }
 
     /// Reads [`Self::put`].

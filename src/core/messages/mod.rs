@@ -23,7 +23,7 @@ pub mod wire;
 pub use self::addresses::{Addresses, Source};
 pub use self::client::Address;
 pub use self::events::NetworkEvent;
-pub use self::group_report::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
+pub use self::group_report::{AdmittedStart, GroupReport, Inquiry, LogEnd, ReplicaHealth};
 pub use self::handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
 pub use self::memory::MemoryReport;
 pub use self::wire::Rejected;

@@ -1,16 +1,17 @@
 //! Which members could carry the cluster (rule H3). This is decided only here: the number of failures that the cluster
 //! tolerates, the health of its groups, and a drain all rest on it.
 //!
-//! A member *works* if it is connected, stores, has nearly all of the log, and its application has been accepted.
-//! Otherwise it has an [`Impairment`]. Each node reports on its own disk and application, and each leader on the voters
-//! that lag in its groups (`groups::survey`). Former releases report none of that, so their nodes work while they are
-//! connected.
+//! A member *works* if it is connected, stores, has nearly all of the log, reaches the other voters that work
+//! (`cut_links`), and its application has been accepted. Otherwise it has an [`Impairment`]. Each node reports on its own
+//! disk, links and application, and each leader on the voters that lag in its groups (`groups::survey`). Former releases
+//! report none of that, so their nodes work while they are connected.
 //!
 //! Changes of the members do not ask here. They are the cure for an impaired member, so they must stay possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::cut_links::CutLinks;
 use super::{Node, Routes};
 use crate::engine::NodeId;
 use crate::messages::ReplicaHealth;
@@ -33,6 +34,8 @@ pub enum Impairment {
     CatchingUp,
     /// Its application may yet be refused, which would stop its node.
     Starting,
+    /// It has no connection to another voter that counts.
+    CutOff,
 }
 
 impl Impairment {
@@ -44,6 +47,7 @@ impl Impairment {
             Self::Refused => "refused",
             Self::CatchingUp => "catching up",
             Self::Starting => "starting",
+            Self::CutOff => "cut off",
         }
     }
 
@@ -52,13 +56,15 @@ impl Impairment {
         matches!(self, Self::CatchingUp | Self::Starting)
     }
 
-    fn describe(self, member: NodeId) -> String {
+    fn describe(self, member: NodeId, links: &CutLinks) -> String {
+        let unreached = links.unreached_by(member).map(|other| format!("node {other}")).collect::<Vec<_>>();
         let reason = match self {
             Self::Disconnected => "it is not connected",
             Self::HungDisk => "a write to its disk hangs",
             Self::Refused => "its build is refused in a group, and its log says why",
             Self::CatchingUp => "it is still catching up with the log",
             Self::Starting => "its application is still starting, and may yet be refused",
+            Self::CutOff => &format!("it has no connection to {}, so check the network", unreached.join(" and ")),
         };
         format!("node {member} does not count: {reason}")
     }
@@ -80,6 +86,7 @@ pub(super) struct Impairments {
     pub is_refused: bool,
     /// The running voters that are held to lag.
     lag_periods: BTreeMap<NodeId, LagPeriod>,
+    pub cut_links: CutLinks,
     /// The peers that have connected, and whose first reports have yet to arrive.
     unheard: BTreeSet<NodeId>,
     /// The voters that lagged in the first group at the last tick, if this node leads it.
@@ -128,7 +135,13 @@ impl Impairments {
                 None
             }
         };
-        running.iter().filter_map(|(id, report)| Some((*id, impairment_of(id, *report)?))).collect()
+        let found = running.iter().filter_map(|(id, report)| Some((*id, impairment_of(id, *report)?)));
+        let mut found = found.collect::<BTreeMap<_, _>>();
+        if !mutants::on(Mutant::OverlookCutLinks) {
+            let cut_off = self.cut_links.cut_off(|id| found.contains_key(&id));
+            found.extend(cut_off.into_iter().map(|id| (id, Impairment::CutOff)));
+        }
+        found
     }
 
     /// Renews the result. Returns whether it has changed.
@@ -158,7 +171,8 @@ impl Node {
         members: impl Iterator<Item = NodeId>,
         routes: &dyn Routes,
     ) -> Option<String> {
-        let sentences = members.filter_map(|id| Some(self.impairment_of(id, routes)?.describe(id))).collect::<Vec<_>>();
+        let describe = |id| Some(self.impairment_of(id, routes)?.describe(id, &self.impairments.cut_links));
+        let sentences = members.filter_map(describe).collect::<Vec<_>>();
         (!sentences.is_empty()).then(|| sentences.join("; "))
     }
 
@@ -171,6 +185,7 @@ impl Node {
     /// This node's application has passed all checks of its start.
     pub fn handle_application_accepted(&mut self) {
         self.impairments.is_accepted = true;
+        self.members.borrow_mut().withholds_clients = false;
         self.groups.survey.request();
     }
 

@@ -30,6 +30,8 @@
 //! | [`auto_changes`] | changes of the members that a node requests by itself |
 //! | `roles` | which members vote, lead and are forgotten, if the cluster chooses that; a closing node's hand-over |
 //! | `versions` | which versions of the state machine the members know |
+//! | `cut_links` | which voters run, but cannot reach each other |
+//! | `twins` | notices that members have admitted different copies of one node |
 //! | `history` | how far back the logs of the members reach |
 //! | `hangs` | which nodes have an application that hangs |
 //! | `disk_watch` | which nodes have a disk that hangs |
@@ -51,6 +53,7 @@ pub mod admin;
 mod applications;
 pub mod auto_changes;
 mod clients;
+mod cut_links;
 mod diagnostics;
 mod disk_watch;
 mod events;
@@ -78,6 +81,7 @@ pub mod round;
 mod snapshot_files;
 mod ticks;
 pub mod tuning;
+mod twins;
 mod versions;
 
 use self::admin::AdminCalls;
@@ -181,6 +185,8 @@ pub struct Node {
     closing: Closing,
     reporting: Reporting,
     history: crate::storage::LogHistory,
+    /// The members that have twins (rule M9).
+    twins: Vec<NodeId>,
     /// Why the node must stop at its next poll, after an event of the network.
     fault: Option<Fault>,
 }
@@ -281,6 +287,7 @@ impl Node {
                 refusing_peers: BTreeSet::new(),
             },
             history: Default::default(),
+            twins: Vec::new(),
             fault: None,
         };
         node.share_versions();

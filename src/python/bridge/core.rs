@@ -794,6 +794,18 @@ impl Core {
         Ok(self.last_status().peers.iter().filter(|peer| peer.known_version.is_some()).map(row).collect())
     }
 
+    /// Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release
+    /// that states nothing counts while it works. Never waits.
+    #[pyo3(signature = (kind: "str", types: "int"))]
+    fn has_ready_peer_with_other_types(&self, kind: &str, types: u64) -> PyResult<bool> {
+        self.check_process()?;
+        let has_others = |peer: &PeerStatus| match peer.builds.get(kind) {
+            Some(build) => ![0, types].contains(&build.ready_types),
+            None => peer.level < crate::engine::level::VERSIONS && peer.impairment.is_none(),
+        };
+        Ok(self.last_status().peers.iter().filter(|peer| peer.connected).any(has_others))
+    }
+
     /// For nodes: whether `upgrade` has raised since the present version has taken effect, also in an earlier run.
     #[getter]
     fn has_failed_rise(&self) -> PyResult<bool> {

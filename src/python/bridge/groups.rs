@@ -25,6 +25,7 @@ use super::loop_waker::LoopWakerHandle;
 use super::share::SLICE;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::group_table::{check_kind_and_name, TableAction};
+use crate::engine::versions::{self, Build};
 use crate::hints::FutureOf;
 use crate::ids::GroupId;
 use crate::messages::admin::groups::Filter;
@@ -197,7 +198,15 @@ impl Groups {
     /// `upgrade`. The empty kind stands for the cluster's own log.
     #[pyo3(signature = (kind: "str", version: "int", upgrade_digest: "int"))]
     fn state_build(&self, py: Python<'_>, kind: String, version: u64, upgrade_digest: u64) -> PyResult<()> {
-        let build = crate::engine::versions::Build { version, upgrade_digest };
+        let build = Build { version, upgrade_digest, ready_types: 0 };
+        self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
+        Ok(())
+    }
+
+    /// State to the other members that this node is ready with these types of the objects in groups of this kind.
+    #[pyo3(signature = (kind: "str", ready_types: "int"))]
+    fn state_ready(&self, py: Python<'_>, kind: String, ready_types: u64) -> PyResult<()> {
+        let build = Build { version: versions::FIRST, upgrade_digest: 0, ready_types };
         self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
         Ok(())
     }

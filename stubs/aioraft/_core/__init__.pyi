@@ -17,7 +17,7 @@ class AdminClient:
     request has its own connection. `tls` is an `aioraft.TLS`, for nodes with TLS. Private: the command `aioraft` uses
     this.
 
-    Its methods but `join` release the GIL and block for little more than `timeout` seconds. They raise
+    Its methods but `join` and `identify` release the GIL and block for little more than `timeout` seconds. They raise
     `aioraft._binding._wire._admin.AdminError`, or the exception of a signal handler: Ctrl-C ends a call within a moment, but the node
     completes a request that it has begun. May be used from any thread.
     """
@@ -89,6 +89,10 @@ class AdminClient:
         name, ids of the members, this node's replica or None). The replica is (id of the leader or None, bytes of its
         log, bytes of its snapshot, recent rate of applied commands per second, whether its state machine has failed on
         this node).
+        """
+    def identify(self, /, timeout: "float") -> Future[int]:
+        """
+        Ask for the identity of the node's data directory. As for `join`, that needs no operator's rights.
         """
     def join(self, /, name: "str", identity: "int", address: "str", metadata: "dict[str, str]", timeout: "float", known_version: "int" = 1) -> Future[tuple[int, dict[int, str]]]:
         """
@@ -453,6 +457,11 @@ class Core:
     def has_local_host(self, /) -> bool:
         """
         For clients: whether the session was last opened through a `client_socket`, and not through TCP.
+        """
+    def has_ready_peer_with_other_types(self, /, kind: "str", types: "int") -> bool:
+        """
+        Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release
+        that states nothing counts while it works. Never waits.
         """
     def hung_peers(self, /) -> list[int]:
         """
@@ -905,6 +914,11 @@ class Groups:
         """
         State to the other members that this build knows `version` for the groups of this kind, and a digest of its
         `upgrade`. The empty kind stands for the cluster's own log.
+        """
+    def state_ready(self, /, kind: "str", ready_types: "int") -> None:
+        """
+        State to the other members that this node is ready with these types of the objects in groups of this kind. Such a
+        kind has no versions.
         """
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """

@@ -74,6 +74,15 @@ class Applier(abc.ABC):
         """Whether the node must not be ready yet."""
         return False
 
+    @property
+    def has_unaccepted_build(self) -> bool:
+        """Whether this copy of a group has refused the node's build, or is about to judge it (rule E21)."""
+        return False
+
+    def types_digest(self) -> int:
+        """Return a number that tells the types of this build's objects from those of another; 0 without objects."""
+        return 0
+
     # Clients and operators. The commands and queries of the state machine need none of these.
 
     def answer(self, question: bytes, *, has_workers: bool) -> object:

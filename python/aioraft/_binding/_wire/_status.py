@@ -21,12 +21,12 @@ PeerState: TypeAlias = Literal["probe", "replicate", "snapshot"]
 """How a leader sends its log to a follower. "probe": it looks for the last entry that both have. "replicate": it sends
 a stream of entries. "snapshot": it sends a snapshot."""
 
-Impairment: TypeAlias = Literal["disconnected", "hung disk", "refused", "catching up", "starting"]
+Impairment: TypeAlias = Literal["disconnected", "hung disk", "refused", "catching up", "starting", "cut off"]
 """Why a member could not carry the cluster, so that `Status.failures_tolerated` does not count it. "disconnected": the
 node that is asked has no connection to it. "hung disk": one of its writes has taken ten election timeouts. "refused":
 its build does not fit the stored values of a group. "catching up": it has just returned and lacks entries, or it is
 five election timeouts behind, in the cluster's log or in a group's. "starting": it has yet to check its replay, or to
-try its new types on the stored values."""
+try its new types on the stored values. "cut off": it has no connection to another voter that counts."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ export const IMPAIRMENTS = {
   refused: "its build is refused in a group",
   "catching up": "it is still catching up",
   starting: "its application is still starting",
+  "cut off": "it has no connection to another voter",
 };
 
 // The impairment of a connected member, as it knows it itself, or else the node that reports on the cluster; or undefined.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 from typing import Final
 
 from ..._binding._errors import FatalError
@@ -16,6 +17,8 @@ from ..._binding._replica._replica import Replica, make_applier
 from ..._binding._replica._site import CopySite
 from ..._binding._wire._contents import InGroup
 from .._classes._hidden import hide_state
+from .._evolution._own_classes._types import local_types_of
+from .._evolution._registry._declaring import declaration_of
 from .._evolution._rollout._judge import Judge
 from .._tables._listing import Listing
 from ._local_backend import LocalBackend
@@ -92,6 +95,16 @@ class ObjectsApplier(Applier):
     def may_refuse_build(self) -> bool:
         running = self._objects._running
         return running is not None and running.rollout.judge.may_refuse
+
+    @property
+    def has_unaccepted_build(self) -> bool:
+        running = self._objects._running
+        return running is not None and running.rollout.has_unaccepted_build
+
+    def types_digest(self) -> int:
+        schemas = {name: target._schema() for name, target in self._objects.declared.items()}
+        types = [(name, declaration_of(it) or local_types_of(it).encoded) for name, it in schemas.items()]
+        return int.from_bytes(hashlib.blake2b(ascii(types).encode(), digest_size=8).digest()) or 1
 
     # Clients and operators
 

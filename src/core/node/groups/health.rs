@@ -115,6 +115,7 @@ mod tests {
         lagging: Vec::new(),
         storing_peers: Vec::new(),
         is_refused: false,
+        unreached: Vec::new(),
     };
 
     /// Group 7 is on nodes 1, 2 and 3.

@@ -94,6 +94,7 @@ impl Survey {
         }
         let is_news = |before: &GroupReport| {
             (&before.health, before.inquiry, before.reach_ns) != (&report.health, report.inquiry, report.reach_ns)
+                || (&before.admitted, &before.twins) != (&report.admitted, &report.twins)
         };
         if before.is_none_or(is_news) {
             self.request();
@@ -117,7 +118,11 @@ impl Survey {
 
     /// See [`Request::StateBuild`](crate::port::Request::StateBuild).
     pub fn set_build(&mut self, kind: String, build: Build) {
-        self.builds.insert(kind, build);
+        // A kind's version and its readiness are stated apart. Each statement has the lowest values for the other.
+        let stated = self.builds.entry(kind).or_default();
+        stated.version = stated.version.max(build.version);
+        stated.upgrade_digest = stated.upgrade_digest.max(build.upgrade_digest);
+        stated.ready_types = stated.ready_types.max(build.ready_types);
         self.request();
     }
 
@@ -248,12 +253,20 @@ impl Node {
             own.storing_peers = connected.iter().copied().filter(|peer| !self.hung_disks().contains(peer)).collect();
             own.storing_peers.sort_unstable();
         }
+        if self.replica.engine.is_voter() {
+            let members = self.replica.engine.membership().members.keys().copied();
+            own.unreached = members.filter(|id| self.replica.engine.has_vote(*id) && !runs(*id)).collect();
+        }
         let running = self.groups.survey.reports_of(&connected, (me, &own));
-        let lag_due_at = self.impairments.note_lag(&running, self.now.uptime, self.settings.tuning.election_timeout);
+        let election_timeout = self.settings.tuning.election_timeout;
+        let links_due_at = self.impairments.cut_links.note(&running, self.now.uptime, election_timeout);
+        let lag_due_at = self.impairments.note_lag(&running, self.now.uptime, election_timeout);
         self.reporting.is_status_changed |= self.impairments.update(&running);
         own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
         let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
         let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();
+        self.survey_twins();
+        let admitted = self.admitted_starts();
         let history = self.survey_history();
         self.reporting.is_status_changed |= std::mem::replace(&mut self.groups.survey.history, history) != history;
         let pause = PAUSE_PER_GROUP * self.group_counts().known as u32;
@@ -265,11 +278,13 @@ impl Node {
             || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
             || survey.own.failed_jobs != survey.led_failed_jobs
             || survey.own.builds != survey.builds
+            || (&survey.own.admitted, &survey.own.twins) != (&admitted, &self.twins)
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
         survey.own.builds.clone_from(&survey.builds);
-        let due_at = due_at.into_iter().chain(lag_due_at).chain(self.survey_arrivals(&dead)).min();
+        (survey.own.admitted, survey.own.twins) = (admitted, self.twins.clone());
+        let due_at = due_at.into_iter().chain(lag_due_at).chain(links_due_at).chain(self.survey_arrivals(&dead)).min();
         (self.groups.survey.due_at, self.groups.survey.paused_until) = (due_at, self.now.uptime + pause);
         has_changed
     }

@@ -275,7 +275,7 @@ impl PortService<'_> {
         };
         status.measured = self.ports.reported.measured;
         let differences = status.peers.iter().filter_map(|peer| self.ports.reported.differences.get(&peer.id));
-        let differences = differences.map(String::as_str).collect::<Vec<_>>();
+        let differences = self.node.describe_twins().chain(differences.cloned()).collect::<Vec<_>>();
         status.difference = (!differences.is_empty()).then(|| differences.join("; "));
         // Only the node's own status counts groups. That of a group would be outdated while the group rests.
         if status.groups.is_some() {

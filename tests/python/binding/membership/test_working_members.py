@@ -17,6 +17,7 @@ from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
 from leaders import STEADY
 from machines import Adder
+from processes import reserved_addresses
 from typed import Typed
 from waiting import until
 
@@ -154,3 +155,33 @@ async def test_the_figure_does_not_flicker_under_full_load(tmp_path):
 
         await asyncio.gather(*(write(node, str(key)) for node in cluster.nodes for key in range(64)))
         assert seen == {1}
+
+
+@pytest.mark.slow
+async def test_of_two_voters_that_cannot_talk_only_one_counts_and_a_drain_fails(tmp_path, capsys):
+    typed, nodes = Typed(capsys), {}
+
+    async def start(number, listen=None):
+        if number in nodes:
+            await nodes[number].aclose()
+        settings = {"data_dir": tmp_path / str(number), "cluster": "aioraft.testing", "config": TEST_CONFIG}
+        nodes[number] = aioraft.Node(id=number, members=members, listen=listen, state_machine=Adder(), **settings)
+        await nodes[number].start()
+
+    with reserved_addresses(3) as members:
+        try:
+            for number in members:
+                await start(number)
+            await until(lambda: nodes[1].status().failures_tolerated == 1, "all voters to count")
+            for number in 2, 3:  # nobody can dial them now, but both dial node 1
+                await start(number, "127.0.0.1:0")
+            await until(lambda: [impairment_of(it, nodes[1]) for it in (2, 3)] == [None, "cut off"], "the reports")
+            assert nodes[1].status().failures_tolerated == 0
+            asked, why = ("--node", members[1]), "node 3 does not count: it has no connection to node 2"
+            assert why in await typed("status", *asked)
+            assert why in await typed("drain", *asked, status=ExitStatus.REFUSED)
+            await typed("drain", *asked, "--cancel")
+            await start(3)
+            await until(lambda: nodes[1].status().failures_tolerated == 1, "all voters to count again")
+        finally:
+            await asyncio.gather(*(node.aclose() for node in nodes.values()))

@@ -1,5 +1,5 @@
 """A node is ready only once it has its copies of groups (src/core/node/groups/arrival.rs), and has judged its new types
-(rule E8).
+(rules E8, E21).
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ async def wait_for_copies(node: str, has_copies: Callable[[], Awaitable[bool]], 
         if left_s is not None and left_s < 4 * _POLL_S:
             await asyncio.sleep(left_s)
             raise CopiesMissingError(
-                f"{node} is still receiving its copies of groups, or trying a new type on its values: wait longer"
+                f"{node} is still receiving its copies of groups, or trying a new type on its values: wait longer. "
+                "If its log says that a group has refused its build, roll that back"
             )
         await asyncio.sleep(_POLL_S)

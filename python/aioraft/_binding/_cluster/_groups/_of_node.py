@@ -27,6 +27,7 @@ from .._calls import Calls
 from ._arrival import Arrival
 from ._group import Group, display_name, machine_of, make_state
 from ._handle import Handle
+from ._ready_builds import ReadyBuilds
 from ._remote import Connections, RemoteGroup, close_all
 from ._table import check_group_id, outcome_timeout, remove_group
 
@@ -217,8 +218,17 @@ class Kind(Generic[S]):
         self._uninitialized_ids[name] = group_id
         return functools.partial(self.make_state, name)
 
+    @property
+    def lacks_states(self) -> bool:
+        """Whether the states of some copies have yet to be made."""
+        return bool(self._uninitialized_ids)
+
     def all_open(self) -> list[Route]:
         return [*self.copies.values(), *(it.session for it in self.connections.all_open())]
+
+    def make_first_state(self) -> None:
+        if self._uninitialized_ids and not self.copies:
+            self.make_state(next(iter(self._uninitialized_ids)))
 
     def make_state(self, name: str) -> None:
         """Make the state of a group, unless that was done."""
@@ -231,6 +241,9 @@ class Kind(Generic[S]):
             self.copies[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
             if not isinstance(state, StateMachine):
                 self._single_objects.add(name)
+            builds = self.node_groups.ready_builds
+            if not builds.knows(self.name) and (types := self.copies[name].applier.types_digest()):
+                builds.note_kind(self.name, types)
             self.on_change(name)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
@@ -280,6 +293,7 @@ class NodeGroups:
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
         self._arrival = Arrival()
+        self.ready_builds = ReadyBuilds(self)
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
@@ -314,7 +328,10 @@ class NodeGroups:
         return self._arrival.is_complete(self.node._log.running_core(), self._may_refuse_build)
 
     def _may_refuse_build(self) -> bool:
-        return any(it.applier.may_refuse_build for it in (self.first, *self) if isinstance(it, Replica))
+        for of_kind in self.kinds.values():
+            of_kind.make_first_state()  # which shows its types
+        is_trying = any(it.applier.may_refuse_build for it in (self.first, *self) if isinstance(it, Replica))
+        return is_trying or self.ready_builds.holds_back()
 
     def of_kind(self, kind: str, make: Callable[[], S], replicas: int | None) -> Groups[S]:
         """See `Node.groups`."""

@@ -79,8 +79,18 @@ class Rollout:
             return True
         # Thousands of groups take long to catch up, so only those with a new type are awaited, and none that has lost
         # its majority. If one refuses the build later, it reports that.
-        may_get_leader = self._site.knows_leader or self._loop.time() < self._leader_by
-        return may_get_leader and bool(self.judge.objects_with_new_shapes())
+        return self._may_get_leader and bool(self.judge.objects_with_new_shapes())
+
+    @property
+    def has_unaccepted_build(self) -> bool:
+        """Whether this group has refused the build, or is about to judge it."""
+        if self.judge.has_caught_up:
+            return self.judge.may_refuse or self._node_registries.is_refused_in(self._site)
+        return self.announcer.error is None and self._site.core.stopped is None and self._may_get_leader
+
+    @property
+    def _may_get_leader(self) -> bool:
+        return self._site.knows_leader or self._loop.time() < self._leader_by
 
     def build_of(self, node: int) -> dict[str, str] | None:
         """Return a digest for each object that a member has announced. None for a node that is no member now."""

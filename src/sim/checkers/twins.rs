@@ -1,0 +1,32 @@
+//! Members that have admitted different twins say so, and no others do (rule M9). `crate::twins` has the faults.
+
+use super::{Checker, EventContext, Verdict};
+use crate::event::{FinalClusterState, MachineEvent};
+use crate::plan::{Fault, Plan};
+
+pub struct Twins {
+    /// Whether every member must show twins; `None` if that depends on who has met a copy of a disk.
+    are_expected: Option<bool>,
+}
+
+impl Twins {
+    pub fn new(plan: &Plan) -> Self {
+        let has_copies = plan.faults.iter().any(|it| matches!(it.fault, Fault::RollBack { .. } | Fault::Clone { .. }));
+        Self { are_expected: (!has_copies).then(|| plan.has_twins()) }
+    }
+}
+
+impl Checker for Twins {
+    fn on_event(&mut self, _: &EventContext, _: &MachineEvent) -> Verdict {
+        Ok(())
+    }
+
+    fn on_end(&mut self, ending: &FinalClusterState) -> Verdict {
+        let Some(are_expected) = self.are_expected else { return Ok(()) };
+        match ending.healthy.iter().find(|(machine, _)| ending.showing_twins.contains(machine) != are_expected) {
+            Some((machine, _)) if are_expected => Err(format!("machine {machine} has not noticed the twins")),
+            Some((machine, _)) => Err(format!("machine {machine} shows twins, although no disk was copied")),
+            None => Ok(()),
+        }
+    }
+}
