@@ -917,8 +917,7 @@ class Groups:
         """
     def state_ready(self, /, kind: "str", ready_types: "int") -> None:
         """
-        State to the other members that this node is ready with these types of the objects in groups of this kind. Such a
-        kind has no versions.
+        State to the other members that this node is ready with these types of the objects in groups of this kind.
         """
     def table(self, /, kind: "str", name: "str", order: "str", most: "int") -> Future[tuple[list[tuple[int, str, str, list[int], tuple[int | None, int, int, float, bool] | None]], int]]:
         """

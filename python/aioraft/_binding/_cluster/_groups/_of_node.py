@@ -27,7 +27,7 @@ from .._calls import Calls
 from ._arrival import Arrival
 from ._group import Group, display_name, machine_of, make_state
 from ._handle import Handle
-from ._ready_builds import ReadyBuilds
+from ._ready_builds import KindOfBuild, ReadyBuilds
 from ._remote import Connections, RemoteGroup, close_all
 from ._table import check_group_id, outcome_timeout, remove_group
 
@@ -218,10 +218,8 @@ class Kind(Generic[S]):
         self._uninitialized_ids[name] = group_id
         return functools.partial(self.make_state, name)
 
-    @property
-    def lacks_states(self) -> bool:
-        """Whether the states of some copies have yet to be made."""
-        return bool(self._uninitialized_ids)
+    def _has_unaccepted_build(self) -> bool:
+        return bool(self._uninitialized_ids) or any(it.applier.has_unaccepted_build for it in self.copies.values())
 
     def all_open(self) -> list[Route]:
         return [*self.copies.values(), *(it.session for it in self.connections.all_open())]
@@ -243,7 +241,7 @@ class Kind(Generic[S]):
                 self._single_objects.add(name)
             builds = self.node_groups.ready_builds
             if not builds.knows(self.name) and (types := self.copies[name].applier.types_digest()):
-                builds.note_kind(self.name, types)
+                builds.add(KindOfBuild(self.name, types, self._has_unaccepted_build))
             self.on_change(name)
         except (NodeClosedError, FatalError):
             pass  # the node has ended: its next call raises the error
@@ -281,6 +279,7 @@ class NodeGroups:
 
     first: Replica
     """The node's copy of its own log, once it runs."""
+    ready_builds: ReadyBuilds
 
     def __init__(self, node: Calls[Any]) -> None:
         self.node = node
@@ -293,7 +292,6 @@ class NodeGroups:
         """For the groups in which this node has used locks, by their ids."""
         self._has_caught_up = False
         self._arrival = Arrival()
-        self.ready_builds = ReadyBuilds(self)
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
 
@@ -301,6 +299,7 @@ class NodeGroups:
         """Called by the node once it runs."""
         self.first = first
         self._core = _core.Groups(first.started_core())
+        self.ready_builds = ReadyBuilds(first, self._core)
         self._slices = JobQueue(asyncio.get_running_loop())
         if first.known_version > 1:
             self._core.state_build("", first.known_version, upgrade_digest(type(first.state_machine)))

@@ -11,12 +11,12 @@ import asyncio
 import contextlib
 import pathlib
 import weakref
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
+from ...._core import Groups
 from ..._errors import RaftError
-
-if TYPE_CHECKING:
-    from ._of_node import Kind, NodeGroups
+from ..._replica._replica import Replica
 
 _FILE: Final = "READY"
 """Has a line for each kind and its types that were ready here. It is not synced: a loss can only hold a build back."""
@@ -26,21 +26,34 @@ _ELECTIONS_UNTIL_PEERS_ARE_READY: Final = 10
 """A member that was ready with other types may only be restarting. It counts for so many election timeouts more."""
 
 
+class KindOfBuild(NamedTuple):
+    name: str
+    types: int
+    """A digest of the types of its objects."""
+    is_unaccepted: Callable[[], bool]
+    """Whether one of its groups has refused the build, or is about to judge it."""
+
+    @property
+    def line(self) -> str:
+        return f"{self.types:016x} {self.name!a}"
+
+
 class ReadyBuilds:
-    def __init__(self, groups: NodeGroups) -> None:
-        self._groups = groups
-        self._undecided: dict[str, int] = {}
-        """The types of the kinds that have objects, and are not ready yet."""
+    def __init__(self, first: Replica, table: Groups) -> None:
+        """`first` is the node's copy of its own log."""
+        self._first, self._table = first, table
+        self._path = None if first.node.data_dir is None else pathlib.Path(first.node.data_dir, _FILE)
+        self._undecided: list[KindOfBuild] = []
         self._seen: set[str] = set()
         self._held_until: dict[str, float] = {}
         self._lines: list[str] | None = None
 
-    def note_kind(self, kind: str, types: int) -> None:
+    def add(self, kind: KindOfBuild) -> None:
         """Call this for the first copy of a kind with objects. It becomes ready also if nobody asks."""
-        self._seen.add(kind)
+        self._seen.add(kind.name)
         if not self._undecided:
             _poll_later(weakref.ref(self))
-        self._undecided[kind] = types
+        self._undecided.append(kind)
 
     def knows(self, kind: str) -> bool:
         return kind in self._seen
@@ -49,53 +62,41 @@ class ReadyBuilds:
         """Return whether the node must not be ready. Otherwise record its build as ready, and tell the peers."""
         if not self._undecided:
             return False
-        if [kind for kind, types in self._undecided.items() if self._must_wait(self._groups.kinds[kind], types)]:
+        if [kind for kind in self._undecided if self._must_wait(kind)]:  # each one renews its own time
             return True
-        for kind, types in self._undecided.items():
-            self._groups.core.state_ready(kind, types)
-        self._record([_line_of(kind, types) for kind, types in self._undecided.items()])
+        for kind in self._undecided:
+            self._table.state_ready(kind.name, kind.types)
+        self._record([kind.line for kind in self._undecided])
         self._undecided.clear()
         return False
 
-    def _must_wait(self, kind: Kind[Any], types: int) -> bool:
-        if _line_of(kind.name, types) in self._read():
+    def _must_wait(self, kind: KindOfBuild) -> bool:
+        if kind.line in self._read():
             return False
-        core, now = self._groups.node._log.running_core(), asyncio.get_running_loop().time()
+        core, now = self._first.running_core(), asyncio.get_running_loop().time()
+        until = now + _ELECTIONS_UNTIL_PEERS_ARE_READY * self._first.config.election_timeout
         if core.status()["leader"] is None:  # so it may lack the reports of the peers
-            self._held_until = dict.fromkeys(self._held_until, now + self._grace_s())
+            self._held_until = dict.fromkeys(self._held_until, until)
             return True
-        if core.has_ready_peer_with_other_types(kind.name, types):
-            self._held_until[kind.name] = now + self._grace_s()
-        if now >= self._held_until.get(kind.name, now):
-            return False
-        return kind.lacks_states or any(copy.applier.has_unaccepted_build for copy in kind.copies.values())
-
-    def _grace_s(self) -> float:
-        return _ELECTIONS_UNTIL_PEERS_ARE_READY * self._groups.node.config.election_timeout
-
-    def _path(self) -> pathlib.Path | None:
-        data_dir = self._groups.first.node.data_dir
-        return None if data_dir is None else pathlib.Path(data_dir, _FILE)
+        if core.has_ready_peer_with_other_types(kind.name, kind.types):
+            self._held_until[kind.name] = until
+        return now < self._held_until.get(kind.name, now) and kind.is_unaccepted()
 
     def _read(self) -> list[str]:
         if self._lines is None:
             self._lines = []
-            if (path := self._path()) is not None:
+            if (path := self._path) is not None:
                 with contextlib.suppress(OSError):
                     self._lines = path.read_text("ascii", errors="replace").splitlines()
         return self._lines
 
     def _record(self, lines: list[str]) -> None:
-        if (path := self._path()) is None or set(lines) <= set(self._read()):
+        if (path := self._path) is None or set(lines) <= set(self._read()):
             return
         self._lines = [*(line for line in self._read() if line not in lines), *lines][-_LINES_MAX:]
         with contextlib.suppress(OSError):
             path.with_suffix(".part").write_text("\n".join(self._lines), "ascii", errors="replace")
             path.with_suffix(".part").replace(path)
-
-
-def _line_of(kind: str, types: int) -> str:
-    return f"{types:016x} {kind!a}"
 
 
 def _poll_later(reference: weakref.ref[ReadyBuilds]) -> None:
