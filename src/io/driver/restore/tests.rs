@@ -260,7 +260,7 @@ fn a_refused_restore_leaves_the_directory_unchanged() {
     fs::create_dir(dir.join(LOST_AND_FOUND)).unwrap();
     let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|it| it.unwrap().file_name()).collect::<Vec<_>>();
     let (opened, nonces) = (backup::open(&file).unwrap(), nonces::draw().unwrap());
-    let error = write(&file, &opened, &dir, &founder(), &nonces, 1_000_000_000).unwrap_err();
+    let error = write(&file, &opened, &home.path().join("early"), &founder(), &nonces, 1_000_000_000).unwrap_err();
     assert!(matches!(error, RestoreError::Clock(1)), "{error}");
 
     let truncated = home.path().join("newer");
