@@ -83,7 +83,7 @@ async def test_members_that_have_admitted_different_twins_say_so_until_that_memb
     first, second = await three.start(1), await three.start(2)
     found = "two different copies of the data directory of node 3"
     await until(lambda: all(found in (it.status().difference or "") for it in (first, second)), "both to notice")
-    assert len([it for it in caplog.records if found in it.message and "aioraft recover" in it.message]) == 2
+    await until(lambda: sum(found in it and "aioraft recover" in it for it in caplog.messages) == 2, "both to log it")
     await first.ready()
     assert await asyncio.to_thread(_cli.main, ["status", "--node", first.address]) == ExitStatus.PROBLEM_FOUND
     await first.remove(3)

@@ -277,6 +277,7 @@ async def test_a_node_on_a_cloned_directory_is_refused_while_the_original_contin
     *others, three = await nodes.start_all()
     await nodes.close(three)
     shutil.copytree(nodes.data_dir(3), nodes.folder / "clone")
+    (nodes.folder / "clone" / "LOCATION").unlink()  # so it does not find the original, and meets the peers
     (three,) = await nodes.start_all(3)
     await until(lambda: all(peer.connected for peer in three.status().peers), "the first to be known to all")
     with reserved_addresses(1) as free:
