@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from ..._core import AdminClient
 from .._config import TLS
 from .._errors import ConfigError
+from .._system import files
 from .._system.machine import hardware_addresses
 from .._wire._admin import AdminError
 from ._notice import FOLDER
@@ -43,9 +44,11 @@ class Location(NamedTuple):
         return cls(path, inode, hardware_addresses())
 
     def is_same(self, other: Location) -> bool:
+        return self.is_on_machine(other.hardware) and (self.path, self.inode) == (other.path, other.inode)
+
+    def is_on_machine(self, hardware: frozenset[str]) -> bool:
         """A cloned machine may keep its name, but not its network cards. A real one may gain or lose a card."""
-        is_same_machine = self.hardware == other.hardware or not self.hardware.isdisjoint(other.hardware)
-        return is_same_machine and (self.path, self.inode) == (other.path, other.inode)
+        return self.hardware == hardware or not self.hardware.isdisjoint(hardware)
 
 
 class _LastRun(NamedTuple):
@@ -61,9 +64,7 @@ def record_location(data_dir: str, address: str, identity: str) -> None:
         return
     content = {**here._asdict(), "hardware": sorted(here.hardware), "address": address, "identity": identity}
     with contextlib.suppress(OSError):
-        partial = pathlib.Path(data_dir, f"{_FILE}.part")
-        partial.write_bytes(json.dumps(content).encode())
-        partial.replace(partial.with_name(_FILE))
+        files.replace_without_sync(pathlib.Path(data_dir, _FILE), json.dumps(content).encode())
 
 
 async def check_if_copied(data_dir: str, cluster: str, tls: TLS | None) -> None:

@@ -607,7 +607,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 await self._admit_restored_directory(core, self._data_dir)
                 self._log.replace(replica)  # only now do the application's calls reach the core
             if self._data_dir is not None and runtime.has_sockets:
-                record_location(self._data_dir, core.status()["address"], core.status()["identity"])
+                status = core.status()
+                record_location(self._data_dir, status["address"], status["identity"])
             if self._host is not None:
                 self._host.on_core(core, has_joined=place is not None and place.is_new and place.is_final)
             replica.attach()

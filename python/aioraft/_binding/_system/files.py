@@ -40,3 +40,10 @@ def create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:
     folder.mkdir(mode, exist_ok=True)
     sync_directory(folder.parent)
     return True
+
+
+def replace_without_sync(path: pathlib.Path, content: bytes) -> None:
+    """Write a file so that no reader sees a part of it. A power failure may lose it."""
+    partial = path.with_suffix(".part")
+    partial.write_bytes(content)
+    partial.replace(path)

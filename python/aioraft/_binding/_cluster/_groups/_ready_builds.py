@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import pathlib
 import weakref
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from typing import Final, NamedTuple
 from ...._core import Groups
 from ..._errors import RaftError
 from ..._replica._replica import Replica
+from ..._system import files
 
 _FILE: Final = "READY"
 """Has a line for each kind and its types that were ready here. It is not synced: a loss can only hold a build back."""
@@ -46,7 +48,7 @@ class ReadyBuilds:
         self._undecided: list[KindOfBuild] = []
         self._seen: set[str] = set()
         self._held_until: dict[str, float] = {}
-        self._lines: list[str] | None = None
+        """For each kind, until when a member that was ready with other types still counts."""
 
     def add(self, kind: KindOfBuild) -> None:
         """Call this for the first copy of a kind with objects. It becomes ready also if nobody asks."""
@@ -62,7 +64,9 @@ class ReadyBuilds:
         """Return whether the node must not be ready. Otherwise record its build as ready, and tell the peers."""
         if not self._undecided:
             return False
-        if [kind for kind in self._undecided if self._must_wait(kind)]:  # each one renews its own time
+        # All kinds are asked, also after one must wait, because asking renews a kind's time in `_held_until`.
+        waits = [self._must_wait(kind) for kind in self._undecided]
+        if any(waits):
             return True
         for kind in self._undecided:
             self._table.state_ready(kind.name, kind.types)
@@ -71,7 +75,7 @@ class ReadyBuilds:
         return False
 
     def _must_wait(self, kind: KindOfBuild) -> bool:
-        if kind.line in self._read():
+        if kind.line in self._ready_lines:
             return False
         core, now = self._first.running_core(), asyncio.get_running_loop().time()
         until = now + _ELECTIONS_UNTIL_PEERS_ARE_READY * self._first.config.election_timeout
@@ -82,21 +86,20 @@ class ReadyBuilds:
             self._held_until[kind.name] = until
         return now < self._held_until.get(kind.name, now) and kind.is_unaccepted()
 
-    def _read(self) -> list[str]:
-        if self._lines is None:
-            self._lines = []
-            if (path := self._path) is not None:
-                with contextlib.suppress(OSError):
-                    self._lines = path.read_text("ascii", errors="replace").splitlines()
-        return self._lines
+    @functools.cached_property
+    def _ready_lines(self) -> list[str]:
+        """The lines of the file. A node without groups never reads it."""
+        if self._path is not None:
+            with contextlib.suppress(OSError):
+                return self._path.read_text("ascii", errors="replace").splitlines()
+        return []
 
     def _record(self, lines: list[str]) -> None:
-        if (path := self._path) is None or set(lines) <= set(self._read()):
+        if self._path is None or set(lines) <= set(self._ready_lines):
             return
-        self._lines = [*(line for line in self._read() if line not in lines), *lines][-_LINES_MAX:]
+        self._ready_lines = [*(line for line in self._ready_lines if line not in lines), *lines][-_LINES_MAX:]
         with contextlib.suppress(OSError):
-            path.with_suffix(".part").write_text("\n".join(self._lines), "ascii", errors="replace")
-            path.with_suffix(".part").replace(path)
+            files.replace_without_sync(self._path, "\n".join(self._ready_lines).encode("ascii", errors="replace"))
 
 
 def _poll_later(reference: weakref.ref[ReadyBuilds]) -> None:

@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from ..._runtime import runtime
+from ..._system import files
 from .._location import Location
 from .._notice import FOLDER
 from ._environment import member_of
@@ -44,7 +45,7 @@ class Admission:
     def is_valid(self) -> bool:
         """Whether there is a record, and it was made for this directory, machine and address."""
         found = self._read()
-        return found is not None and found.place == self._place and self._is_same_hardware(found)
+        return found is not None and found.place == self._place and self._location.is_on_machine(found.hardware)
 
     def _read(self) -> _Record | None:
         try:
@@ -53,18 +54,13 @@ class Admission:
         except (OSError, ValueError, TypeError, KeyError):
             return None
 
-    def _is_same_hardware(self, found: _Record) -> bool:
-        return self._location.is_same(self._location._replace(hardware=found.hardware))
-
     def record(self) -> None:
         """Call this whenever a peer is connected. If the disk is full, the next call tries again."""
         if self._is_recorded:
             return
         with contextlib.suppress(OSError):
-            partial = self._path.with_suffix(".part")
             content = {"place": self._place, "hardware": sorted(self._location.hardware)}
-            partial.write_bytes(json.dumps(content).encode())
-            partial.replace(self._path)
+            files.replace_without_sync(self._path, json.dumps(content).encode())
             self._is_recorded = True
 
     def delete(self) -> None:
