@@ -33,6 +33,7 @@ from .._binding._log._log import Log
 from .._binding._runtime import runtime
 from .._binding._runtime._other_loops import post_soon
 from .._binding._runtime._pacing import act_for, ignore_failure
+from .._binding._runtime._tasks import start_task
 from .._binding._runtime._tracing import tracing
 from .._binding._usage import WAITING_THREAD
 from .._core import CallQueue
@@ -145,7 +146,7 @@ class Runner:
 
     def _attempt(self) -> asyncio.Task[None]:
         if self._opening is None:
-            self._opening = asyncio.create_task(self._connect())
+            self._opening = start_task(self._connect())
             ignore_failure(self._opening)
         return self._opening
 
@@ -364,7 +365,7 @@ class _Body:
         loop = asyncio.get_running_loop()
         entered: asyncio.Future[None] = loop.create_future()
         self._exit_info = loop.create_future()
-        self._task = loop.create_task(self._hold(manager, entered, self._exit_info))
+        self._task = start_task(self._hold(manager, entered, self._exit_info), loop=loop)
         ignore_failure(self._task)
         await entered
 
@@ -762,7 +763,7 @@ class _PendingCall:
             return
         if inspect.iscoroutine(result):
             self._coroutine = result
-            self._task = asyncio.get_running_loop().create_task(self._wait(result))
+            self._task = start_task(self._wait(result))
         else:
             self.end(result, None)
 

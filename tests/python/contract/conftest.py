@@ -4,6 +4,7 @@
 The other tests have the calls that wait, and those of a node. `lacking.py` reads the table of the exceptions.
 """
 
+import asyncio
 import pathlib
 import subprocess
 import sys
@@ -23,6 +24,8 @@ def first_worker():
 @pytest_asyncio.fixture
 async def way(request, no_timed_checkpoints):
     kind, names, settings = request.param
+    # Where Python has eager tasks, all calls must work with them. Python 3.11 covers the ordinary ones.
+    asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
     way = kind(request, names, **settings)
     try:
         await way.start()

@@ -17,6 +17,7 @@ from typing import Any, Final
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, WrongLoopError
 from .._runtime import runtime
 from .._runtime._pacing import acted_for
+from .._runtime._tasks import start_task
 from .._runtime._timeouts import Timeouts
 from .._wire._metrics import TaskMetrics, TransactionCounts
 from .._wire._moved import CopyMovedError
@@ -71,7 +72,7 @@ class LoopTask:
         self.is_cancelled = self._is_on_thread = False
         self._pauses = 0
         self._resumed_at = 0.0
-        self.task = asyncio.create_task(self._repeat(step), name=f"aioraft: {what}")
+        self.task = start_task(self._repeat(step), name=f"aioraft: {what}")
 
     async def _repeat(self, step: Callable[[LoopTask], Awaitable[object]]) -> None:
         for variable in OF_ONE_CALL:

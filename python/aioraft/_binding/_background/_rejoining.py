@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 from ..._core import Core
 from .._errors import FatalError, NodeClosedError, RaftError, RemovedError
 from .._runtime._pacing import UNREACHABLE_INDEX, failure_of
+from .._runtime._tasks import start_task
 
 T = TypeVar("T")
 
@@ -81,7 +82,7 @@ class Rejoining:
 
     def _begin_if_removed(self) -> None:
         if self._watched is not None and self._task is None and isinstance(self._watched[0].stopped, RemovedError):
-            self._task = asyncio.create_task(self._run(self._watched[1]), context=contextvars.Context())
+            self._task = start_task(self._run(self._watched[1]), context=contextvars.Context())
 
     async def _run(self, join: Callable[[], Awaitable[Core]]) -> None:
         try:

@@ -22,6 +22,7 @@ from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
 from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
+from .._runtime._tasks import start_task
 from .._runtime._timeouts import Timeouts
 from .._runtime._tracing import Delivery, tracing
 from ._databases import has_databases, own_connections
@@ -135,7 +136,7 @@ class HandlerCall:
         If this call is cancelled, so is the handler. Should that return all the same, its work counts as done.
         """
         guarded = self._guard(argument, asyncio.current_task(self._loop))
-        task = self._loop.create_task(guarded, name=f"handler of {self._what}")
+        task = start_task(guarded, loop=self._loop, name=f"handler of {self._what}")
         task.add_done_callback(self._on_end)
         if self._handler.hangs_after is not None:
             self._timeouts.start(self._handler.hangs_after, self._on_overdue)

@@ -16,6 +16,7 @@ from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._other_loops import post_soon
 from .._runtime._pacing import ignore_failure
+from .._runtime._tasks import start_task
 from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
 from ._groups import NodeGroups
 
@@ -67,7 +68,7 @@ class Inventory:
     def _begin(self) -> asyncio.Task[Contents]:
         if self._task is None or self._task.done():
             self._begun += 1
-            self._task = asyncio.create_task(self._list())
+            self._task = start_task(self._list())
             ignore_failure(self._task)
         return self._task
 

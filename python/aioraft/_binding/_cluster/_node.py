@@ -35,6 +35,7 @@ from .._replica._checks._replay import CheckSchedule
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
+from .._runtime._tasks import start_task
 from .._state_machine import (
     StateMachine,
     claim,
@@ -428,9 +429,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
             log_no_compaction(self._id)
         if self._seeds is None and not self._members.keys() <= self.members().keys():
             check = warn_of_missing_members(self._core, self._id, self._members, self.members)
-            self._members_check = asyncio.create_task(check)  # it ends with the node, at the latest
+            self._members_check = start_task(check)  # it ends with the node, at the latest
         if self._seeds is not None and not self._closing:
-            self._reminders = asyncio.create_task(self._seeds.remind_founders(weakref.WeakMethod(self.status)))
+            self._reminders = start_task(self._seeds.remind_founders(weakref.WeakMethod(self.status)))
         if self._joins_anew and self._seeds is not None and self._blueprint is not None and not self._closing:
             self._loops.rejoining.watch(self._core, functools.partial(self._join_anew, self._seeds, self._blueprint))
 
@@ -524,7 +525,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         """Run `Seeds.find` in a task that `aclose` can cancel."""
         if self._closing:
             raise self._closed_during_start_error()
-        self._discovery = asyncio.create_task(seeds.find(self._data_dir, joins_anew=self._can_join_anew))
+        self._discovery = start_task(seeds.find(self._data_dir, joins_anew=self._can_join_anew))
         try:
             return await self._discovery
         except asyncio.CancelledError:

@@ -25,6 +25,7 @@ from .._config import Config, canonical_host, check_reachable, is_loopback, is_s
 from .._errors import ConfigError, FatalError, RaftError, safe_repr
 from .._log._leadership import wait_until_leader_known
 from .._runtime import runtime
+from .._runtime._tasks import start_task
 from .._wire._admin import AdminError, Kind
 from .._wire._status import Status
 from ._forgotten import finish_setting_aside, is_retired, set_aside
@@ -275,8 +276,8 @@ class Seeds:
         if place.is_final:
             await wait_until_leader_known(core)
             return None
-        leader_wait = asyncio.create_task(wait_until_leader_known(core))
-        joining = asyncio.create_task(self._join(place.identity, is_listening=True))
+        leader_wait = start_task(wait_until_leader_known(core))
+        joining = start_task(self._join(place.identity, is_listening=True))
         try:
             await asyncio.wait([leader_wait, joining], return_when=asyncio.FIRST_COMPLETED)
             if not leader_wait.done() and (new_place := await joining).id != place.id:
@@ -400,7 +401,7 @@ class Seeds:
 
     async def _ask_all(self, identity: int) -> Place | None:
         """Ask all seeds once for a place for the data directory with this `identity`."""
-        requests = [asyncio.create_task(self._ask(seed, identity)) for seed in await self._addresses()]
+        requests = [start_task(self._ask(seed, identity)) for seed in await self._addresses()]
         try:
             for answer in asyncio.as_completed(requests):
                 if (place := await answer) is not None:

@@ -12,6 +12,7 @@ from .._config import Duration, as_seconds
 from .._errors import FatalError, LockLostError, NodeClosedError, RaftError
 from .._log._claims import DEFAULT_TTL
 from .._runtime._reaching import SyncCalls, on_loop_of, unwrapped
+from .._runtime._tasks import start_task
 from ._calls import CoordinationCalls
 from ._holder import Holder
 from ._lock import Grant, Lock
@@ -142,7 +143,7 @@ class LeaderElection:
         its exception is raised here.
         """
         self._check_not_started()
-        self._campaign_task = asyncio.create_task(self._campaign(), name=f"aioraft election {self._election.name}")
+        self._campaign_task = start_task(self._campaign(), name=f"aioraft election {self._election.name}")
         try:
             for task in self._tasks:
                 await task.start(self)

@@ -8,6 +8,7 @@ from typing import Any
 
 from .._runtime._pacing import Body, ignore_failure
 from .._runtime._reaching import SyncCalls, post_to
+from .._runtime._tasks import start_task
 from ._lock import Grant, Lock
 
 
@@ -22,7 +23,7 @@ class Holder:
         self._granted: asyncio.Future[Grant] = self._loop.create_future()
         self._lost: asyncio.Future[str] = self._loop.create_future()
         self._has_left = asyncio.Event()  # belongs to the node's loop
-        self._task = asyncio.create_task(node._await(self._hold, connects=True))
+        self._task = start_task(node._await(self._hold, connects=True))
         ignore_failure(self._task)
 
     async def enter(self) -> Grant:

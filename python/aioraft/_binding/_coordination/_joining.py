@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Callable
 from .._errors import RaftError
 from .._log._claims import JOINING, Tokens
 from .._log._log import Log
+from .._runtime._tasks import start_task
 from ._presence import announce
 
 
@@ -31,7 +32,7 @@ async def joining(log: Log, share: str, ttl: float) -> AsyncGenerator[None, None
             await wait_for(lambda tokens: max(tokens, default=0) > claim.token)
         is_over.set()
 
-    answering, leaving = asyncio.create_task(answer_later_ones()), asyncio.create_task(is_over.wait())
+    answering, leaving = start_task(answer_later_ones()), start_task(is_over.wait())
     leaving.add_done_callback(lambda _: (answering.cancel(), claim.claims.drop(claim)))
     try:
         await wait_for(lambda tokens: min(tokens, default=claim.token) >= claim.token)

@@ -16,6 +16,7 @@ from .._errors import ConfigError, FatalError, NodeClosedError, ProposalError, R
 from .._log._claims import Claim, LockHolder, check_name, check_ttl, default_note
 from .._log._log import Log
 from .._runtime._pacing import paced_calls, paced_iterator
+from .._runtime._tasks import start_task
 
 _log = logging.getLogger("aioraft.locks")
 
@@ -92,7 +93,7 @@ class Attendance:
             raise ReentrantCallError(f"the presence {self._name!r} is entered already: call present() again")
         self._is_entered = True
         try:
-            self._keeping = asyncio.create_task(self._keep(await self._announce(self._timeout)))
+            self._keeping = start_task(self._keep(await self._announce(self._timeout)))
         except BaseException:
             self._is_entered = False
             raise

@@ -22,6 +22,7 @@ from .._log._claims import Claim, LockHolder, Tokens, check_name, check_ttl, hol
 from .._log._log import Log
 from .._runtime import runtime
 from .._runtime._pacing import failure_of
+from .._runtime._tasks import start_task
 from ._joining import joining
 from ._lock import Grant, Lock
 from ._presence import announce, note_of, value_of
@@ -173,7 +174,7 @@ class Share:
 
     async def _stay(self, worker: LoopTask) -> None:
         claim, is_over = await announce(self._get_log(), "share", self._name, self._note, self._ttl)
-        following = asyncio.create_task(self._follow(worker, claim))
+        following = start_task(self._follow(worker, claim))
         following.add_done_callback(lambda _: is_over.set())
         try:
             await is_over.wait()
@@ -244,7 +245,7 @@ class Share:
             self._given_up.discard(number)
             self._must_plan.set()
 
-        self._tasks[number] = asyncio.create_task(self._hold(worker, number), name=f"{worker.what}, shard {number}")
+        self._tasks[number] = start_task(self._hold(worker, number), name=f"{worker.what}, shard {number}")
         self._tasks[number].add_done_callback(end)
 
     def _give_up(self, numbers: list[int]) -> None:

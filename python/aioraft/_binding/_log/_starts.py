@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, ignore_failure
+from .._runtime._tasks import start_task
 from ._fences import LogId
 from ._route import Plain, Route, not_sent_error
 
@@ -74,7 +75,7 @@ class Start:
             self._note(log, await self._read(log, subject))
 
         if log not in self._reads or self._reads[log].done():
-            self._reads[log] = task = asyncio.create_task(read(), context=contextvars.Context())
+            self._reads[log] = task = start_task(read(), context=contextvars.Context())
             ignore_failure(task)  # the iteration may be gone
         return self._reads[log]
 

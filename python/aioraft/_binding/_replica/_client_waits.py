@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from ..._core import Core
 from .._errors import FatalError, MemoryLimitError, NodeClosedError
 from .._former.errors import to_client
+from .._runtime._tasks import start_task
 from .._wire._outcomes import Encoded, of_error, of_result
 
 
@@ -37,7 +38,7 @@ class ClientWaits:
         if self._core is None:
             self._early[token] = question
         elif question is not None:
-            serving = asyncio.create_task(self._serve(self._core, token, question))
+            serving = start_task(self._serve(self._core, token, question))
             if not serving.done():  # an eager task may have ended already
                 self._tasks[token] = serving
         elif task := self._tasks.pop(token, None):

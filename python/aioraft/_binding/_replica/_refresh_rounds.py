@@ -10,6 +10,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from .._errors import RaftError
 from .._runtime import runtime
+from .._runtime._tasks import start_task
 
 T = TypeVar("T")
 
@@ -48,7 +49,7 @@ class RefreshRounds(Generic[T]):
 
     def _run_slice(self, outdated: deque[T]) -> None:
         if self._progress.is_midway:
-            self._paused = asyncio.create_task(self._run_slice_after_entry(outdated))
+            self._paused = start_task(self._run_slice_after_entry(outdated))
             return
         began = runtime.monotonic()
         if not outdated:

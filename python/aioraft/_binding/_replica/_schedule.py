@@ -29,6 +29,7 @@ from .._errors import (
 )
 from .._log._version_gate import VersionGate
 from .._runtime._pacing import Deadline
+from .._runtime._tasks import start_task
 from .._state_machine import check_version
 
 _REPEATS_MAX: Final = 100
@@ -84,7 +85,7 @@ class Schedule:
         self._is_held_up = False
 
     def start(self, context: contextvars.Context) -> None:
-        self._task = asyncio.create_task(self._run(), name=f"aioraft: schedule of {self._copy.name}", context=context)
+        self._task = start_task(self._run(), name=f"aioraft: schedule of {self._copy.name}", context=context)
 
     @property
     def is_settled(self) -> bool:

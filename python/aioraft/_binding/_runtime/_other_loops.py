@@ -10,6 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 from .._errors import NodeClosedError
 from ._pacing import failure_of, wait_uninterrupted
 from ._process import runtime
+from ._tasks import start_task
 
 T = TypeVar("T")
 
@@ -74,7 +75,7 @@ class _Call(Generic[T]):
         post(loop, self._start)
 
     def _start(self) -> None:
-        self._task = self._loop.create_task(self._coroutine)
+        self._task = start_task(self._coroutine, loop=self._loop)
         self._task.add_done_callback(self._end)
 
     def _end(self, task: asyncio.Task[T]) -> None:

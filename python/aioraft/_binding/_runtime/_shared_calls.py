@@ -8,6 +8,8 @@ import functools
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Generic, NamedTuple, TypeVar
 
+from ._tasks import start_task
+
 T = TypeVar("T")
 
 
@@ -29,7 +31,7 @@ class SharedCalls(Generic[T]):
         loop = asyncio.get_running_loop()
         running = self._running.get(key)
         if running is None or running.task.done():
-            running = self._running[key] = _Running(loop.create_task(call()), {})
+            running = self._running[key] = _Running(start_task(call(), loop=loop), {})
             running.task.add_done_callback(functools.partial(_end_waiters, running.waiters))
         waiter: asyncio.Future[T] = loop.create_future()
         running.waiters[waiter] = None

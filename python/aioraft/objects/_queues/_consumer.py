@@ -16,6 +16,7 @@ from ..._binding._config import Duration
 from ..._binding._errors import ConfigError, RaftError, safe_repr
 from ..._binding._log._claims import check_seconds
 from ..._binding._runtime import runtime
+from ..._binding._runtime._tasks import start_task
 from ..._binding._runtime._tracing import Delivery, tracing
 from .._watching._query_watch import watch_query
 from ._calls import QueueCalls
@@ -166,7 +167,7 @@ class Consumer:
 
         def keep() -> None:
             nonlocal keeping
-            keeping = self.loop.create_task(self._renew(job))
+            keeping = start_task(self._renew(job), loop=self.loop)
 
         try:
             while (now := runtime.steady()) > job.asked_at + 2 * self._renewal_s:  # the lease may be that old
@@ -203,7 +204,7 @@ class Consumer:
         is_valid, asked_at, renewed_at = True, job.asked_at, job.asked_at
         while is_valid:
             if job.is_registered and (self._following is None or self._following.done()):
-                self._following = self.loop.create_task(self._follow_cancellations())
+                self._following = start_task(self._follow_cancellations(), loop=self.loop)
             self._stop_cancelled()
             ending = self.loop.call_later(renewed_at + _LEASE_SHARE * self.intake.lease_s - runtime.steady(), lose)
             try:

@@ -12,6 +12,7 @@ from ..._binding._errors import RaftError, ReadTimeoutError, UnreadableValueErro
 from ..._binding._memory import ROW_BYTES
 from ..._binding._runtime import runtime
 from ..._binding._runtime._pacing import Deadline
+from ..._binding._runtime._tasks import start_task
 from ..._binding._runtime._tracing import trace_context
 from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
@@ -612,7 +613,7 @@ class Queue(QueueState[V]):
 
     async def _unless_cancelled(self, take: Coroutine[Any, Any, list[Leased]]) -> list[Leased]:
         """Return the jobs that `take` leases. If this call is cancelled, they are given back."""
-        taking = asyncio.create_task(take)
+        taking = start_task(take)
         try:
             return await asyncio.shield(taking)
         except asyncio.CancelledError:
@@ -624,7 +625,7 @@ class Queue(QueueState[V]):
             raise
 
     def _return_later(self, taking: Awaitable[Sequence[Leased]]) -> None:
-        returning = asyncio.ensure_future(self._return(taking))
+        returning = start_task(self._return(taking))
         self._home.unfinished.add(returning)
         returning.add_done_callback(self._home.unfinished.discard)
 

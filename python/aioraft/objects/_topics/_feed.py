@@ -17,6 +17,7 @@ from ..._binding._errors import MissedMessagesError, RaftError, UnreadableValueE
 from ..._binding._log._log import Log
 from ..._binding._log._starts import Start
 from ..._binding._runtime import runtime
+from ..._binding._runtime._tasks import start_task
 from .._classes._replicated import Replicated
 from .._collections._value_signature import V
 from .._log._backend import Call
@@ -117,7 +118,7 @@ class Feed(Generic[V]):
             self._change(inbox.pattern)
         channel.inboxes[inbox] = None
         if self._listening is None or self._listening.done():
-            self._listening = asyncio.create_task(self._listen(), context=contextvars.Context())
+            self._listening = start_task(self._listen(), context=contextvars.Context())
         if channel.since is None or inbox.through is None or inbox.is_reading:
             return
         if inbox.through == max(channel.since, self._position):  # any other position needs the topic's check
@@ -127,7 +128,7 @@ class Feed(Generic[V]):
         inbox.is_reading, key = True, (inbox.pattern, inbox.through)
         self._wanted.setdefault(key, []).append(inbox)
         if len(self._wanted[key]) == 1:
-            self._reads.add(read := asyncio.create_task(self._read(*key), context=contextvars.Context()))
+            self._reads.add(read := start_task(self._read(*key), context=contextvars.Context()))
             read.add_done_callback(self._reads.discard)
 
     def leave(self, inbox: Inbox[V]) -> None:

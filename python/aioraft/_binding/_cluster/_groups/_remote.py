@@ -16,6 +16,7 @@ from ..._errors import ConfigError, FatalError, LockLostError, NodeClosedError, 
 from ..._former.errors import says_copy_stopped
 from ..._runtime import runtime
 from ..._runtime._pacing import paced_calls
+from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._state_machine import StateMachine
 from ..._wire._questions import WhyStopped
@@ -83,7 +84,7 @@ class RemoteGroup(Group[S]):
 
     async def _start(self, core: Core) -> None:
         """Wait for the session. Meanwhile find out whether it waits for copies that have stopped."""
-        asking = asyncio.create_task(self._find_obstacle(core))
+        asking = start_task(self._find_obstacle(core))
         try:
             await core.start()
         finally:

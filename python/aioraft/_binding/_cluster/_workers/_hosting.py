@@ -14,6 +14,7 @@ from ..._config import parse_address, parse_ip
 from ..._errors import NodeClosedError, RemovedError, SupersededError
 from ..._runtime import runtime
 from ..._runtime._pacing import wait_uninterrupted
+from ..._runtime._tasks import start_task
 from ..._wire._members import MemberInfo, members_from_status
 from ..._wire._questions import HasCode, Operate
 from .._notice import Notice
@@ -68,7 +69,7 @@ class Hosting:
 
     async def run(self, on_start: Callable[[], None], on_poll: Callable[[], None]) -> None:
         """Return when the node belongs to another worker or loop, and is closed. Raises the errors of the node."""
-        running = asyncio.create_task(self._run_node(on_start))
+        running = start_task(self._run_node(on_start))
         try:
             ends = [running, self._must_move]
             while running not in (await asyncio.wait(ends, timeout=_POLL_S, return_when=asyncio.FIRST_COMPLETED))[0]:
@@ -90,7 +91,7 @@ class Hosting:
             raise
         finally:
             running.cancel()
-            await wait_uninterrupted(asyncio.ensure_future(self._close(running)))
+            await wait_uninterrupted(start_task(self._close(running)))
 
     async def _close(self, running: asyncio.Task[None]) -> None:
         self._seat.publish(has_started=False)
@@ -103,7 +104,7 @@ class Hosting:
         self._publish()
         self._seat.publish(has_started=True)
         on_start()
-        ending = asyncio.create_task(end_sessions_of_killed(self.node, self._settings["data_dir"]))
+        ending = start_task(end_sessions_of_killed(self.node, self._settings["data_dir"]))
         try:
             await self.node.wait_stopped()
         except RemovedError as error:

@@ -16,6 +16,7 @@ from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
 from ..._runtime import runtime
 from ..._runtime._other_loops import post, run_on_thread
 from ..._runtime._pacing import failure_of
+from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
@@ -93,7 +94,7 @@ class Keeper:
         """Gets the next error that the application should know of. Replaced when the node runs again."""
         self.settled: asyncio.Future[None] = self._loop.create_future()
         """Done once the node runs where it should, or has failed here."""
-        self.task = asyncio.create_task(self._keep_on_right_loop())
+        self.task = start_task(self._keep_on_right_loop())
         self.task.add_done_callback(self._on_end)
 
     @property
@@ -181,7 +182,7 @@ class Keeper:
         def begin_beside() -> None:
             """A blocking worker starts by itself, perhaps before the program has made its admin application."""
             if not beside and (run := self._build.own.beside_node) is not None:
-                beside.append(asyncio.create_task(run(self._settings["client_socket"])))
+                beside.append(start_task(run(self._settings["client_socket"])))
 
         def review() -> None:
             begin_beside()

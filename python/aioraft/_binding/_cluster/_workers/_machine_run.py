@@ -15,6 +15,7 @@ from typing import Final
 from ...._core import Core
 from ..._errors import RaftError
 from ..._runtime import runtime
+from ..._runtime._tasks import start_task
 from .._notice import FOLDER, Notice
 from .._policy import Standing
 from ._held_file import HeldFile, read_all, remove
@@ -78,7 +79,7 @@ class MachineRun:
         if has_joined and not node.hands_over:
             with contextlib.suppress(OSError):
                 self._path(_JOINED).touch()
-        self._watch = asyncio.create_task(self._record_drains(node, core))
+        self._watch = start_task(self._record_drains(node, core))
 
     async def _record_drains(self, node: Standing, core: Core) -> None:
         recorded = node.drain

@@ -18,6 +18,7 @@ from ..._codec._hints import msgspec
 from ..._errors import ConfigError, FatalError, NodeClosedError, RaftError, ReadTimeoutError, RemovedError
 from ..._runtime import runtime
 from ..._runtime._pacing import Deadline, has_succeeded, ignore_failure
+from ..._runtime._tasks import start_task
 from ..._session._session import Session
 from ..._wire._questions import Operate
 from .._node import Node
@@ -46,7 +47,7 @@ class Operations:
         if not hmac.compare_digest(secret, self.secret):
             return None  # it may be that of the node's former run
         if (task := self._tasks.get(number)) is None:
-            task = self._tasks[number] = asyncio.create_task(self._run(method, *arguments), name=method)
+            task = self._tasks[number] = start_task(self._run(method, *arguments), name=method)
             task.add_done_callback(lambda done: done.get_loop().call_later(_KEPT_S, self._tasks.pop, number))
         return task.result() if task.done() and not task.cancelled() else None
 
@@ -90,7 +91,7 @@ def _unknown_error(method: str) -> ConfigError:
 async def operate(session: Session, data_dir: str, hint: Any, seconds: float | None, method: str, *args: object) -> Any:
     """Return the result, which has the type `hint`. Raises the method's errors, or `ReadTimeoutError`."""
     number = runtime.random.getrandbits(63)
-    asking = asyncio.ensure_future(_ask_until_answered(session, data_dir, number, seconds, method, args))
+    asking = start_task(_ask_until_answered(session, data_dir, number, seconds, method, args))
     ignore_failure(asking)
     try:
         answer = None

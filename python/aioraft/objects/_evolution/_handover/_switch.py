@@ -16,6 +16,7 @@ from typing import Final
 from ...._binding._codec._values import encoder
 from ...._binding._errors import AppliedWithoutResultError, ConfigError, NotCommittedError, RaftError, name_nodes
 from ...._binding._runtime import runtime
+from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import NOTE, OBJECT
 from ..._classes._replicated import originals_of, tables_of
 from ..._site import ObjectSite
@@ -120,7 +121,7 @@ class OperatorChanges:
         """Begin to switch the objects that `candidates` returns, as far as that loses nothing."""
         if self._site.core.stopped is not None or not candidates():
             return None
-        self._automatic_switch = asyncio.create_task(self._switch_lossless(candidates))
+        self._automatic_switch = start_task(self._switch_lossless(candidates))
         return self._automatic_switch
 
     async def _switch_lossless(self, candidates: Callable[[], list[str]]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from typing import Any
 
 from ...._binding._runtime._pacing import ignore_failure
+from ...._binding._runtime._tasks import start_task
 
 
 class Queued:
@@ -24,7 +25,7 @@ class Queued:
             self._release()
 
         if key not in self._questions:
-            self._questions[key] = asyncio.create_task(ask())
+            self._questions[key] = start_task(ask())
             self._questions[key].add_done_callback(end)
             ignore_failure(self._questions[key])
             self.is_holding = True

@@ -19,6 +19,7 @@ from ...._binding._codec._values import raw
 from ...._binding._errors import ConfigError, RemoteError
 from ...._binding._runtime import runtime
 from ...._binding._runtime._pacing import Deadline, ignore_failure
+from ...._binding._runtime._tasks import start_task
 from ..._classes._replicated import Replicated, Schema
 from ..._ready_made_bases import value_hint
 from ..._wire._questions import OTHER_TYPES, Introduce
@@ -119,7 +120,7 @@ class SessionTypeIds:
         now = runtime.monotonic()
         if now >= self._retry_at:
             self._retry_at = now + _RETRY_S
-            self._retrying = asyncio.create_task(self._retry())
+            self._retrying = start_task(self._retry())
             ignore_failure(self._retrying)  # if the host is down, the calls themselves report that
 
     async def _retry(self) -> None:

@@ -17,6 +17,7 @@ from typing import Any, Final
 from ...._binding._codec._values import decoder_of, encoder
 from ...._binding._errors import ConfigError, ProposalTooLargeError, RaftError, UnknownFieldError
 from ...._binding._memory import ROW_BYTES
+from ...._binding._runtime._tasks import start_task
 from ...._binding._wire._entries import OBJECT
 from ..._classes._growth import check_decodable
 from ..._classes._methods import Method
@@ -85,7 +86,7 @@ class Admission:
     def _check_key(self, record: Commit | Guarded) -> int:
         """Return the bytes of the receipt. The limit on keys is lifted only when it is near: that ends the way back."""
         if self._ledger.receipts.nears_limit and (self._lifting is None or self._lifting.done()):
-            self._lifting = asyncio.ensure_future(self._lift_limit())
+            self._lifting = start_task(self._lift_limit())
         if isinstance(record, Commit):
             return 2 * ROW_BYTES + len(record.result or b"")
         return 2 * ROW_BYTES + _RESULT_BYTES

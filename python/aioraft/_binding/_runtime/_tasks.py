@@ -1,0 +1,36 @@
+"""`start_task`: how aioraft begins its tasks, whichever task factory the application has set."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from contextvars import Context
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+
+def start_task(
+    coroutine: Coroutine[Any, Any, T],
+    *,
+    loop: asyncio.AbstractEventLoop | None = None,
+    name: str | None = None,
+    context: Context | None = None,
+) -> asyncio.Task[T]:
+    """As `asyncio.create_task`, but the coroutine never begins before this returns.
+
+    Under `asyncio.eager_task_factory` it would run inside its creator. That may be a callback of the core, in which
+    the node refuses calls, or may not yet have stored the task where the coroutine looks for it.
+    """
+    loop = loop or asyncio.get_running_loop()
+    if loop.get_task_factory() is None:
+        return loop.create_task(coroutine, name=name, context=context)
+    # Any factory may be an eager one, or wrap one.
+    task = loop.create_task(_after_one_turn(coroutine), name=name, context=context)
+    task.add_done_callback(lambda _: coroutine.close())  # it may have been cancelled before it began
+    return task
+
+
+async def _after_one_turn(coroutine: Coroutine[Any, Any, T]) -> T:
+    await asyncio.sleep(0)
+    return await coroutine
