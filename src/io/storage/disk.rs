@@ -82,6 +82,7 @@ mod stored_entry;
 mod torn_batch;
 mod view;
 mod writer;
+mod zeros;
 
 #[cfg(test)]
 mod faults;

@@ -17,6 +17,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -29,6 +30,7 @@ use super::directory::{file_name, header_len, parse_name, FileQueue};
 use super::guard::{Guard, GuardFile};
 use super::places::{FileKey, Places};
 use super::reserve::{is_disk_full, Reserve};
+use super::zeros::{ZerosAhead, ZEROS};
 use crate::ids::GroupId;
 use crate::storage::{file_error, GroupState, StorageError};
 use crate::system::files::{FileExt, FileId};
@@ -120,6 +122,9 @@ struct OpenFile {
     shared: Arc<FilesState>,
     /// The size that raft-engine sees.
     size: AtomicU64,
+    /// Where the space ends that was allocated in advance; 0 if there is none.
+    allocated: AtomicU64,
+    zeros: Mutex<ZerosAhead>,
     deferred: Mutex<Vec<DeferredChange>>,
 }
 
@@ -358,6 +363,8 @@ impl LogFiles {
             name: parse_name(path),
             shared: self.0.clone(),
             size: AtomicU64::new(size),
+            allocated: AtomicU64::new(0),
+            zeros: Mutex::default(),
             deferred: Mutex::new(Vec::new()),
         };
         inner.set_written(size);
@@ -487,6 +494,7 @@ impl OpenFile {
             self.try_io("truncate", |inner| inner.file.set_len(bytes))?;
         }
         self.size.store(bytes, Ordering::Release);
+        self.allocated.store(0, Ordering::Relaxed);
         self.set_written(bytes);
         Ok(())
     }
@@ -502,12 +510,23 @@ impl OpenFile {
             if let Some((queue, number)) = self.name.filter(|_| offset > 0) {
                 let file = FileKey::new(queue, number);
                 self.try_io("write", |inner| inner.shared.places.write().add_written(file, offset, bytes))?;
+                self.write_zeros_after(offset..offset.saturating_add(bytes.len() as u64));
             }
         }
         let end = offset.saturating_add(bytes.len() as u64);
         self.size.fetch_max(end, Ordering::AcqRel);
         self.set_written(end);
         Ok(())
+    }
+
+    /// Writes zeros after the batch at these offsets, if that makes the next syncs faster. It is the file's last batch,
+    /// because raft-engine only appends.
+    fn write_zeros_after(&self, batch: Range<u64>) {
+        let Some(range) = self.zeros.lock().after_batch(batch, self.allocated.load(Ordering::Relaxed)) else { return };
+        if let Some(zeros) = ZEROS.get(..(range.end - range.start) as usize) {
+            // The log does not need the zeros. If the disk is full or broken, the next sync or batch fails as well.
+            let _ = self.file.write_all_at(zeros, range.start);
+        }
     }
 
     fn write_now(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -549,6 +568,7 @@ impl OpenFile {
         let end = offset.saturating_add(bytes);
         if PREALLOCATES && self.shared.phase() != Phase::Opening {
             fs2::FileExt::allocate(&self.file, end)?;
+            self.allocated.store(end, Ordering::Relaxed);
         }
         self.size.fetch_max(end, Ordering::AcqRel);
         Ok(())
