@@ -31,6 +31,8 @@ pub struct PersistReport {
 struct TaskQueue {
     tasks: Vec<WriteTask>,
     stop: Option<PersisterEnd>,
+    /// Whether the thread sleeps. A notification is a system call, also while the thread is busy.
+    is_awaited: bool,
 }
 
 /// How the thread ends.
@@ -83,8 +85,13 @@ impl Persister {
         if tasks.is_empty() {
             return;
         }
-        self.shared.queue.lock().tasks.append(tasks);
-        self.shared.queue.notify();
+        let mut queue = self.shared.queue.lock();
+        queue.tasks.append(tasks);
+        let must_wake = std::mem::take(&mut queue.is_awaited);
+        drop(queue);
+        if must_wake {
+            self.shared.queue.notify();
+        }
     }
 
     /// Returns what has become durable since the last call.
@@ -165,7 +172,9 @@ fn report_shortage(writer: &dyn LogWriter, shared: &PersisterState) {
 fn next_tasks(shared: &PersisterState, maintenance_in: Option<Duration>) -> (Vec<WriteTask>, Option<PersisterEnd>) {
     let mut queue = shared.queue.lock();
     if queue.tasks.is_empty() && queue.stop.is_none() {
+        queue.is_awaited = true;
         queue = shared.queue.wait(queue, maintenance_in);
+        queue.is_awaited = false;
     }
     (std::mem::take(&mut queue.tasks), queue.stop)
 }
