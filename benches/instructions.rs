@@ -44,10 +44,14 @@ const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/instructions.txt")
 /// A path's name, its description, and the function that runs it.
 type HotPath = (&'static str, &'static str, fn());
 
-const PATHS: [HotPath; 5] = [
+const PATHS: [HotPath; 6] = [
     ("propose", "propose to applied, three engines", || {
         let mut engines = Engines::new(3);
         count(|| engines.propose(ENTRIES));
+    }),
+    ("copies", "the same with values of 2 KiB, of which each copy takes 300", || {
+        let mut engines = Engines::new(3);
+        count(|| engines.propose_value(ENTRIES, &[0x5a; 2 << 10]));
     }),
     ("drain", "through the bridge's two queues, without Python", || {
         let mut queues = Queues::new();

@@ -53,9 +53,14 @@ impl Engines {
 
     /// Proposes `count` values at once, and runs the engines until the leader has applied them.
     pub fn propose(&mut self, count: u64) {
+        self.propose_value(count, &VALUE);
+    }
+
+    /// The same with this value.
+    pub fn propose_value(&mut self, count: u64, value: &[u8]) {
         for _ in 0..count {
             self.proposed += 1;
-            self.engines[LEADER].handle_proposal(self.proposed, Command::new(&VALUE), u64::MAX);
+            self.engines[LEADER].handle_proposal(self.proposed, Command::new(value), u64::MAX);
         }
         self.run_until_idle();
         assert_eq!(self.applied, self.proposed, "not everything was applied");

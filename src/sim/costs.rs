@@ -62,7 +62,8 @@ pub fn packet_bytes(packet: &Packet) -> usize {
 
 /// About how many bytes a batch has on the disk.
 pub fn batch_bytes(batch: &WriteBatch) -> usize {
-    SMALL_BYTES + batch.groups.iter().flat_map(|write| &write.entries).map(|entry| entry.encoded_len()).sum::<usize>()
+    SMALL_BYTES
+        + batch.groups.iter().flat_map(|write| write.entries.iter()).map(|entry| entry.encoded_len()).sum::<usize>()
 }
 
 impl Plan {

@@ -287,7 +287,7 @@ mod tests {
 
     fn batch(index: u64, sync: bool) -> WriteBatch {
         let entries = vec![Entry { index, term: 1, ..Default::default() }];
-        let write = GroupWrite { group: FIRST_GROUP, entries, ..Default::default() };
+        let write = GroupWrite { group: FIRST_GROUP, entries: entries.into(), ..Default::default() };
         WriteBatch { groups: vec![write], node_records: vec![], sync }
     }
 
@@ -354,7 +354,7 @@ mod tests {
     fn a_real_log_is_torn_while_it_rotates_to_its_next_file() {
         let large = |index| {
             let mut batch = batch(index, true);
-            batch.groups[0].entries[0].data = vec![7; FILE_BYTES as usize / 6];
+            Arc::make_mut(&mut batch.groups[0].entries)[0].data = vec![7; FILE_BYTES as usize / 6];
             batch
         };
         let mut files = std::collections::BTreeSet::new();

@@ -481,7 +481,7 @@ mod tests {
     fn applier_with(entries: &[Entry], buffered_bytes_max: usize) -> (Applier, LogView) {
         let state = GroupState { truncated: (1, 1), last_index: 1, ..Default::default() };
         let mut log = LogView::new(1, state, ConfState::default(), Arc::clone(&memory::open().reader), usize::MAX);
-        log.append(1, entries);
+        log.append(1, &entries.into());
         let mut applier = Applier::new(OWN, 1, buffered_bytes_max, founded());
         for entry in entries {
             match entry.data.is_empty() {

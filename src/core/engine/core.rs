@@ -27,10 +27,11 @@ mod timekeeping;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
-use raft::{RawNode, StateRole};
+use raft::{RawNode, Ready, StateRole};
 
 use self::elections::Elections;
 use self::exports::Exports;
@@ -265,9 +266,8 @@ impl Engine {
 
     fn take_ready(&mut self) -> Result<(), Fault> {
         let version = self.membership().version;
-        let mut ready = self.raw.ready();
+        let (mut ready, entries) = ready_with_entries(&mut self.raw);
         let number = ready.number();
-        let entries = ready.take_entries();
         let committed = ready.take_committed_entries();
         let mut messages = ready.take_messages();
         let mut persisted_messages = ready.take_persisted_messages();
@@ -622,6 +622,23 @@ impl Engine {
     pub fn take_read_failure(&self) -> Option<StorageError> {
         self.raw.store().take_failure()
     }
+}
+
+/// Takes the next Ready, and its entries to write. The caller must advance raft-rs before any other call.
+///
+/// `RawNode::ready` would copy the entries that are not written yet, and the advance would then drop the originals. So
+/// their payloads are moved instead. In between, raft-rs reads only the index and term of the last one: the committed
+/// entries of a Ready are always durable, and come from the log.
+fn ready_with_entries(raw: &mut RawNode<LogView>) -> (Ready, Arc<[Entry]>) {
+    let move_payload = |entry: &mut Entry| {
+        let data = std::mem::take(&mut entry.data);
+        Entry { data, ..entry.clone() }
+    };
+    let entries = match raw.raft.raft_log.unstable.entries.as_mut_slice() {
+        [] => Arc::default(),
+        unwritten => unwritten.iter_mut().map(move_payload).collect(),
+    };
+    (raw.ready(), entries)
 }
 
 fn send_effect(message: Message) -> Effect {

@@ -92,7 +92,7 @@ impl LogView {
     }
 
     /// Appends the entries of a Ready, before they are durable.
-    pub fn append(&mut self, ready: u64, entries: &[Entry]) {
+    pub fn append(&mut self, ready: u64, entries: &Arc<[Entry]>) {
         self.last_change = last_conf_change_bound(self.last_change, entries);
         self.cache.append(ready, entries);
         self.terms.append(entries);
@@ -273,8 +273,8 @@ mod tests {
         let disk = Arc::new(Disk::default());
         let state = GroupState { truncated: (1, 1), last_index: 1, ..Default::default() };
         let mut view = LogView::new(1, state, ConfState::default(), disk.clone(), 0);
-        view.append(1, &[entry(2, 2, b'a'), entry(3, 2, b'a')]);
-        view.append(2, &[entry(3, 3, b'b')]);
+        view.append(1, &[entry(2, 2, b'a'), entry(3, 2, b'a')].into());
+        view.append(2, &[entry(3, 3, b'b')].into());
         // Ready 1 is on the disk, and Ready 2 is not.
         disk.0.lock().extend([(2, entry(2, 2, b'a')), (3, entry(3, 2, b'a'))]);
         view.cache.mark_durable(1);
@@ -296,7 +296,7 @@ mod tests {
             ..Default::default()
         };
         let mut view = LogView::new(1, state, ConfState::default(), disk.clone(), usize::MAX);
-        view.append(1, &[entry(6, 2, 2), entry(7, 2, 2)]);
+        view.append(1, &[entry(6, 2, 2), entry(7, 2, 2)].into());
         let indexes = |low, high, max| view.read(low, high, max).unwrap().iter().map(|e| e.index).collect::<Vec<_>>();
         assert_eq!(indexes(2, 8, u64::MAX), [2, 3, 4, 5, 6, 7]);
         assert_eq!(indexes(4, 7, u64::MAX), [4, 5, 6]);

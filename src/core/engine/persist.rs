@@ -6,6 +6,7 @@
 //! acknowledge entries wait here until those entries are durable.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, HardState, Message};
@@ -21,8 +22,8 @@ use crate::storage::{GroupState, GroupWrite};
 pub struct PersistRequest {
     /// The Ready's number, for [`PersistQueue::mark_durable`].
     pub number: u64,
-    /// Entries to append.
-    pub entries: Vec<Entry>,
+    /// Entries to append. The engine's cache shares them.
+    pub entries: Arc<[Entry]>,
     /// The hard state, in the same atomic batch (rule P2).
     pub hard_state: Option<HardState>,
     /// Makes the log begin after this (index, term), in the same batch.

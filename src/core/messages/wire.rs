@@ -15,12 +15,14 @@
 //! weight, because a Protobuf entry of two bytes becomes a structure of eighty.
 
 pub mod checked;
+mod raft_messages;
 
 use std::mem::size_of;
 
 use prost::Message as _;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
+pub use self::raft_messages::decode_entry;
 use crate::engine::command::{self, Command, CommandError};
 use crate::engine::{GroupId, NodeId, RetryAdvice};
 use crate::messages::MemoryReport;
@@ -299,7 +301,7 @@ pub fn decode_raft(mut body: &[u8], weight_max: usize) -> Result<(Vec<Message>, 
 /// Reads one message from a frame of this kind. Its weight was checked before.
 pub fn decode_message(kind: FrameKind, bytes: &[u8]) -> Result<Message, WireError> {
     let damaged = |problem: &str| WireError::Body { kind, problem: problem.to_owned() };
-    let message = Message::decode(bytes).map_err(|error| damaged(&error.to_string()))?;
+    let message = raft_messages::decode_message(bytes).map_err(|error| damaged(&error.to_string()))?;
     if MessageType::from_i32(message.msg_type).is_none() {
         return Err(damaged("a message has an unknown type"));
     }

@@ -170,7 +170,7 @@ impl MemoryWriter {
                 }
             }
             group.bytes += write.entries.iter().map(|entry| entry.encoded_len() as u64).sum::<u64>();
-            group.entries.extend(write.entries);
+            group.entries.extend(write.entries.iter().cloned());
             self.figures.bytes = self.figures.bytes + group.bytes - bytes_before;
         }
         for (id, state) in states {

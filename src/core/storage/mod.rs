@@ -14,6 +14,7 @@
 //! | `error` | [`StorageError`] |
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft::eraftpb::{Entry, EntryType, HardState};
@@ -43,7 +44,7 @@ pub struct GroupWrite {
     /// Removes the group's retained entries ([`Retention`]), also those that this write compacts.
     pub drops_retained: bool,
     /// Contiguous entries. They replace all entries from the first one's index on.
-    pub entries: Vec<Entry>,
+    pub entries: Arc<[Entry]>,
     /// The new hard state, in the same atomic batch as the entries (rule P2).
     pub hard_state: Option<HardState>,
     /// Other records of the group: keys and values.

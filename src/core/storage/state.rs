@@ -102,7 +102,7 @@ impl GroupState {
         let lowest = self.truncated.0.saturating_add(1);
         let highest = self.last_index.saturating_add(1);
         let mut next = None;
-        for entry in &write.entries {
+        for entry in write.entries.iter() {
             let (low, high) = next.map_or((lowest, highest), |next| (next, next));
             if entry.index < low || entry.index > high {
                 return Err(StorageError::Gap { group: write.group, found: entry.index, lowest: low, highest: high });
@@ -184,7 +184,7 @@ mod tests {
     fn the_last_conf_change_is_known_without_the_entries() {
         let with_change = |range, at| {
             let mut write = entries(range, 1);
-            let change = write.entries.iter_mut().find(|entry| entry.index == at);
+            let change = std::sync::Arc::make_mut(&mut write.entries).iter_mut().find(|entry| entry.index == at);
             change.unwrap().set_entry_type(EntryType::EntryConfChangeV2);
             write
         };
@@ -218,7 +218,7 @@ mod tests {
             assert!(matches!(log.clone().apply(&bad), Err(StorageError::Gap { .. })), "{bad:?}");
         }
         let mut hole = entries(8..9, 1);
-        hole.entries.extend(entries(10..11, 1).entries);
+        hole.entries = [hole.entries, entries(10..11, 1).entries].concat().into();
         let error = log.clone().apply(&hole).unwrap_err();
         assert!(matches!(error, StorageError::Gap { found: 10, lowest: 9, highest: 9, .. }), "{error}");
         for bad in [(2, 1), (3, 2)] {

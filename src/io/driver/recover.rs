@@ -321,7 +321,13 @@ fn recovery_write(
     let mut hard_state = state.hard_state.clone();
     (hard_state.term, hard_state.vote) = (term, record.id);
     hard_state.commit = entries.last().map_or(state.last_index, |last| last.index);
-    Ok(GroupWrite { group, entries, hard_state: Some(hard_state), format: level::EPOCHS, ..GroupWrite::default() })
+    Ok(GroupWrite {
+        group,
+        entries: entries.into(),
+        hard_state: Some(hard_state),
+        format: level::EPOCHS,
+        ..GroupWrite::default()
+    })
 }
 
 fn last_wall_ns(reader: &dyn LogReader, state: &GroupState) -> Result<u64, StorageError> {

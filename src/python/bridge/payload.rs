@@ -2,6 +2,7 @@
 
 use pyo3::buffer::PyBuffer;
 use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
@@ -84,8 +85,11 @@ fn wrong_type_error(data: &Bound<'_, PyAny>) -> PyErr {
 
 /// Raises MemoryError where `PyBytes::new` would panic.
 pub fn to_bytes<'py>(py: Python<'py>, bytes: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
-    PyBytes::new_with(py, bytes.len(), |buffer| {
-        buffer.copy_from_slice(bytes);
-        Ok(())
-    })
+    // `PyBytes::new_with` also raises it, but fills the object with zeros before the copy.
+    // SAFETY: the pointer is valid for the length, which fits a signed word as that of any slice does. The function
+    // returns a new reference to a bytes object, or null with an exception.
+    unsafe {
+        let created = ffi::PyBytes_FromStringAndSize(bytes.as_ptr().cast(), bytes.len() as ffi::Py_ssize_t);
+        Ok(Bound::from_owned_ptr_or_err(py, created)?.cast_into_unchecked())
+    }
 }

@@ -1,6 +1,11 @@
 //! The last entries of the log, in memory.
+//!
+//! The cache shares the entries of each Ready (a batch of writes from raft-rs) with the persist thread. Their memory is
+//! therefore freed together, and the cache counts and evicts whole Readies.
 
 use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
 
 use raft::eraftpb::Entry;
 
@@ -9,22 +14,40 @@ use crate::mutants::{self, Mutant};
 /// Approximate memory of an entry, besides its payload.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 96;
 
-/// This much stays even if all replicas have it: for readers of `commits`, and for the followers of a next leader.
+/// Approximate memory of a cached Ready, besides its entries.
+const READY_OVERHEAD_BYTES: usize = 64;
+
+/// Up to this much stays even if all replicas have it: for readers of `commits`, and for the followers of a next leader.
 const TAIL_BYTES: usize = 2 << 20;
 
 /// The last entries of the log, without a gap. Those that are not durable are always among them.
 pub struct EntryCache {
-    entries: VecDeque<CachedEntry>,
+    readies: VecDeque<CachedReady>,
     bytes: usize,
     bytes_max: usize,
-    /// The number of the last Ready (a batch of writes from raft-rs) that is known to be durable.
+    /// The number of the last Ready that is known to be durable.
     durable_ready: u64,
 }
 
-struct CachedEntry {
-    entry: Entry,
-    /// The Ready that wrote it.
-    ready: u64,
+/// The entries that one Ready has written.
+struct CachedReady {
+    number: u64,
+    entries: Arc<[Entry]>,
+    /// The index of `entries[0]`.
+    first_index: u64,
+    /// The indexes of those that are still in the log, and neither compacted nor overwritten. Never empty.
+    in_log: Range<u64>,
+    /// The memory of all `entries`.
+    bytes: usize,
+}
+
+impl CachedReady {
+    /// Its entries in the log with an index in `low..high`, which must overlap them.
+    fn slice(&self, low: u64, high: u64) -> &[Entry] {
+        let start = low.max(self.in_log.start) - self.first_index;
+        let end = high.min(self.in_log.end) - self.first_index;
+        &self.entries[start as usize..end as usize]
+    }
 }
 
 pub(super) fn memory_bytes(entry: &Entry) -> usize {
@@ -33,19 +56,22 @@ pub(super) fn memory_bytes(entry: &Entry) -> usize {
 
 impl EntryCache {
     pub fn new(bytes_max: usize) -> Self {
-        Self { entries: VecDeque::new(), bytes: 0, bytes_max, durable_ready: 0 }
+        Self { readies: VecDeque::new(), bytes: 0, bytes_max, durable_ready: 0 }
     }
 
     /// Adds the entries of a Ready. They replace those from their first index on.
-    pub fn append(&mut self, ready: u64, entries: &[Entry]) {
-        let Some(first) = entries.first() else { return };
-        while self.entries.back().is_some_and(|cached| cached.entry.index >= first.index) {
-            self.entries.pop_back().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
+    pub fn append(&mut self, number: u64, entries: &Arc<[Entry]>) {
+        let Some(first_index) = entries.first().map(|entry| entry.index) else { return };
+        while self.readies.back().is_some_and(|last| last.in_log.start >= first_index) {
+            self.readies.pop_back().inspect(|overwritten| self.bytes -= overwritten.bytes);
         }
-        for entry in entries {
-            self.bytes += memory_bytes(entry);
-            self.entries.push_back(CachedEntry { entry: entry.clone(), ready });
+        if let Some(last) = self.readies.back_mut() {
+            last.in_log.end = last.in_log.end.min(first_index);
         }
+        let bytes = READY_OVERHEAD_BYTES + entries.iter().map(memory_bytes).sum::<usize>();
+        let in_log = first_index..first_index + entries.len() as u64;
+        self.bytes += bytes;
+        self.readies.push_back(CachedReady { number, entries: Arc::clone(entries), first_index, in_log, bytes });
     }
 
     /// Every Ready up to this one is durable. Drops the oldest entries while the cache exceeds its limit, but only
@@ -54,8 +80,8 @@ impl EntryCache {
     pub fn mark_durable(&mut self, ready: u64) {
         self.durable_ready = ready;
         let ready = if mutants::on(Mutant::CutCacheByIndex) { u64::MAX } else { ready };
-        while self.bytes > self.bytes_max && self.entries.front().is_some_and(|front| front.ready <= ready) {
-            self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
+        while self.bytes > self.bytes_max && self.readies.front().is_some_and(|oldest| oldest.number <= ready) {
+            self.drop_oldest();
         }
     }
 
@@ -66,19 +92,20 @@ impl EntryCache {
 
     /// Drops the entries through `index` that are durable (rule P3), except for a short tail.
     pub fn release(&mut self, index: u64) {
-        let is_done = |cached: &CachedEntry| cached.entry.index <= index && cached.ready <= self.durable_ready;
-        while self.bytes > TAIL_BYTES && self.entries.front().is_some_and(is_done) {
-            self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
+        let durable_ready = self.durable_ready;
+        let is_done = |oldest: &CachedReady| oldest.in_log.end - 1 <= index && oldest.number <= durable_ready;
+        while self.bytes > TAIL_BYTES && self.readies.front().is_some_and(is_done) {
+            self.drop_oldest();
         }
         // A ring touches all its memory in time, however few entries it has.
-        if self.entries.capacity() > 8 * self.entries.len() {
-            self.entries.shrink_to(2 * self.entries.len());
+        if self.readies.capacity() > 8 * self.readies.len() {
+            self.readies.shrink_to(2 * self.readies.len());
         }
     }
 
     /// Frees unused memory.
     pub fn shrink(&mut self) {
-        self.entries.shrink_to_fit();
+        self.readies.shrink_to_fit();
     }
 
     /// Changes the limit.
@@ -87,39 +114,53 @@ impl EntryCache {
         self.mark_durable(self.durable_ready);
     }
 
+    /// Removes the entries through `index`.
     pub fn compact(&mut self, index: u64) {
-        while self.entries.front().is_some_and(|cached| cached.entry.index <= index) {
-            self.entries.pop_front().inspect(|cached| self.bytes -= memory_bytes(&cached.entry));
+        while self.readies.front().is_some_and(|oldest| oldest.in_log.end - 1 <= index) {
+            self.drop_oldest();
+        }
+        if let Some(oldest) = self.readies.front_mut() {
+            oldest.in_log.start = oldest.in_log.start.max(index + 1);
         }
     }
 
-    pub fn first_index(&self) -> Option<u64> {
-        self.entries.front().map(|front| front.entry.index)
+    fn drop_oldest(&mut self) {
+        self.readies.pop_front().inspect(|oldest| self.bytes -= oldest.bytes);
     }
 
-    /// The entries `low..high`, which must all be cached.
+    pub fn first_index(&self) -> Option<u64> {
+        self.readies.front().map(|oldest| oldest.in_log.start)
+    }
+
+    /// The entries `low..high`, which must not be empty, and must all be cached.
     pub fn range(&self, low: u64, high: u64) -> impl Iterator<Item = &Entry> {
-        let first = self.first_index().unwrap_or(low);
-        self.entries.range((low - first) as usize..(high - first) as usize).map(|cached| &cached.entry)
+        let first = self.readies.partition_point(|ready| ready.in_log.end <= low);
+        let overlapping = self.readies.range(first..).take_while(move |ready| ready.in_log.start < high);
+        overlapping.flat_map(move |ready| ready.slice(low, high))
     }
 
     #[cfg(feature = "sim")]
     pub fn durable_bytes(&self) -> usize {
-        let not_durable = self.entries.iter().rev().take_while(|cached| cached.ready > self.durable_ready);
-        self.bytes - not_durable.map(|cached| memory_bytes(&cached.entry)).sum::<usize>()
+        let not_durable = self.readies.iter().rev().take_while(|ready| ready.number > self.durable_ready);
+        self.bytes - not_durable.map(|ready| ready.bytes).sum::<usize>()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    fn entries(indexes: Range<u64>, term: u64) -> Arc<[Entry]> {
+        indexes.map(|index| Entry { index, term, ..Default::default() }).collect()
+    }
 
     #[test]
     fn p3_an_overwritten_index_stays_cached_until_the_ready_that_overwrote_it_is_durable() {
-        let entry = |index, term| Entry { index, term, ..Default::default() };
         let mut cache = EntryCache::new(0);
-        cache.append(1, &[entry(2, 2), entry(3, 2)]);
-        cache.append(2, &[entry(3, 3)]);
+        cache.append(1, &entries(2..4, 2));
+        cache.append(2, &entries(3..4, 3));
         // Ready 1 reaches the disk, Ready 2 does not yet: index 3 on disk is of the old term.
         cache.mark_durable(1);
         assert_eq!(cache.range(3, 4).map(|entry| entry.term).collect::<Vec<_>>(), [3]);
@@ -130,14 +171,52 @@ mod tests {
 
     #[test]
     fn a_lower_limit_evicts_durable_entries_at_once() {
-        let entry = |index| Entry { index, term: 2, ..Default::default() };
         let mut cache = EntryCache::new(usize::MAX);
-        cache.append(1, &[entry(2), entry(3)]);
-        cache.mark_durable(1);
-        cache.append(2, &[entry(4)]);
-        cache.set_limit(2 * ENTRY_OVERHEAD_BYTES);
+        cache.append(1, &entries(2..3, 2));
+        cache.append(2, &entries(3..4, 2));
+        cache.mark_durable(2);
+        cache.append(3, &entries(4..5, 2));
+        cache.set_limit(2 * (ENTRY_OVERHEAD_BYTES + READY_OVERHEAD_BYTES));
         assert_eq!(cache.first_index(), Some(3));
         cache.set_limit(0);
         assert_eq!(cache.first_index(), Some(4));
+    }
+
+    #[test]
+    fn entries_count_until_their_memory_is_freed() {
+        let (mut cache, shared) = (EntryCache::new(usize::MAX), entries(2..12, 2));
+        cache.append(1, &shared);
+        let whole_bytes = cache.bytes;
+        cache.compact(10);
+        assert_eq!((cache.first_index(), cache.bytes, Arc::strong_count(&shared)), (Some(11), whole_bytes, 2));
+        cache.compact(11);
+        assert_eq!((cache.first_index(), cache.bytes, Arc::strong_count(&shared)), (None, 0, 1));
+    }
+
+    proptest! {
+        #[test]
+        fn it_returns_what_a_plain_list_of_entries_would(
+            steps in proptest::collection::vec((0..6_usize, 1..6_u64, 0..4_usize), 1..20),
+        ) {
+            let (mut cache, mut list, mut end) = (EntryCache::new(usize::MAX), Vec::<Entry>::new(), 1);
+            for (ready, (overwritten, count, compacted)) in (1..).zip(steps) {
+                let overwritten = overwritten.min(list.len());
+                list.truncate(list.len() - overwritten);
+                let first = end - overwritten as u64;
+                end = first + count;
+                let appended = entries(first..end, ready);
+                cache.append(ready, &appended);
+                list.extend_from_slice(&appended);
+                if let Some(last) = list.drain(..compacted.min(list.len())).next_back() {
+                    cache.compact(last.index);
+                }
+                prop_assert_eq!(cache.first_index(), list.first().map(|entry| entry.index));
+                for (start, low) in list.iter().enumerate() {
+                    for (last, high) in list.iter().enumerate().skip(start) {
+                        prop_assert!(cache.range(low.index, high.index + 1).eq(&list[start..=last]));
+                    }
+                }
+            }
+        }
     }
 }

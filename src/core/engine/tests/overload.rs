@@ -61,7 +61,7 @@ impl LoadedCluster {
         while bytes > 0 && !self.world.machine(id).unsynced.is_empty() {
             let unsynced = &mut self.world.machine(id).unsynced;
             if disk.requests == 0 {
-                let entries = unsynced.iter().flat_map(|request| &request.entries);
+                let entries = unsynced.iter().flat_map(|request| request.entries.iter());
                 (disk.requests, disk.bytes_left) = (unsynced.len(), entries.map(|entry| entry.data.len()).sum());
             }
             let written = bytes.min(disk.bytes_left);

@@ -62,7 +62,13 @@ fn no_op(index: u64) -> Entry {
 fn group() -> GroupWrite {
     let entries = vec![no_op(2), command(3, 4, 1), command(4, 4, 2), command(5, 4, 2), no_op(6)];
     let hard_state = Some(HardState { term: 3, vote: 2, commit: 5 });
-    GroupWrite { group: FIRST_GROUP, truncated: Some(BOOTSTRAP), entries, hard_state, ..Default::default() }
+    GroupWrite {
+        group: FIRST_GROUP,
+        truncated: Some(BOOTSTRAP),
+        entries: entries.into(),
+        hard_state,
+        ..Default::default()
+    }
 }
 
 fn batch(record: &NodeRecord, groups: Vec<GroupWrite>) -> WriteBatch {
@@ -160,7 +166,7 @@ fn before_the_cluster_is_formed_nothing_is_replicated() {
         let home = directory(|opened| {
             let entries = Vec::new();
             let hard_state = Some(HardState { term: 1, vote: 0, commit: 1 });
-            let group = GroupWrite { entries, hard_state, ..group() };
+            let group = GroupWrite { entries: entries.into(), hard_state, ..group() };
             opened.writer.write(batch(&record(stage.clone()), vec![group])).unwrap();
         });
         let report = report_of(&home);
@@ -191,7 +197,10 @@ fn damage_is_reported_with_the_error_of_a_starting_node() {
             let entries = vec![command(5, 4, 2)];
             opened
                 .writer
-                .write(batch(&formed_record(), vec![GroupWrite { truncated: Some((4, 2)), entries, ..group() }]))
+                .write(batch(
+                    &formed_record(),
+                    vec![GroupWrite { truncated: Some((4, 2)), entries: entries.into(), ..group() }],
+                ))
                 .unwrap();
         }),
         ("the snapshot's name", |opened| {
@@ -218,12 +227,12 @@ fn damage_is_reported_with_the_error_of_a_starting_node() {
         }),
         ("a command", |opened| {
             let mut group = group();
-            group.entries[1].data[0] = 9;
+            Arc::make_mut(&mut group.entries)[1].data[0] = 9;
             opened.writer.write(batch(&formed_record(), vec![group])).unwrap();
         }),
         ("a command with a later boot number than the node's own", |opened| {
             let mut group = group();
-            group.entries[1] = command(3, 6, 1);
+            Arc::make_mut(&mut group.entries)[1] = command(3, 6, 1);
             opened.writer.write(batch(&formed_record(), vec![group])).unwrap();
         }),
     ];
@@ -270,9 +279,9 @@ fn a_group_created_after_the_stored_commit_index_is_listed_and_its_log_is_checke
             create.set_floor(1);
             create.set_nonce(9);
             let mut first = group();
-            first.entries[4].data = create.into_bytes();
+            Arc::make_mut(&mut first.entries)[4].data = create.into_bytes();
             let hard_state = Some(HardState { term: 2, vote: 0, commit });
-            let lobby = GroupWrite { group: 6, entries: vec![no_op(2), no_op(3)], hard_state, ..group() };
+            let lobby = GroupWrite { group: 6, entries: [no_op(2), no_op(3)].into(), hard_state, ..group() };
             opened.writer.write(batch(&formed_record(), vec![first, lobby])).unwrap();
         });
         let wanted = ("rooms".to_owned(), "lobby".to_owned());

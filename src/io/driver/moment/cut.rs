@@ -331,7 +331,13 @@ impl Cut {
         self.wall_ns = entries.iter().rev().find_map(command::wall_ns_of).or(self.wall_ns);
         let (group, index, term) = (self.group, self.state.index, self.term);
         let hard_state = Some(HardState { term: last_term, vote: 0, commit: last_index });
-        let write = GroupWrite { group, truncated: Some((index, term)), entries, hard_state, ..GroupWrite::default() };
+        let write = GroupWrite {
+            group,
+            truncated: Some((index, term)),
+            entries: entries.into(),
+            hard_state,
+            ..GroupWrite::default()
+        };
         let (mut state, mut log) = (GroupState::default(), memory::open());
         state.apply(&write).map_err(replay_error)?;
         log.writer.write(WriteBatch { groups: vec![write], ..WriteBatch::default() }).map_err(replay_error)?;

@@ -19,7 +19,7 @@ fn entry_of(group: GroupId, index: u64) -> GroupWrite {
 }
 
 fn assert_has(reader: &dyn LogReader, group: GroupId, last: u64) {
-    let expected = entries(group, 1..last + 1, group, 200).entries;
+    let expected = entries(group, 1..last + 1, group, 200).entries.to_vec();
     assert_eq!(reader.entries(group, 1, last + 1, u64::MAX).unwrap(), expected);
 }
 
@@ -97,8 +97,10 @@ fn p4_many_small_groups_move_in_short_steps_and_a_crash_between_them_loses_nothi
     let (mut steps, mut all_read) = (0, 0);
     for index in 1..1000 {
         write_garbage(&mut writer, index, 1000);
-        let mut has_stepped = false;
-        let (read, written) = io_bytes(|| has_stepped = writer.maintain().unwrap() == Some(Duration::ZERO));
+        let (mut has_stepped, bytes_before) = (false, writer.stats().bytes);
+        let (read, _) = io_bytes(|| has_stepped = writer.maintain().unwrap() == Some(Duration::ZERO));
+        // The thread's own count would include the zeros ahead of the log, which do not grow with the groups.
+        let written = writer.stats().bytes.saturating_sub(bytes_before);
         assert!(read.max(written) < SMALL.purge_threshold_bytes / 16, "{read} and {written} bytes in one step");
         assert!(writer.stats().bytes < SMALL.purge_threshold_bytes * 5 / 2);
         (steps, all_read) = (steps + u64::from(has_stepped), all_read + read);
@@ -109,6 +111,23 @@ fn p4_many_small_groups_move_in_short_steps_and_a_crash_between_them_loses_nothi
         }
     }
     assert!(steps > 50 && all_read < 1000 * 1000, "{steps} steps have read {all_read} bytes");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn zeros_are_written_ahead_of_small_batches_only_and_a_crash_among_them_loses_nothing() {
+    for (entry_bytes, count, has_zeros) in [(1000, 500, true), (100_000, 10, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut writer, ..) = open_with(dir.path(), LogOptions { file_bytes: 4 << 20, ..SMALL }).unwrap();
+        let append = |index| write(&mut writer, [entries(1, index..index + 1, 1, entry_bytes)]);
+        let (_, written) = io_bytes(|| (1..=count).for_each(append));
+        assert_eq!(written > writer.stats().bytes * 3 / 2, has_zeros, "{written} bytes");
+
+        let copy = crash_copy(dir.path());
+        let (_writer, reader, _) = open_small(copy.path());
+        let expected = entries(1, 1..count + 1, 1, entry_bytes).entries.to_vec();
+        assert_eq!(reader.entries(1, 1, count + 1, u64::MAX).unwrap(), expected);
+    }
 }
 
 #[test]

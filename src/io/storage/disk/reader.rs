@@ -41,10 +41,10 @@ impl LogReader for DiskReader {
             let is_cut_by_limit = (chunk.len() as u64) < end - next && bytes < CHUNK_BYTES_MAX;
             next += chunk.len() as u64;
             for stored in chunk {
-                if !limit.admits(&stored.entry) {
+                if !limit.admits(stored.entry()) {
                     return Ok(entries);
                 }
-                entries.push(stored.entry);
+                entries.push(stored.into_entry());
             }
             if is_cut_by_limit {
                 break;

@@ -22,7 +22,7 @@ fn write_and_compact(writer: &mut DiskWriter, indexes: std::ops::Range<u64>) {
     for index in indexes {
         // Compression would hide the size of equal bytes.
         let mut write = entries(1, index..index + 1, 1, 0);
-        write.entries[0].data = noise(index);
+        Arc::make_mut(&mut write.entries)[0].data = noise(index);
         writer.write(crate::storage::WriteBatch { sync: false, ..batch([write]) }).unwrap();
         if index % 100 == 0 {
             writer.write(batch([truncated(1, index - 10, 1)])).unwrap();

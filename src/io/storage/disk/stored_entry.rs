@@ -6,6 +6,7 @@
 //! compiled without optimisation (Cargo.toml).
 
 use std::io::{self, BufRead};
+use std::sync::Arc;
 
 use prost::Message as _;
 use protobuf::reflect::MessageDescriptor;
@@ -14,17 +15,53 @@ use raft::eraftpb::Entry;
 use raft_engine::MessageExt;
 
 use super::records::VERSION;
+use crate::messages::wire;
 
 /// An entry with the traits that raft-engine needs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct StoredEntry {
-    pub entry: Entry,
+    source: Source,
     unknown_fields: UnknownFields,
+}
+
+/// raft-engine takes no borrowed entries, so one that is to be written shares its batch.
+#[derive(Clone, Debug, PartialEq)]
+enum Source {
+    Owned(Entry),
+    Shared { batch: Arc<[Entry]>, position: usize },
+}
+
+impl Default for Source {
+    fn default() -> Self {
+        Self::Owned(Entry::default())
+    }
 }
 
 impl StoredEntry {
     pub fn new(entry: Entry) -> Self {
-        Self { entry, unknown_fields: UnknownFields::default() }
+        Self { source: Source::Owned(entry), unknown_fields: UnknownFields::default() }
+    }
+
+    /// All entries of `batch`, without a copy of their payloads.
+    pub fn all_of(batch: &Arc<[Entry]>) -> Vec<Self> {
+        let at = |position| Source::Shared { batch: Arc::clone(batch), position };
+        (0..batch.len())
+            .map(|position| Self { source: at(position), unknown_fields: UnknownFields::default() })
+            .collect()
+    }
+
+    pub fn entry(&self) -> &Entry {
+        match &self.source {
+            Source::Owned(entry) => entry,
+            Source::Shared { batch, position } => &batch[*position],
+        }
+    }
+
+    pub fn into_entry(self) -> Entry {
+        match self.source {
+            Source::Owned(entry) => entry,
+            Source::Shared { batch, position } => batch[position].clone(),
+        }
     }
 }
 
@@ -38,7 +75,7 @@ impl MessageExt for Entries {
     type Entry = StoredEntry;
 
     fn index(stored: &StoredEntry) -> u64 {
-        stored.entry.index
+        stored.entry().index
     }
 }
 
@@ -56,7 +93,7 @@ fn invalid_data(what: impl ToString) -> io::Error {
 
 pub(super) fn read_entry(bytes: &[u8]) -> io::Result<Entry> {
     match bytes.split_first() {
-        Some((&VERSION, entry)) => Entry::decode(entry).map_err(invalid_data),
+        Some((&VERSION, entry)) => wire::decode_entry(entry).map_err(invalid_data),
         Some((found, _)) => Err(invalid_data(format!("an entry of format {found}; this aioraft reads {VERSION}"))),
         None => Err(invalid_data("an empty entry record")),
     }
@@ -64,7 +101,7 @@ pub(super) fn read_entry(bytes: &[u8]) -> io::Result<Entry> {
 
 impl Clear for StoredEntry {
     fn clear(&mut self) {
-        self.entry = Entry::default();
+        self.source = Source::default();
     }
 }
 
@@ -73,7 +110,7 @@ impl Message for StoredEntry {
         // A stream over a slice returns all of it at once.
         let bytes = is.fill_buf()?;
         let len = bytes.len();
-        self.entry = read_entry(bytes)?;
+        self.source = Source::Owned(read_entry(bytes)?);
         is.consume(len);
         Ok(())
     }
@@ -84,17 +121,17 @@ impl Message for StoredEntry {
 
     fn write_to_vec(&self, bytes: &mut Vec<u8>) -> ProtobufResult<()> {
         bytes.push(VERSION);
-        self.entry.encode(bytes).map_err(invalid_data)?;
+        self.entry().encode_raw(bytes);
         Ok(())
     }
 
     fn write_to_with_cached_sizes(&self, os: &mut CodedOutputStream<'_>) -> ProtobufResult<()> {
         os.write_raw_byte(VERSION)?;
-        os.write_raw_bytes(&self.entry.encode_to_vec())
+        os.write_raw_bytes(&self.entry().encode_to_vec())
     }
 
     fn compute_size(&self) -> u32 {
-        u32::try_from(self.entry.encoded_len()).unwrap_or(u32::MAX).saturating_add(1)
+        u32::try_from(self.entry().encoded_len()).unwrap_or(u32::MAX).saturating_add(1)
     }
 
     fn get_cached_size(&self) -> u32 {
@@ -140,7 +177,7 @@ mod tests {
         let entry = Entry { index: 300, term: 7, data: vec![1; 50], context: vec![2; 5], ..Default::default() };
         let bytes = StoredEntry::new(entry.clone()).write_to_bytes().unwrap();
         assert_eq!(bytes.len() as u32, StoredEntry::new(entry.clone()).compute_size());
-        assert_eq!(StoredEntry::parse_from_bytes(&bytes).unwrap().entry, entry);
+        assert_eq!(StoredEntry::parse_from_bytes(&bytes).unwrap().into_entry(), entry);
         for cut in 0..bytes.len() {
             // Some prefixes are entries without data; none may panic.
             let _ = StoredEntry::parse_from_bytes(&bytes[..cut]);

@@ -837,7 +837,7 @@ fn defect_8_one_thread_reads_two_logs_of_the_same_shape() {
         let (mut writer, reader, _) = open_small(dirs[term as usize].path());
         for index in 1..10 {
             let entry = Entry { index, term: 1 + term, data: vec![term as u8; 20], ..Default::default() };
-            let write = GroupWrite { group: 1, entries: vec![entry], ..Default::default() };
+            let write = GroupWrite { group: 1, entries: [entry].into(), ..Default::default() };
             writer.write(batch([write])).unwrap();
         }
         (writer, reader)
@@ -965,7 +965,7 @@ fn defect_13_replaced_entries_stay_gone_when_their_replacements_are_compacted() 
     writer.write(batch([next.clone()])).unwrap();
     drop(writer);
     let (_writer, reader, found) = open_with(dir.path(), SMALL).unwrap();
-    assert_eq!((last_index_of(&found, 1), reader.entries(1, 4, 5, u64::MAX).unwrap()), (4, next.entries));
+    assert_eq!((last_index_of(&found, 1), reader.entries(1, 4, 5, u64::MAX).unwrap()), (4, next.entries.to_vec()));
 }
 
 #[derive(Clone, Debug)]

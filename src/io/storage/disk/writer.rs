@@ -28,6 +28,9 @@ use crate::storage::{
     WriteBatch,
 };
 
+/// The memory of a larger batch is freed after its write.
+const SPARE_BATCH_BYTES_MAX: usize = 2 << 20;
+
 /// The log's writer, with the state of all groups and records after the last write. A record is a key and a value that
 /// the log stores besides its entries, such as a group's hard state.
 pub(super) struct DiskWriter {
@@ -43,6 +46,9 @@ pub(super) struct DiskWriter {
     early_losses: EarlyLosses,
     plan: PurgePlan,
     purge: Option<Purge>,
+    /// The last batch, which its write has emptied. The next one reuses its memory: a new buffer would cost a page fault
+    /// for every 4 KiB of a large batch.
+    spare_batch: Option<LogBatch>,
     /// The size of the writes since the last maintenance.
     written_bytes: u64,
     /// Groups whose entries a purge could not read, with the index before their first entry. They do not move until
@@ -79,6 +85,7 @@ impl DiskWriter {
             early_losses: EarlyLosses::default(),
             plan: PurgePlan::new(options.purge_threshold_bytes, options.retention.is_some()),
             purge: None,
+            spare_batch: None,
             written_bytes: 0,
             unreadable: BTreeMap::new(),
             guard_timer: GuardTimer { updated_at: Instant::now(), last_duration: Duration::ZERO },
@@ -150,7 +157,7 @@ impl DiskWriter {
             _ => write.format.max(directory::FORMAT_OF_GROUPS),
         };
         self.upgrade_format(batch.groups.iter().map(format_of).max().unwrap_or(0))?;
-        let mut log = LogBatch::default();
+        let mut log = self.spare_batch.take().unwrap_or_default();
         let touched: Vec<GroupId> = batch.groups.iter().map(|write| write.group).collect();
         for write in batch.groups {
             self.add_group(&mut log, write)?;
@@ -162,8 +169,10 @@ impl DiskWriter {
         if log.is_empty() && !batch.sync {
             return Ok(());
         }
-        self.written_bytes += log.approximate_size() as u64;
-        self.commit(log, batch.sync)?;
+        let bytes = log.approximate_size();
+        self.written_bytes += bytes as u64;
+        self.commit(&mut log, batch.sync)?;
+        self.spare_batch = (bytes <= SPARE_BATCH_BYTES_MAX).then_some(log);
         self.publish_bounds(touched);
         Ok(())
     }
@@ -236,20 +245,19 @@ impl DiskWriter {
                 put(log, group, records::record_key(key), records::seal(group, value))?;
             }
         }
-        let entries: Vec<_> = write.entries.into_iter().map(StoredEntry::new).collect();
-        log.add_entries::<Entries>(group, &entries).map_err(|error| too_large_error(&error))
+        log.add_entries::<Entries>(group, &StoredEntry::all_of(&write.entries)).map_err(|error| too_large_error(&error))
     }
 
     /// Adds the sequence number to a batch, and writes it.
-    fn commit(&mut self, mut log: LogBatch, sync: bool) -> Result<(), StorageError> {
+    fn commit(&mut self, log: &mut LogBatch, sync: bool) -> Result<(), StorageError> {
         self.sequence = self.sequence.saturating_add(1);
         let sequence = records::encode_number(SEQUENCE_GROUP, self.sequence);
-        put(&mut log, SEQUENCE_GROUP, records::SEQUENCE.to_vec(), sequence)?;
+        put(log, SEQUENCE_GROUP, records::SEQUENCE.to_vec(), sequence)?;
         let files = &self.store.files;
         let before = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
         let start = Instant::now();
         let span = sync.then(spans::fsync);
-        self.store.write(&mut log, sync)?;
+        self.store.write(log, sync)?;
         if let Some(span) = span {
             spans::succeed(&span);
             let took = start.elapsed();
@@ -271,10 +279,10 @@ impl DiskWriter {
     fn write_probes(&mut self, mut first: LogBatch) -> Result<(), StorageError> {
         let [one, other] = block_cache::GROUPS;
         block_cache::add_probe(&mut first, one).map_err(|error| too_large_error(&error))?;
-        self.commit(first, false)?;
+        self.commit(&mut first, false)?;
         let mut second = LogBatch::default();
         block_cache::add_probe(&mut second, other).map_err(|error| too_large_error(&error))?;
-        self.commit(second, true)
+        self.commit(&mut second, true)
     }
 
     /// Makes the new bounds of these groups visible to readers.
@@ -350,7 +358,7 @@ impl Drop for DiskWriter {
         // Makes the guard file record the whole log as durable. If this fails, the files are as after a kill.
         let _ = self.unless_failed(|writer| {
             if writer.synced < writer.sequence {
-                writer.commit(LogBatch::default(), true)?;
+                writer.commit(&mut LogBatch::default(), true)?;
             }
             writer.store.files.update_guard()
         });

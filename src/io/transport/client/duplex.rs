@@ -16,7 +16,7 @@ use crate::messages::client::{Reply, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::{encode_refusal, Refusal};
 use crate::messages::wire::{begin, end, FrameKind, Header, WireError, HEADER_LEN};
 use crate::transport::framing::backlog::Backlog;
-use crate::transport::framing::read_buffer::{free_if_large, ReadBuffer};
+use crate::transport::framing::read_buffer::{free_if_large, ReadBuffer, CLIENT_CAPACITY_MAX};
 
 /// The free space in the buffer for the first read.
 const READ_BYTES_MIN: usize = 8 << 10;
@@ -56,7 +56,7 @@ impl Duplex {
             write_buffer: Vec::new(),
             open_frame: None,
             backlog: Backlog::default(),
-            read_buffer: ReadBuffer::default(),
+            read_buffer: ReadBuffer::new(CLIENT_CAPACITY_MAX),
             read_bytes: READ_BYTES_MIN,
         }
     }
@@ -156,7 +156,7 @@ impl Duplex {
             }
         }
         self.write_buffer.clear();
-        free_if_large(&mut self.write_buffer);
+        free_if_large(&mut self.write_buffer, CLIENT_CAPACITY_MAX);
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

@@ -2,23 +2,32 @@
 
 use crate::messages::wire::{Header, WireError, HEADER_LEN};
 
-/// The memory of larger buffers is freed once they are empty.
-const RETAINED_CAPACITY_MAX: usize = 1 << 20;
+/// How much memory an empty buffer of a client's connection keeps. A node may have thousands of them.
+pub(in crate::transport) const CLIENT_CAPACITY_MAX: usize = 1 << 20;
+
+/// The same for a peer's connection. It has room for an append of the default size, a little over 1 MiB: a buffer that
+/// is freed and grown again for each would cost hundreds of page faults.
+pub(in crate::transport) const PEER_CAPACITY_MAX: usize = 4 << 20;
 
 /// Received data, and where the first unhandled frame begins.
-#[derive(Default)]
 pub(in crate::transport) struct ReadBuffer {
     pub bytes: Vec<u8>,
     start: usize,
+    kept_capacity_max: usize,
 }
 
 impl ReadBuffer {
+    /// An empty buffer. If it grows beyond `kept_capacity_max`, its memory is freed once it is empty again.
+    pub fn new(kept_capacity_max: usize) -> Self {
+        Self { bytes: Vec::new(), start: 0, kept_capacity_max }
+    }
+
     /// Makes room for a read of about `read_bytes` bytes. The buffer grows with the data that has arrived, not with the
     /// length that a frame's header announces.
     pub fn make_room(&mut self, read_bytes: usize) {
         if self.start >= self.bytes.len() {
             self.bytes.clear();
-            free_if_large(&mut self.bytes);
+            free_if_large(&mut self.bytes, self.kept_capacity_max);
         } else if self.start > 0 {
             self.bytes.drain(..self.start);
         }
@@ -45,8 +54,8 @@ impl ReadBuffer {
 }
 
 /// Frees the memory of an empty buffer that was unusually large.
-pub(in crate::transport) fn free_if_large(buffer: &mut Vec<u8>) {
-    if buffer.capacity() > RETAINED_CAPACITY_MAX {
+pub(in crate::transport) fn free_if_large(buffer: &mut Vec<u8>, capacity_max: usize) {
+    if buffer.is_empty() && buffer.capacity() > capacity_max {
         *buffer = Vec::new();
     }
 }

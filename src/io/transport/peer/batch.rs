@@ -7,13 +7,11 @@ use crate::engine::GroupId;
 use crate::ids::GROUP_REPORT;
 use crate::messages::wire::{self, FrameKind, Rejected, Size, WireError, HEADER_LEN, PROTOCOL_VERSION};
 use crate::messages::GroupReport;
+use crate::transport::framing::read_buffer::{free_if_large, PEER_CAPACITY_MAX};
 
 /// The maximum weight (memory once decoded, [`wire`]) of a frame with several items. Further items start another frame,
 /// so that the receiver can already handle the first.
 const FRAME_WEIGHT_SOFT_MAX: usize = 1 << 20;
-
-/// A buffer with more capacity than this is freed once it is written.
-const RETAINED_CAPACITY_MAX: usize = 4 << 20;
 
 /// Frames, in the order in which their items were added. An item joins the last frame if that has the same kind and
 /// group.
@@ -129,9 +127,7 @@ impl FrameBatch {
 
     /// Frees the buffer if it is empty and unusually large.
     pub fn shrink(&mut self) {
-        if self.bytes.is_empty() && self.bytes.capacity() > RETAINED_CAPACITY_MAX {
-            self.bytes = Vec::new();
-        }
+        free_if_large(&mut self.bytes, PEER_CAPACITY_MAX);
     }
 
     fn prepare_frame(&mut self, kind: FrameKind, group: GroupId, size: Size) -> Result<(), WireError> {

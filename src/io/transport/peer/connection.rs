@@ -19,7 +19,7 @@ use crate::messages::handshake::{decode_refusal, encode_refusal, Hello, Refusal,
 use crate::messages::wire::{self, FrameKind, Header, WireError};
 use crate::messages::{GroupReport, NetworkEvent};
 use crate::port::measures::Limit;
-use crate::transport::framing::read_buffer::ReadBuffer;
+use crate::transport::framing::read_buffer::{ReadBuffer, PEER_CAPACITY_MAX};
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::receiver;
 use crate::transport::tls::session::TlsSession;
@@ -157,7 +157,7 @@ impl Connection {
 
     /// The reader task: turns received frames into events.
     pub async fn run_reader(self: Rc<Self>, version: u8, read: OwnedReadHalf, peers: Rc<Peers>) {
-        let (connection, buffer, ciphertext) = (Rc::clone(&self), ReadBuffer::default(), Vec::new());
+        let (connection, buffer, ciphertext) = (Rc::clone(&self), ReadBuffer::new(PEER_CAPACITY_MAX), Vec::new());
         let mut reader = Reader { connection, version, read, ciphertext, buffer };
         let end: ConnectionEnd = loop {
             if !peers.is_closing() {

@@ -39,7 +39,7 @@ impl DiskWriter {
             if batch.approximate_size() as u64 >= step_bytes && !purge.groups.is_empty() {
                 self.purge = Some(purge);
                 // Without the sync, the next write's sync would wait for all steps together.
-                return self.commit(batch, true).map(|()| true);
+                return self.commit(&mut batch, true).map(|()| true);
             }
         }
         for (key, value) in &self.node_records {
@@ -93,7 +93,7 @@ impl DiskWriter {
                 self.put_history(&mut batch)?;
             }
             // The purge syncs this before it deletes a file.
-            self.commit(batch, false)?;
+            self.commit(&mut batch, false)?;
             self.publish_bounds(touched);
         }
         Ok(())
