@@ -20,6 +20,7 @@ use super::errors::{
     self, NodeClosedError, ProposalTooLargeError, RaftError, ReentrantCallError, SnapshotError, WrongLoopError,
 };
 use super::faults::Faults;
+use super::fresh_entries::FreshEntries;
 use super::futures::Futures;
 use super::groups::{self, GroupCores};
 use super::leadership::LeadershipView;
@@ -951,7 +952,23 @@ impl Core {
             std::cmp::Ordering::Equal if !self.identity.is_client => epoch::plain(beyond),
             _ => beyond,
         };
-        self.wait_until(py, beyond.saturating_add(1), |state| &mut state.cursor_waiters)
+        self.wait_until(py, beyond.saturating_add(1), CursorResult::Nothing, |state| &mut state.cursor_waiters)
+    }
+
+    /// As `wait_applied`, for a reader of the log. If this is a node that has applied exactly through `after`, the future
+    /// resolves with what `read_applied` would then return. It resolves with None if the entries must be read from the
+    /// log, as when they are large.
+    #[pyo3(signature = (after: "int"))]
+    fn wait_entries<'py>(&self, py: Python<'py>, after: u64) -> PyResult<FutureOf<'py, Option<(Vec<Entry>, u64)>>> {
+        let applied = self.port_for_call(py)?.cursor.applied();
+        // A slice has taken the fresh entries out of the state. Within it, only an eager task could call this.
+        let is_in_slice = self.callbacks.is_draining.load(Ordering::Relaxed);
+        if self.identity.is_client || is_in_slice || self.qualify(applied) != after {
+            return Ok(self.wait_applied(py, after)?.into_pyobject(py)?.into());
+        }
+        let new = || FreshEntries::new(applied, epoch::of_index(after));
+        self.state.lock().fresh_entries.get_or_insert_with(new).add_reader(applied);
+        self.wait_until(py, applied + 1, CursorResult::EntriesAfter(applied), |state| &mut state.cursor_waiters)
     }
 
     /// The last known leadership: (version, term, leader, leading term). The version counts the changes. The leading
@@ -985,7 +1002,7 @@ impl Core {
         if self.state.lock().leadership.version() != version {
             return Ok(self.futures.resolved(py, py.None())?.into());
         }
-        self.wait_until(py, version, |state| &mut state.leadership_waiters)
+        self.wait_until(py, version, CursorResult::Nothing, |state| &mut state.leadership_waiters)
     }
 
     /// Return the fields of `aioraft.Status`, as of the last iteration of the driver's loop. Never waits. The role of a
@@ -1495,14 +1512,15 @@ impl Core {
 
     /// Creates a future, and adds it to `waiters` under `index`. Occasionally removes the cancelled futures from
     /// `waiters`. They would otherwise accumulate while no entry is applied or the leadership does not change.
-    fn wait_until<'py>(
+    fn wait_until<'py, T>(
         &self,
         py: Python<'py>,
         index: u64,
+        result: CursorResult,
         waiters: fn(&mut State) -> &mut CursorWaiters<CursorWaiter>,
-    ) -> PyResult<FutureOf<'py, Nothing>> {
+    ) -> PyResult<FutureOf<'py, T>> {
         let future = self.futures.create(py)?;
-        let waiter = CursorWaiter { future: future.clone().unbind(), result: CursorResult::Nothing };
+        let waiter = CursorWaiter { future: future.clone().unbind(), result };
         let mut state = self.state.lock();
         waiters(&mut state).insert(index, None, waiter);
         let waiting = waiters(&mut state).due_for_cancellation_check(|waiter| waiter.future.clone_ref(py));

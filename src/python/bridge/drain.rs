@@ -24,6 +24,7 @@ use super::core::Core;
 use super::entry::Entry;
 use super::errors::{self, Compacted};
 use super::first_calls::FirstCall;
+use super::fresh_entries::FreshEntries;
 use super::futures::Futures;
 use super::group_rows;
 use super::lifecycle::Phase;
@@ -105,11 +106,13 @@ pub fn run(this: &Bound<'_, Core>, length: Duration) -> PyResult<bool> {
     if core.callbacks.is_draining.swap(true, Ordering::Relaxed) {
         return Ok(false);
     }
+    let fresh_entries = core.state.lock().fresh_entries.take();
     let done = Drain {
         core,
         port,
         slice: Slice::new(length),
         ends_turn: false,
+        fresh_entries,
         resolved_count: 0,
         resolver: Resolver::default(),
         lock_answers: 0,
@@ -126,6 +129,8 @@ struct Drain<'a> {
     port: &'a Port,
     slice: Slice,
     ends_turn: bool,
+    /// Taken from the state for this slice.
+    fresh_entries: Option<FreshEntries>,
     /// The number of proposals, reads and `Core.wait_room` calls that this slice has ended. Their tasks may call again.
     resolved_count: usize,
     resolver: Resolver,
@@ -165,6 +170,7 @@ impl Drain<'_> {
         };
         let must_flush = {
             let (mut state, expects_more) = (self.core.state.lock(), self.resolved_count > 1);
+            state.fresh_entries = self.fresh_entries.take();
             state.outbox.after_drain(expects_more) | state.read_outbox.after_drain(expects_more)
         };
         if must_flush {
@@ -394,10 +400,12 @@ impl Drain<'_> {
     }
 
     /// The epoch has changed, and with it the meaning of the indexes that `Core.wait_applied` waits for.
-    fn wake_index_waiters(&self, py: Python<'_>) {
-        let is_index_waiter =
-            |index, waiter: &CursorWaiter| index < u64::MAX && matches!(waiter.result, CursorResult::Nothing);
+    fn wake_index_waiters(&mut self, py: Python<'_>) {
+        let is_index_waiter = |index, waiter: &CursorWaiter| {
+            index < u64::MAX && matches!(waiter.result, CursorResult::Nothing | CursorResult::EntriesAfter(_))
+        };
         let waiting = self.core.state.lock().cursor_waiters.take_where(is_index_waiter);
+        self.fresh_entries = None;
         self.core.futures.resolve_all(py, waiting.into_iter().map(|waiter| waiter.future));
     }
 
@@ -437,9 +445,11 @@ impl Drain<'_> {
                 Ok(result)
             }
             None => {
+                let entry = self.core.machine.entry_object(py, applied)?;
                 let apply_guard = self.core.enter_apply();
-                let outcome = self.core.machine.apply(py, applied)?;
+                let outcome = self.core.machine.apply_entry(applied, &entry)?;
                 drop(apply_guard);
+                self.keep_for_readers(py, applied, Some(entry));
                 // Each call of `apply` may take long, so read the clock after each.
                 self.slice.read_clock();
                 outcome
@@ -480,6 +490,7 @@ impl Drain<'_> {
         for outcome in outcomes {
             let Some(applied) = batch.entries.next() else { break };
             self.port.cursor.set_applied(applied.index);
+            self.keep_for_readers(py, &applied, None);
             let copy = copies.and_then(|copies| self.reported(py, copies.take(py, &applied)).flatten());
             self.resolve_proposal(py, &applied, outcome, copy);
         }
@@ -534,6 +545,17 @@ impl Drain<'_> {
             self.remember_first_call(applied, key, outcome.is_ok(), kept);
         }
         self.answer_caller(py, applied, outcome, for_caller);
+    }
+
+    /// Keeps an applied command for the readers that wait, as the `entry` that `apply` has got, or else as a new one. If
+    /// it cannot, it drops all, and the readers ask the driver.
+    #[inline(always)]
+    fn keep_for_readers(&mut self, py: Python<'_>, applied: &AppliedCommand, entry: Option<Bound<'_, Entry>>) {
+        let Some(fresh) = &mut self.fresh_entries else { return };
+        let entry = || entry.or_else(|| self.core.machine.entry_object(py, applied).ok()).map(Bound::unbind);
+        if applied.command.header().kind.is_for_application() && !fresh.push(applied, entry) {
+            self.fresh_entries = None;
+        }
     }
 
     /// Resolves the proposal's future with `outcome`, if this node proposed the entry. Logs an exception that no caller
@@ -653,6 +675,7 @@ impl Drain<'_> {
         let head = rest.file.head();
         self.port.results.restore(&head.meta);
         self.core.state.lock().begin_stretch();
+        self.fresh_entries = None;
         self.port.cursor.set_applied(head.index);
         if rest.tail.is_some() {
             let reports =
@@ -814,10 +837,15 @@ impl Drain<'_> {
             let result = match result {
                 CursorResult::Barrier(index, _) => self.core.qualify(index).into_bound_py_any(py),
                 CursorResult::Nothing => Ok(py.None().into_bound(py)),
+                CursorResult::EntriesAfter(index) => {
+                    let entries = self.fresh_entries.as_ref().and_then(|fresh| fresh.after(py, index));
+                    entries.map(|entries| (entries, self.core.qualify(applied))).into_bound_py_any(py)
+                }
                 CursorResult::ClaimAnswer(answer) => claims::to_python(py, answer),
             };
             self.end_in_order(future.bind(py), result);
         }
+        self.fresh_entries = self.fresh_entries.take().and_then(|fresh| fresh.restart(applied));
         let expired = {
             let mut state = self.core.state.lock();
             let expired = state.cursor_waiters.take_expired(now_ns);

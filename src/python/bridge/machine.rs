@@ -295,7 +295,17 @@ impl Machine {
         self.entry(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
     }
 
-    /// A command as `apply` gets it.
+    /// A command as `apply` gets it, as a Python object.
+    #[inline]
+    pub fn entry_object<'py>(
+        &self,
+        py: Python<'py>,
+        applied: &AppliedCommand,
+    ) -> Result<Bound<'py, Entry>, ApplyFailed> {
+        let entry = self.entry(py, applied).and_then(|entry| Bound::new(py, entry));
+        entry.map_err(|error| self.not_converted_error(applied.index, error))
+    }
+
     #[inline]
     fn entry(&self, py: Python<'_>, applied: &AppliedCommand) -> PyResult<Entry> {
         Entry::from_applied(py, applied, self.versions.current())
@@ -351,10 +361,16 @@ impl Machine {
     /// system call, a fault of its database, or an exception group with one of these), and those not meant for `apply`
     /// (KeyboardInterrupt). If `apply` returns an awaitable, the result is a TypeError, because no replica awaits it.
     pub fn apply<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<ApplyOutcome<'py>, ApplyFailed> {
-        let entry = self
-            .entry(py, applied)
-            .and_then(|entry| Bound::new(py, entry))
-            .map_err(|error| self.not_converted_error(applied.index, error))?;
+        self.apply_entry(applied, &self.entry_object(py, applied)?)
+    }
+
+    /// As [`Self::apply`], with the command's [`Self::entry_object`].
+    pub fn apply_entry<'py>(
+        &self,
+        applied: &AppliedCommand,
+        entry: &Bound<'py, Entry>,
+    ) -> Result<ApplyOutcome<'py>, ApplyFailed> {
+        let py = entry.py();
         let may_bypass =
             |fast_path: &&FastPath| entry.get().is_application_entry_before(fast_path.due_ns.load(Ordering::Relaxed));
         let returned = match self.fast_path.as_ref().filter(may_bypass) {

@@ -8,6 +8,7 @@
 //! | [`share`] | how long those slices are on a busy loop |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
 //! | [`first_calls`] | what became of the commands with an idempotency key, for their repeats |
+//! | [`fresh_entries`] | the entries that were just applied, for the readers of `commits()` |
 //! | [`result_copies`] | has the results of a state machine beside objects encoded in time |
 //! | [`replay`] | lets Python check the state that a replay gives |
 //! | [`capture`], [`chunks`] | `Capture` and `Chunks`: a snapshot that Python writes, and one that it reads |
@@ -72,6 +73,7 @@ pub mod entry;
 pub mod errors;
 pub mod faults;
 pub mod first_calls;
+pub mod fresh_entries;
 pub mod futures;
 pub mod group_rows;
 pub mod groups;

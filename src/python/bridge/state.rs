@@ -13,6 +13,7 @@ use super::capture::Capture;
 use super::chunks::Restoring;
 use super::cursor_waiters::CursorWaiters;
 use super::first_calls::{FirstCalls, Stretch};
+use super::fresh_entries::FreshEntries;
 use super::futures::Future;
 use super::leadership::ObservedLeadership;
 use super::lifecycle::Lifecycle;
@@ -45,6 +46,8 @@ pub enum CursorResult {
     Barrier(u64, u64),
     /// For a call without a result: its future resolves with None.
     Nothing,
+    /// For a reader of `commits()`: the commands after this index, if they are among the [`FreshEntries`].
+    EntriesAfter(u64),
     /// For a call about locks, timers or groups: the cluster's answer.
     ClaimAnswer(ClaimAnswer),
 }
@@ -101,6 +104,8 @@ pub struct State {
     pub room_waiters: VecDeque<Future>,
     /// Calls that wait for the application's applied index.
     pub cursor_waiters: CursorWaiters<CursorWaiter>,
+    /// Set while a reader of `commits()` is among them.
+    pub fresh_entries: Option<FreshEntries>,
     /// See `Core.timestamp`.
     pub timestamp_ns: u64,
     /// The alarm of the replicated objects, and that of the scheduled command. The driver has the earlier one.
@@ -160,10 +165,13 @@ impl State {
         self.stats.unknown += self.calls.pending as u64;
         (self.calls.pending, self.calls.pending_bytes) = (0, 0);
         futures.extend(self.room_waiters.drain(..).map(|future| (future, PendingOutcome::NotCommitted)));
+        self.fresh_entries = None;
         let waiting = self.cursor_waiters.take_all().into_iter().chain(self.leadership_waiters.take_all());
         futures.extend(waiting.map(|waiter| match waiter.result {
             CursorResult::ClaimAnswer(_) => (waiter.future, PendingOutcome::Unknown),
-            CursorResult::Barrier(..) | CursorResult::Nothing => (waiter.future, PendingOutcome::NoProposal),
+            CursorResult::Barrier(..) | CursorResult::Nothing | CursorResult::EntriesAfter(_) => {
+                (waiter.future, PendingOutcome::NoProposal)
+            }
         }));
         futures.extend(self.lifecycle.start_waiter.take().map(|future| (future, PendingOutcome::NoProposal)));
         futures

@@ -705,6 +705,12 @@ class Core:
         Wait until `capture`, a snapshot that is being written, has room for a chunk, or has ended. The future never
         fails.
         """
+    def wait_entries(self, /, after: "int") -> Future[tuple[list[Entry], int] | None]:
+        """
+        As `wait_applied`, for a reader of the log. If this is a node that has applied exactly through `after`, the future
+        resolves with what `read_applied` would then return. It resolves with None if the entries must be read from the
+        log, as when they are large.
+        """
     def wait_leadership(self, /, version: "int") -> Future[None]:
         """
         Wait until the version of `leadership` differs from `version`.

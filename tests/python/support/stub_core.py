@@ -60,6 +60,9 @@ class StubCore:
     def wait_applied(self, beyond: int) -> asyncio.Future[None]:
         return self._wait()
 
+    def wait_entries(self, after: int) -> asyncio.Future[None]:
+        return self._wait()
+
     def wait_leadership(self, version: int) -> asyncio.Future[None]:
         return self._wait()
 

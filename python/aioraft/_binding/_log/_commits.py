@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Coroutine
+from typing import Any
 
 from ..._core import Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
 from .._runtime._pacing import ignore_failure, paced_call
+from .._runtime._tasks import start_task
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known
 from ._log import Log
@@ -106,7 +108,7 @@ class Commits(AsyncIterator["Entry"]):
     def _ask_for_commit_index(self) -> asyncio.Future[int]:
         """The read is a task of its own, so a cancelled wait does not begin it again."""
         if self._commit_index is None:
-            self._commit_index = asyncio.ensure_future(read_index(self._log, None))
+            self._commit_index = start_task(read_index(self._log, None))
             ignore_failure(self._commit_index)  # the iteration may be gone
         return self._commit_index
 
@@ -137,7 +139,10 @@ class Commits(AsyncIterator["Entry"]):
         self._follow_move()
         applied = self._core.applied
         if applied <= self._fetched_index and epoch_of(applied) == epoch_of(self._fetched_index):
-            await self._core.wait_applied(self._fetched_index)
+            just_applied = await self._core.wait_entries(self._fetched_index)
+            if just_applied is not None:
+                entries, self._fetched_index = just_applied
+                return entries
         applied = self._core.applied
         entries, through = await self._core.read_applied(self._fetched_index, _READ_BYTES)
         if epoch_of(self._core.applied) != epoch_of(applied):
@@ -149,7 +154,7 @@ class Commits(AsyncIterator["Entry"]):
         return entries
 
 
-def read_index(log: Log, _: object) -> Awaitable[int]:
+def read_index(log: Log, _: object) -> Coroutine[Any, Any, int]:
     """A read barrier without a deadline. It takes the route of commands, so a command that waits for it depends on no
     further node.
     """
