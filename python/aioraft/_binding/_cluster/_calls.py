@@ -514,6 +514,21 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         - `NodeClosedError`, `FatalError`.
         """
         log, data = self._log, question if type(question) is bytes else _copy_of("query", question)
+        if result is None and needs is None and not (tracing.is_on or log.can_move):
+            # No step of `_query_in_steps` applies, and together they would cost a quarter of such a query.
+            try:
+                seconds = self._config.read_timeout if timeout is DEFAULT_TIMEOUT else check_timeout(timeout)
+                return await log.route.query_machine(data, stale, seconds)
+            except Exception:
+                await pause_after_failures()
+                raise
+        return await self._query_in_steps(data, stale, timeout, result, needs)
+
+    async def _query_in_steps(
+        self, data: bytes, stale: bool, timeout: Timeout, result: object, needs: int | None
+    ) -> Any:
+        """Run a query that is traced, waits for a version, converts its result, or may follow a moving copy."""
+        log = self._log
 
         async def ask(left: float | None) -> Any:
             read = result_reader(result, is_applied=False)
