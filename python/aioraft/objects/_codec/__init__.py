@@ -4,6 +4,7 @@
 |---|---|
 | `_derived`, `_determinism` | updates the fields that a hook computes; whether it gives the same result everywhere |
 | `_round_trip` | says how a value would come back changed |
+| `_immutable` | whether readers may share a value |
 | `_weights` | the memory that models take |
 | `_json`, `_masking` | show values to operators, without their secrets |
 """

@@ -8,7 +8,7 @@ from __future__ import annotations
 import abc
 import asyncio
 import dataclasses
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast
 
 from ..._binding._errors import ApplyError, ConfigError
@@ -125,9 +125,9 @@ class Backend(abc.ABC):
         """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
         return None
 
-    def as_read(self, target: Replicated, query: str, result: T) -> T:
-        """Return a result with the types of this build, if it comes straight from this node's copy."""
-        return result
+    def result_copier(self, target: Replicated, query: str) -> Callable[[Any], Any]:
+        """Return what makes a caller's own copy, with this build's types, of a result straight from the object."""
+        return target._schema().queries[query].copy
 
     @abc.abstractmethod
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Literal, TypeVar, cast
 
 from ..._binding._errors import ConfigError, ReadTimeoutError
@@ -134,9 +134,9 @@ class LocalBackend(Backend):
             ) from error
         return signature
 
-    def as_read(self, target: Replicated, query: str, result: T) -> T:
+    def result_copier(self, target: Replicated, query: str) -> Callable[[Any], Any]:
         signature = self._lookup.local_query(target, query)
-        return cast("T", signature.copy(result)) if isinstance(signature, AdaptedSignature) else result
+        return super().result_copier(target, query) if signature is None else signature.copy
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         if (running := self._objects._running) is None:

@@ -146,9 +146,7 @@ _Change: TypeAlias = tuple[int, str, V | _Gone | _Unknown, int]
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Update(Generic[V]):
-    """What one entry of the log has changed, or the whole content. Do not change the values: other readers share
-    the same objects.
-    """
+    """What one entry of the log has changed, or the whole content. The values are the reader's own copies."""
 
     index: int
     """The index of the entry: `watch(prefix, after=index)` continues after it, on any node."""

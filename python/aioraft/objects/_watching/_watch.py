@@ -1,24 +1,33 @@
 """`Watch`: iterates over the content of a `Dict`, and then over each change.
 
 Watchers of one prefix that have had the same update want the same next one. So they share its read: one wait at the
-node, and one decoding, however many they are. A watcher that falls behind reads by itself until it has caught up.
+node, however many they are. They also share values that cannot be changed, and each decodes the others for itself. A
+watcher that falls behind reads by itself until it has caught up.
 """
 
 from __future__ import annotations
 
 import asyncio
+import functools
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Hashable
-from typing import Any, Final, Generic, NamedTuple
+from collections.abc import AsyncIterator, Callable, Hashable
+from typing import Any, Final, Generic, NamedTuple, TypeAlias
 
 from ..._binding._errors import NodeClosedError, UnreadableValueError
 from .._classes._replicated import Replicated
+from .._codec._immutable import are_immutable
 from .._log._remote_wait import RemoteWait
 from ._shared_read import SharedRead
 from ._waiting import Changes, Cursor, Update, V, current, wait_at
 
+_STEP: Final = "_watch_step"
+"""The query of `Dict` that a watcher's read stands for."""
+
 _SCALE_MAX: Final = 1 << 20
+
+_Found: TypeAlias = tuple[list[Update[V]], str | None]
+"""The result of `Changes.step`."""
 
 
 class _Step(NamedTuple, Generic[V]):
@@ -27,7 +36,29 @@ class _Step(NamedTuple, Generic[V]):
     updates: list[Update[V]]
     last_key: str | None
     """The next `Cursor.last_key`."""
-    is_behind: bool = False
+    is_behind: bool
+    decode_again: Callable[[], _Found[V]]
+    """Returns new objects for `updates` and `last_key`, whatever has been done to these."""
+
+
+class _SharedStep(Generic[V]):
+    """A step of several watchers. What one of them does to its updates does not reach the others."""
+
+    def __init__(self, step: _Step[V]) -> None:
+        self._step = step
+        self._has_immutable_values = all(are_immutable(update.items.values()) for update in step.updates)
+        self._is_taken = False
+
+    def take(self) -> _Step[V]:
+        """Return the step for one more watcher."""
+        step = self._step
+        if self._has_immutable_values:
+            updates = [Update(it.index, dict(it.items), it.gone, it.is_whole) for it in step.updates]
+        elif self._is_taken:
+            updates, _ = step.decode_again()
+        else:  # a lone watcher needs no second decoding
+            updates, self._is_taken = step.updates, True
+        return _Step(updates, step.last_key, step.is_behind, step.decode_again)
 
 
 class _Source(Generic[V]):
@@ -50,24 +81,29 @@ class _Source(Generic[V]):
 
     async def read(self) -> _Step[V]:
         """Wait for the next updates. If that is cancelled, the next call goes on where it has stood."""
-        updates, last_key = await wait_at(self.owner, self._read_at)
-        return _Step(updates, last_key, self._cursor.is_behind)
+        return await wait_at(self.owner, self._read_at)
 
-    async def _read_at(self, owner: Replicated) -> tuple[list[Update[V]], str | None]:
+    async def read_to_share(self) -> _SharedStep[V]:
+        return _SharedStep(await self.read())
+
+    async def _read_at(self, owner: Replicated) -> _Step[V]:
         if owner is not self.owner or owner._home is not self._home:
             self._follow(owner)
         if isinstance(self._changes, RemoteWait):
             return await self._ask(self._changes)
-        found = await self._changes.read(self._cursor)
-        return found if (backend := owner._home._backend) is None else backend.as_read(owner, "_watch_step", found)
+        stored = await self._changes.read(self._cursor)
+        backend = owner._home._backend
+        copy = owner._schema().queries[_STEP].copy if backend is None else backend.result_copier(owner, _STEP)
+        updates, last_key = copy(stored)
+        return _Step(updates, last_key, self._cursor.is_behind, functools.partial(copy, stored))
 
-    async def _ask(self, wait: RemoteWait) -> tuple[list[Update[V]], str | None]:
+    async def _ask(self, wait: RemoteWait) -> _Step[V]:
         """As `Changes.read`, at the host."""
-        cursor, query = self._cursor, self.owner._schema().queries["_watch_step"]
+        cursor, query = self._cursor, self.owner._schema().queries[_STEP]
         arguments = query.encode((cursor.prefix, cursor.position, cursor.last_key, cursor.page_scale), {})
         # Only the node's cursor advances past other keys. So the wait goes on there if this call is cancelled.
-        updates, last_key = await wait.ask("changes", None, "_watch_step", arguments, resumes=True)
-        return updates, last_key
+        updates, last_key = await wait.ask("changes", None, _STEP, arguments, resumes=True)
+        return _Step(updates, last_key, cursor.is_behind, functools.partial(query.read_answer, wait.answer))
 
 
 class Watch(AsyncIterator[Update[V]]):
@@ -77,7 +113,7 @@ class Watch(AsyncIterator[Update[V]]):
         """Start after the entry `after`, or with the whole content if it is None. `owner` has `_changes`."""
         self._cursor = Cursor(prefix, after)
         self._source = _Source[V](owner, self._cursor)
-        self._shared_read: SharedRead[_Step[V]] | None = None
+        self._shared_read: SharedRead[_SharedStep[V]] | None = None
         """The one that it has joined. It stays through a cancellation, and so does its wait at the node."""
         self._pages: dict[str, V] = {}
         """The whole content, as far as it has arrived."""
@@ -123,9 +159,9 @@ class Watch(AsyncIterator[Update[V]]):
             return None
         self._shared_read = None
         # If the read has failed in another watcher, this one finds out for itself, and so gets an error of its own.
-        return step or await self._source.read()
+        return await self._source.read() if step is None else step.take()
 
-    def _join(self) -> SharedRead[_Step[V]] | None:
+    def _join(self) -> SharedRead[_SharedStep[V]] | None:
         """Return the read of the watchers at this one's place, which it begins if it is the first."""
         cursor = self._cursor
         changes: Changes[V] = self._source.owner._changes
@@ -134,9 +170,9 @@ class Watch(AsyncIterator[Update[V]]):
         if changes.shared_reads is None:
             changes.shared_reads = weakref.WeakValueDictionary[Hashable, Any]()
         place = asyncio.get_running_loop(), cursor.prefix, cursor.position
-        shared: SharedRead[_Step[V]] | None = changes.shared_reads.get(place)
+        shared: SharedRead[_SharedStep[V]] | None = changes.shared_reads.get(place)
         if shared is None:
-            shared = changes.shared_reads[place] = SharedRead(self._source.read)
+            shared = changes.shared_reads[place] = SharedRead(self._source.read_to_share)
         return shared
 
     def _take(self, updates: list[Update[V]], last_key: str | None) -> None:

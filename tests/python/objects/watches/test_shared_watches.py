@@ -2,10 +2,15 @@
 
 import asyncio
 import contextlib
+import dataclasses
+import datetime
 import gc
 
+import msgspec
+import pydantic
 import pytest
 
+import aioraft
 from aioraft import UnreadableValueError
 from aioraft.objects import Dict
 from aioraft.objects._watching import _waiting
@@ -153,3 +158,95 @@ async def test_nothing_stays_of_watchers_that_are_gone(place):
         await keys.size()  # the event loop lets go of the tasks
         gc.collect()
         assert not keys._changes.shared_reads
+
+
+@dataclasses.dataclass(frozen=True)
+class Point:
+    x: int
+    day: datetime.date
+
+
+@dataclasses.dataclass(frozen=True)
+class Path:
+    points: list[Point]
+
+
+class Label(msgspec.Struct, frozen=True):
+    text: str
+
+
+class Order(pydantic.BaseModel):
+    address: str
+
+
+class FrozenOrder(pydantic.BaseModel, frozen=True):
+    address: str
+
+
+class NotedOrder(FrozenOrder, frozen=True):
+    _note: str = ""
+
+
+class OwnDict(Dict[list[int]]):
+    """With a command of its own, its replicas keep decoded values for the watchers."""
+
+    @aioraft.command
+    def nothing(self) -> None: ...
+
+
+POINT = Point(1, datetime.date(2026, 3, 14))
+
+
+async def updates_of_three_watchers(place, cls, value):
+    async with Cluster(1, objects={"it": cls()}) as cluster, cluster.connect() as client:
+        values = cls.on(client if place == "client" else cluster.nodes[0], "it")
+        await values.put("p/first", value)
+        tasks = await waiting(await watches_in_step(values, 3))
+        await values.put("p/a", value)
+        return await asyncio.gather(*tasks)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (dict[str, str], {"address": "1 Main Street"}),
+        (tuple[int, list[int]], (1, [2])),
+        (Path, Path([POINT])),
+        (Order, Order(address="1 Main Street")),
+        (NotedOrder, NotedOrder(address="1 Main Street")),
+    ],
+)
+async def test_each_watcher_gets_its_own_copy_of_a_value_that_can_be_changed(place, hint, value):
+    updates = await updates_of_three_watchers(place, Dict[hint], value)
+    assert [update.items for update in updates] == [{"p/a": value}] * 3
+    assert len({id(update.items["p/a"]) for update in updates}) == 3
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (str, "a long text"),
+        (tuple[Point, ...], (POINT,)),
+        (Label, Label("fragile")),
+        (FrozenOrder, FrozenOrder(address="1 Main Street")),
+    ],
+)
+async def test_watchers_share_a_value_that_cannot_be_changed_but_not_their_items(place, hint, value):
+    updates = await updates_of_three_watchers(place, Dict[hint], value)
+    assert [update.items for update in updates] == [{"p/a": value}] * 3
+    assert len({id(update.items["p/a"]) for update in updates}) == 1
+    assert len({id(update.items) for update in updates}) == 3
+
+
+@pytest.mark.parametrize("cls", [Dict[list[int]], OwnDict])
+async def test_an_edit_reaches_neither_a_watcher_that_takes_the_update_later_nor_one_that_lags(place, cls):
+    async with Cluster(1, objects={"it": cls()}) as cluster, cluster.connect() as client:
+        lists = cls.on(client if place == "client" else cluster.nodes[0], "it")
+        await lists.put("p/first", [0])
+        editing, late, lagging = await watches_in_step(lists, 3)
+        editing_task, late_task = await waiting([editing, late])
+        late_task.cancel()  # it stays in the shared read
+        await lists.put("p/a", [1])
+        (await editing_task).items["p/a"].clear()
+        assert (await anext(late)).items == {"p/a": [1]}
+        assert (await anext(lagging)).items == {"p/a": [1]}

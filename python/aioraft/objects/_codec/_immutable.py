@@ -1,0 +1,50 @@
+"""Tells values that nobody can change, and that several readers may therefore share."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import enum
+import uuid
+from collections.abc import Collection
+from typing import Any, Final
+
+from ..._binding._codec._hints import is_model
+from ..._binding._codec._values import PLAIN
+
+_SCALARS: Final = PLAIN | {
+    datetime.date,
+    datetime.datetime,
+    datetime.time,
+    datetime.timedelta,
+    decimal.Decimal,
+    uuid.UUID,
+}
+
+
+def are_immutable(values: Collection[Any]) -> bool:
+    """Whether these values, and all that they contain, certainly cannot be changed."""
+    return _SCALARS.issuperset(map(type, values)) or all(map(_is_immutable, values))
+
+
+def _is_immutable(value: Any) -> bool:
+    if value.__class__ in _SCALARS or isinstance(value, enum.Enum):  # each decoding gives the same member anyway
+        return True
+    parts = _parts_if_frozen(value)
+    return parts is not None and are_immutable(parts)
+
+
+def _parts_if_frozen(value: Any) -> Collection[Any] | None:
+    """Return what a tuple, a frozen set or a frozen record contains. None for anything else."""
+    cls = value.__class__
+    attributes = getattr(value, "__dict__", None)
+    if issubclass(cls, tuple | frozenset):
+        return value if attributes is None else None  # a subclass without `__slots__` takes new attributes
+    if is_model(cls):  # private attributes can be set in a frozen model too
+        is_frozen = cls.model_config.get("frozen") and not cls.__private_attributes__ and value.model_extra is None
+        return vars(value).values() if is_frozen else None
+    options = getattr(cls, "__struct_config__", None) or getattr(cls, "__dataclass_params__", None)
+    if options is None or not options.frozen:
+        return None
+    names = getattr(cls, "__struct_fields__", None) or getattr(cls, "__dataclass_fields__", ())
+    return [*(getattr(value, name, None) for name in names), *(attributes or {}).values()]
