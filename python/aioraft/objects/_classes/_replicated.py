@@ -44,6 +44,7 @@ from .._tables._table import Table, frozen_state_error
 from .._wire._headers import ObjectCommand, command_header
 from ._first_puts import FirstPuts
 from ._guarded import Guards, call_guarded, call_in_steps
+from ._key_types import warn_of_set_elements, warn_of_table_keys
 from ._signature import Signature
 from ._traced import send_traced
 
@@ -438,11 +439,11 @@ def command_caller(function: Callable[..., object], version: int) -> Callable[..
             direct.before_command((target, name, args, kwargs))
         guards = None
         if kwargs:
-            key, holding, fingerprint, mark = kwargs.pop(GUARDS, (None, None, None, None))
+            key, holding, fingerprint, call_digest = kwargs.pop(GUARDS, (None, None, None, None))
             if not has_own_holding and (given := kwargs.pop("holding", None)) is not None:
                 holding = given
             if key is not None or holding is not None:
-                guards = Guards(key, holding, fingerprint, mark)
+                guards = Guards(key, holding, fingerprint, call_digest)
         if tracing.is_on and name[0] != "_":
             return send_traced(what, send, log, (target, name, args, kwargs), timeout, guards)
         if may_have_steps or guards is not None:
@@ -731,4 +732,12 @@ def check_target(name: object, target: object) -> None:
         raise ConfigError(f"objects[{name!r}] = {safe_repr(target)}: it must be an instance of a Replicated class")
     if target._home is not UNATTACHED:
         raise ConfigError(f"objects[{name!r}] belongs to another node already: make a new one for each node")
-    target._schema().check(target)
+    schema = target._schema()
+    schema.check(target)
+    if not target._is_remade:  # otherwise its original has warned, at a line of the application
+        # Of the ready-made classes, only `Set` lets the application choose the type of a table's keys.
+        for table, hint in schema.keys.items():
+            if schema.is_own(table):
+                warn_of_table_keys(f"{schema.cls.__name__}.{table}", hint)
+            else:
+                warn_of_set_elements(repr(name), hint)

@@ -1,0 +1,58 @@
+"""Warns of a `Set` or `Table` whose declared keys it cannot store.
+
+The types are not refused, because a command that converts its keys, as with `str(key)`, works with them.
+"""
+
+from __future__ import annotations
+
+import enum
+import typing
+from typing import Any
+
+from ..._binding._codec._shapes import Shape, shape_of
+from ..._binding._errors import ConfigError
+from ..._binding._usage import warn_of_usage
+
+
+def warn_of_set_elements(name: str, hint: Any) -> None:
+    if not _can_be_stored(hint, takes_enums=True):
+        warn_of_usage(
+            f"{name} is a Set[{_written(hint)}], but a Set stores only str and int, so adding another element raises: "
+            f"use Map[{_written(hint)}, None]"
+        )
+
+
+def warn_of_table_keys(table: str, hint: Any) -> None:
+    if not _can_be_stored(hint, takes_enums=False):
+        warn_of_usage(
+            f"{table} is a Table[{_written(hint)}, ...], but a Table takes only str and int as keys. A write with "
+            "another key raises, and what its command has changed before stays: declare and write str or int keys, "
+            f"or use a Map[{_written(hint)}, ...]"
+        )
+
+
+def _written(hint: Any) -> str:
+    return hint.__name__ if isinstance(hint, type) else repr(hint)
+
+
+def _can_be_stored(hint: Any, *, takes_enums: bool) -> bool:
+    """Whether all values of a type can be keys, as far as the type tells. A `Set` stores the values of an enum."""
+    try:
+        members = shape_of(hint).members
+    except ConfigError:
+        return False
+    return all(_is_key_shape(member, takes_enums=takes_enums) for member in members)
+
+
+def _is_key_shape(shape: Shape, *, takes_enums: bool) -> bool:
+    if shape.kind == "literal":
+        values = _literal_values(shape.hint)
+        return all(type(value) in (str, int) or (takes_enums and isinstance(value, enum.Enum)) for value in values)
+    return shape.kind == "Any" or shape.cls in (str, int, object) or (takes_enums and shape.kind == "enum")
+
+
+def _literal_values(hint: Any) -> tuple[Any, ...]:
+    """Return the values of a `Literal`, which may be inside of `Annotated` or a `NewType`."""
+    while typing.get_origin(hint) is not typing.Literal:
+        hint = getattr(hint, "__supertype__", None) or typing.get_args(hint)[0]
+    return typing.get_args(hint)
