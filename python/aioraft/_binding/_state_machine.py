@@ -55,9 +55,8 @@ _PLAIN_METHODS: Final = (
     "restore",
     "durable_applied",
     "make_durable",
-    "open_folder",
-    "close_folder",
 )
+_FOLDER_METHODS: Final = ("open_folder", "close_folder")
 
 _REPLICATED_HINT: Final = (
     "a replicated object, of which a node can have several, by their names: Node(objects={{'its name': {0}()}}), and "
@@ -97,7 +96,9 @@ class StateMachine(abc.ABC, Generic[R]):
     parameter `entry`, it also gets the entry of the rise. After the rise, an older build does not start any more
     (docs/guide/growing.md).
 
-    Subclasses inherit `faults`, `keeps_results` and `version` as well.
+    With `folder=True`, the node gives the state machine a folder for its files: see `open_folder`.
+
+    Subclasses inherit `faults`, `keeps_results`, `version` and `folder` as well.
 
     An instance serves one node, once. After a restart the node needs a new instance, to which it restores the last
     snapshot and applies the later entries; docs/advanced/changing-code.md says what that means for edited code. A state
@@ -108,6 +109,7 @@ class StateMachine(abc.ABC, Generic[R]):
     __raises__: ClassVar[tuple[type[Exception], ...]] = ()
     __faults__: ClassVar[tuple[type[Exception], ...]] = ()
     __keeps_results__: ClassVar[bool] = False
+    __has_folder__: ClassVar[bool] = False
     __known_version__: int = 1
 
     def __init_subclass__(
@@ -117,6 +119,7 @@ class StateMachine(abc.ABC, Generic[R]):
         faults: Raises = (),
         keeps_results: bool | None = None,
         version: int | None = None,
+        folder: bool | None = None,
         **options: Any,
     ) -> None:
         """Raises `ConfigError` for a wrong value of one of these keywords."""
@@ -130,11 +133,11 @@ class StateMachine(abc.ABC, Generic[R]):
             name = min(kind.__name__ for kind in both)
             raise ConfigError(f"{name} is in both raises= and faults= of {cls.__name__}: take it out of one")
         if keeps_results is not None:
-            if not isinstance(keeps_results, bool):
-                raise ConfigError(f"keeps_results={safe_repr(keeps_results)}: it must be True or False")
-            cls.__keeps_results__ = keeps_results
+            cls.__keeps_results__ = _check_flag("keeps_results", keeps_results)
         if version is not None:
             cls.__known_version__ = check_version("version", version)
+        if folder is not None:
+            cls.__has_folder__ = _check_flag("folder", folder)
 
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
@@ -240,7 +243,7 @@ class StateMachine(abc.ABC, Generic[R]):
         return None
 
     def open_folder(self, folder: pathlib.Path) -> None:
-        """Override, with `durable_applied`, to get a folder for the files of the state: open them here.
+        """In a class with `folder=True` and `durable_applied`, override this to open the files of the state.
 
         The folder is inside the node's data directory, and shares its fate: it is empty for a new member and after a
         restore. Without a `data_dir` it is temporary. The node calls this at its start, before any other method, and no
@@ -423,7 +426,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         raise ConfigError(
             f"state_machine = {safe_repr(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
         )
-    for method in _PLAIN_METHODS:
+    for method in _PLAIN_METHODS + (_FOLDER_METHODS if has_folder(machine) else ()):
         if _is_async(getattr(machine, method)):
             raise ConfigError(
                 f"state_machine.{method} is async: it must be a plain method, since every node runs it at the same "
@@ -441,12 +444,18 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
         )
     if has_folder(machine) and not is_durable(machine):
         raise ConfigError(
-            f"state_machine = {safe_repr(machine)} has open_folder(), so it also needs durable_applied(): otherwise "
+            f"state_machine = {safe_repr(machine)} has folder=True, so it also needs durable_applied(): otherwise "
             "each start would apply the log again to the files of the last one"
         )
     if inspect.isgeneratorfunction(machine.restore):
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
     _check_upgrade(machine)
+
+
+def _check_flag(keyword: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ConfigError(f"{keyword}={safe_repr(value)}: it must be True or False")
+    return value
 
 
 def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
@@ -482,7 +491,8 @@ def has_make_durable(machine: StateMachine[Any]) -> bool:
 
 
 def has_folder(machine: StateMachine[Any]) -> bool:
-    return _overrides(machine, "open_folder")
+    """A method `open_folder` would not tell: a class that is older than that name may have one for another purpose."""
+    return machine.__has_folder__
 
 
 def is_durable(machine: StateMachine[Any]) -> bool:

@@ -49,7 +49,7 @@ class _BatchUndone(Exception):
         self.error = error
 
 
-class SQLiteStateMachine(StateMachine[R]):
+class SQLiteStateMachine(StateMachine[R], folder=True):
     """A state machine whose state is a SQLite database. Give it a `schema`, and write `apply` and `query` on `db`.
 
     ```python

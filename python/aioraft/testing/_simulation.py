@@ -185,7 +185,7 @@ class Simulation(Generic[R]):
     each start of a node. `command` returns the next command, and may choose it only with the `random.Random` that it
     gets; or it is a sequence of commands to choose from. docs/reference/testing.md says what is checked.
 
-    A state machine with `open_folder` restarts from its files: as a kill has left them, or as they were at its last
+    A state machine with `folder=True` restarts from its files: as a kill has left them, or as they were at its last
     `make_durable`. For another one with `durable_applied`, `run` warns that it checks neither method.
 
     Each cluster begins at the `version` of the state machine, and also gets the scheduled commands that are due.
@@ -348,9 +348,9 @@ class _Program(Generic[R]):
                 self._disks = stack.enter_context(Disks(self._factory, self.judge))
             elif is_durable(machine):
                 warn_of_usage(
-                    f"{type(machine).__name__} has durable_applied() and no open_folder(), so the simulation cannot "
+                    f"{type(machine).__name__} has durable_applied() and no folder=True, so the simulation cannot "
                     "restart it from its database, and checks neither that position nor make_durable(): let it keep "
-                    "its files in the folder that open_folder() gets"
+                    "its files in the folder that open_folder() then gets"
                 )
             stack.callback(random.setstate, random.getstate())
             random.seed(self.seed)

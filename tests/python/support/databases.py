@@ -7,7 +7,7 @@ import aioraft
 from aioraft.sqlite import SQLiteStateMachine
 
 
-class Ledger(aioraft.StateMachine[int]):
+class Ledger(aioraft.StateMachine[int], folder=True):
     """Its file has a line for each command: `[index, term, amount]`."""
 
     def open_folder(self, folder):

@@ -115,7 +115,7 @@ def replay_backup(
     iteration applies each command since then, and calls `upgrade` where the version has risen. Replicated objects
     beside the state machine are left out. `group` names a group as "kind/name"; by default it is the cluster's own log.
 
-    It never touches a live database. A state machine with `open_folder` gets a temporary folder, which lasts until the
+    It never touches a live database. A state machine with `folder=True` gets a temporary folder, which lasts until the
     result's `close()`, the end of its `with`, or that of the state machine.
 
     Raises `ConfigError` if `machine` has served before, has no `restore`, has a `durable_applied()` that is not None,

@@ -105,11 +105,28 @@ async def test_a_removed_node_sets_its_folder_aside_and_joins_anew(tmp_path):
     assert len(former.read_text().splitlines()) == 1
 
 
+@pytest.mark.asyncio
+async def test_without_the_keyword_a_method_of_that_name_is_the_classs_own(tmp_path):
+    class Mailbox(aioraft.StateMachine[str]):
+        def apply(self, entry):
+            return self.open_folder(entry.data.decode())
+
+        def open_folder(self, name):
+            return name.upper()
+
+        async def close_folder(self, name):
+            raise AssertionError
+
+    async with lone_node(Mailbox(), tmp_path) as node:
+        assert await node.propose(b"inbox") == "INBOX"
+    assert not (tmp_path / "state-machine").exists()
+
+
 def test_a_folder_needs_a_position_and_is_for_no_group_and_no_objects():
     class Forgetful(Ledger):
         durable_applied, make_durable = aioraft.StateMachine.durable_applied, aioraft.StateMachine.make_durable
 
-    with pytest.raises(aioraft.ConfigError, match=r"open_folder\(\), so it also needs durable_applied"):
+    with pytest.raises(aioraft.ConfigError, match="folder=True, so it also needs durable_applied"):
         lone_node(Forgetful(), None)
     with pytest.raises(aioraft.ConfigError, match="durable"):
         aioraft.Node(id=1, members={1: "127.0.0.1:0"}, data_dir=None, state_machine=Ledger(), objects={"a": Counter()})

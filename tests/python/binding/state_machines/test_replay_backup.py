@@ -134,11 +134,9 @@ async def test_it_opens_a_group_and_a_state_machine_beside_objects(tmp_path):
 
 
 async def test_it_never_touches_a_live_database_and_deletes_its_own(tmp_path):
-    class AtOwnPath(Ledger):
-        open_folder = aioraft.StateMachine.open_folder
-
+    class AtOwnPath(Ledger, folder=False):
         def __init__(self):
-            Ledger.open_folder(self, tmp_path / "node-1/state-machine")
+            self.open_folder(tmp_path / "node-1/state-machine")
 
     async with Deployment(1, Ledger, tmp_path, config=RETAINING) as cluster:
         (node,) = cluster.nodes
