@@ -101,7 +101,10 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         yield "jobs", [f"{status['failed_jobs']} failed; `aioraft objects` lists their queues", remedy]
     if logs := status["unswitched_logs"]:
         waiting = f"the ready-made objects in {logs} of this node's logs wait for `aioraft switch`"
-        yield "switch", [waiting, "it keeps fields safe from rollbacks, and ends the way back to aioraft c65567d6"]
+        yield (
+            "switch",
+            [waiting, "it keeps fields safe from rollbacks, and ends the way back to the early builds before 0.1.0"],
+        )
     if (memory := status["memory"]) is not None:
         yield "memory", [_memory_line(memory)]
     yield "log", list(_log_lines(status))

@@ -82,7 +82,7 @@ def _run_switch(arguments: argparse.Namespace) -> ExitStatus:
     lines = [printable(f"{group or 'the log of the cluster'}: {reason}") for group, reason in refused]
     if switch.switched or not refused:
         done = f"{plural(switch.switched, 'log')} switched" if switch.switched else "no log waits for the switch"
-        lines.append(f"{done}; there is no way back to aioraft c65567d6 for a switched log")
+        lines.append(f"{done}; there is no way back to the early builds before 0.1.0 for a switched log")
     write_result(arguments, {"switched": switch.switched, "refused": listed}, *lines)
     for first in switch.refused.values():
         raise CommandError(
@@ -98,7 +98,7 @@ _SWITCH = Subcommand(
 Makes the ready-made objects of a cluster that a former release has founded keep their values as bytes, as new clusters
 do. Then builds with different types run side by side, and a rollback erases no field. Calls go on meanwhile.
 
-This ends the way back to aioraft c65567d6 for the nodes. Its clients keep working.
+For the nodes, this ends the way back to the early builds before 0.1.0. Clients of those builds keep working.
 
 All members must run, with this release and one build of your program. The cluster's own log and each group are switched
 separately, if their copies are equal. Repeating the command is harmless.
