@@ -102,6 +102,7 @@ site_map = {
         "docs/contributing/releasing",
         "docs/contributing/core",
         "docs/contributing/changing-types",
+        "docs/contributing/transactions",
         "SECURITY",
     ],
 }

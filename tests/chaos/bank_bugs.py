@@ -13,12 +13,12 @@ from aioraft._binding._log import _log
 from aioraft.objects._replica._transactions._ledger import Ledger
 from aioraft.objects._tables._history import History
 from aioraft.objects._transactions._attempt import Attempt
-from aioraft.objects._wire._transactions import KEY, PREFIX, RANGE, Commit
+from aioraft.objects._wire._transactions import KEY, PREFIX, RANGE, Commit, Read
 
 VARIABLE = "CHAOS_BREAKS"
 """Names the bug. A node needs it before it replays its log."""
 
-_apply_steps, _result = Ledger._apply_steps, Attempt._result
+_apply_steps, _result_of = Ledger._apply_steps, Attempt._result_of
 
 
 def _apply_half(ledger: Ledger, commit: Commit, entry: Any) -> Any:
@@ -28,16 +28,16 @@ def _apply_half(ledger: Ledger, commit: Commit, entry: Any) -> Any:
 
 async def _read_only_listed_keys(t: Attempt, call: Any, signature: Any) -> Any:
     """A read by prefix depends only on the keys that it has found."""
-    result = await _result(t, call, signature)
-    for read in [read for read in t.reads if read[1] in (PREFIX, RANGE) and call.method == "items"]:
-        del t.reads[read]
-        t.reads.update({(call.target._name, KEY, key): key for key in result})
+    result = await _result_of(t, call, signature)
+    for read in [read for read in t.reads.subjects if read.scope in (PREFIX, RANGE) and call.method == "items"]:
+        del t.reads.subjects[read]
+        t.reads.subjects.update({Read(call.target._name, KEY, key): key for key in result})
     return result
 
 
 BUGS: dict[str, Any] = {
     "missed-conflict": mock.patch.object(History, "has_changed", lambda *_: False),
-    "phantom": mock.patch.object(Attempt, "_result", _read_only_listed_keys),
+    "phantom": mock.patch.object(Attempt, "_result_of", _read_only_listed_keys),
     "half-transaction": mock.patch.object(Ledger, "_apply_steps", _apply_half),
     # The grant is still checked when the call begins, but not at its entry.
     "early-fence": mock.patch.object(_log, "fence_of", lambda *_: (0, 0, 0)),

@@ -12,7 +12,7 @@ from .._binding._runtime._tracing import tracing
 from ..objects._classes._blocking import BlockingCommandCall
 from ..objects._tables._scan import Scan
 from ..objects._transactions import _transaction
-from ..objects._transactions._attempt import Conflict
+from ..objects._transactions._reads import Conflict
 from ..objects._transactions._run import Run
 from ..objects._transactions._transaction import split_command
 from ._wrapping import Proxy, Runner
@@ -85,7 +85,7 @@ def transact(runner: Runner, run: Run, function: Callable[..., Any], args: tuple
                     return result
             return run.first_result
     except RaftError as error:
-        run.name_direct_writes(error)
+        run.errors.mention_direct_writes(error)
         raise
     finally:
         runner.thread.post(run.close)

@@ -165,15 +165,14 @@ class OfflineReplay:
             self._doubtful_keys.add(record.key.digest)
         if isinstance(record, Guarded):
             return b""
-        favours = self._objects._ledger._favours.all
-        if record.favour_s or any(it.age == record.age for it in favours):
+        priorities = self._objects._ledger._priorities.all
+        if record.priority_s or any(priority.age == record.age for priority in priorities):
             # It may have won the right of way over later writers of what it reads, or ended that of another (rule X4).
-            self._taint(
-                [*_read_by(record), *(name for it in favours for name in it.objects if name != RECEIPTS)], entry
-            )
+            protected = [name for priority in priorities for name in priority.wide_reads if name != RECEIPTS]
+            self._taint([*_read_by(record), *protected], entry)
         # Whatever its verdict, the replicas keep the histories of the objects that it has read from now on (rule X2).
-        reads = [read for read in record.reads if self._is_known(read[0])]
-        return entry_of(record._replace(reads=reads, steps=[], favour_s=0.0, key=None, result=None))
+        reads = [read for read in record.reads if self._is_known(read.name)]
+        return entry_of(record._replace(reads=reads, steps=[], priority_s=0.0, key=None, result=None))
 
     def _taint(self, names: Iterable[str], entry: Entry) -> None:
         for name in names:

@@ -27,7 +27,17 @@ from .._evolution._convert._results import is_typed
 from .._log._backend import Call, Compound
 from .._log._object_log import ObjectLog
 from .._wire._questions import OTHER_TYPES
-from .._wire._transactions import AS_PARCEL, RECEIPTS, RESULT_BYTES_MAX, Ask, Guarded, Receipt, RequestKey, digest_key
+from .._wire._transactions import (
+    AS_PARCEL,
+    RECEIPTS,
+    RESULT_BYTES_MAX,
+    Ask,
+    Guarded,
+    ReadRequest,
+    Receipt,
+    RequestKey,
+    digest_key,
+)
 from .._wire._type_ids import ByFingerprint
 from ._signature import Signature
 
@@ -38,7 +48,7 @@ class Guards(NamedTuple):
     key: str | None
     holding: Holding | None
     fingerprint: bytes | None
-    mark: Callable[[Call, bytes | None], bytes] | None
+    call_digest: Callable[[Call, bytes | None], bytes] | None
     """Returns what tells a repeat from another call with this key."""
 
 
@@ -149,11 +159,12 @@ class _GuardedCall:
         """Raises `error` if the receipts cannot be read."""
         log, (target, command, _, _) = self.log, self.call
         signature = max(target._schema().commands[command].items())[1]
-        mark = b"" if self.guards.mark is None else self.guards.mark(self.call, self.guards.fingerprint)
-        ask = Ask(RECEIPTS, AS_PARCEL, key.digest, mark, ())
+        digest_of = self.guards.call_digest
+        call_digest = b"" if digest_of is None else digest_of(self.call, self.guards.fingerprint)
+        request = ReadRequest(None, [], [Ask(RECEIPTS, AS_PARCEL, key.digest, call_digest, ())])
         try:
-            reading = await log.on_backend(lambda backend: backend.read(None, (), [ask], self.deadline))
-            receipt: Receipt | None = reading and decoder_of(Receipt | None)(reading[1][0][1])
+            reading = await log.on_backend(lambda backend: backend.read(request, self.deadline))
+            receipt: Receipt | None = None if reading is None else decoder_of(Receipt | None)(reading.answers[0].result)
             if receipt and receipt.result and is_typed(receipt.result):
                 receipt = receipt._replace(result=signature.from_receipt(receipt.result))
             elif receipt and receipt.result and signature.returns_values:

@@ -6,6 +6,6 @@
 | `_backend` | what they need of a copy or a session, and their requests |
 | `_remote_wait` | a wait at a host |
 | `_polling_turns` | which of many waiting calls check again |
-| `_lines` | orders the transactions of this process on a hot key |
+| `_wait_queues` | orders the transactions of this process on a hot key |
 | `_inside` | whether a call comes from the function of a transaction |
 """

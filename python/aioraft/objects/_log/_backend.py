@@ -8,7 +8,7 @@ from __future__ import annotations
 import abc
 import asyncio
 import dataclasses
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast
 
 from ..._binding._errors import ApplyError, ConfigError
@@ -17,8 +17,8 @@ from ..._binding._log._log import Log
 from ..._binding._log._route import Route, not_sent_error
 from ..._binding._runtime._pacing import Deadline
 from .._wire._pages import Page
-from .._wire._questions import Browse, ReadTogether
-from .._wire._transactions import Ask, Commit, Guarded, Read, Reading
+from .._wire._questions import Browse
+from .._wire._transactions import Commit, Guarded, Reading, ReadRequest
 from .._wire._type_ids import TypeId
 
 if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
@@ -45,7 +45,7 @@ class Compound:
     """Its name in errors."""
     content: Commit | Guarded
     methods: list[Method]
-    """That of each step."""
+    """The command of each of its steps."""
 
 
 Request: TypeAlias = Call | Compound
@@ -55,7 +55,7 @@ class Answering(Protocol):
     """What a copy does for the reads of clients."""
 
     def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any: ...
-    def read_together(self, question: ReadTogether) -> Reading: ...
+    def read_for_client(self, request: ReadRequest) -> Reading | None: ...
 
 
 class Backend(abc.ABC):
@@ -145,7 +145,7 @@ class Backend(abc.ABC):
     def future(self) -> asyncio.Future[None]:
         """Return a future for `Waiters`, which fails when the core ends."""
 
-    # What a `Compound` is made from
+    # Transactions, and commands with a key or a fence
 
     @abc.abstractmethod
     def check_transactions(self) -> None:
@@ -169,18 +169,16 @@ class Backend(abc.ABC):
 
     @abc.abstractmethod
     async def read(
-        self,
-        index: int | None,
-        reads: Collection[Read] | None,
-        asks: Sequence[Ask],
-        deadline: Deadline,
-        targets: Sequence[Replicated] = (),
-    ) -> Reading:
-        """See `Reader.read`. The first read, without an `index`, is linearizable. `targets` are those of `asks`."""
+        self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
+    ) -> Reading | None:
+        """Have a replica answer the reads of a transaction: see `Reader.read`. `targets` are the objects of its asks.
+
+        The first request of an attempt, which has no `read_index`, sees all that was committed before it.
+        """
 
     @abc.abstractmethod
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
-        """See `Reader.was_applied`."""
+        """Return whether the commit with this number, whose entry follows `after`, was applied; None if unknown."""
 
 
 def backend_of(route: Route) -> Backend:

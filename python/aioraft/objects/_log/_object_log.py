@@ -11,7 +11,7 @@ from ..._binding._log._log import Log
 from ..._binding._runtime import runtime
 from ..._binding._runtime._pacing import pause_after_failures
 from ._backend import Backend, Call, backend_of
-from ._lines import Lines
+from ._wait_queues import WaitQueues
 
 T = TypeVar("T")
 
@@ -34,7 +34,7 @@ class ObjectLog:
         """Its `send` takes a `Call` or a `Compound`."""
         self._routes = cast("_LogOfObjects", log)
         self.id, self.config = log.id, log.config
-        self.lines = Lines()
+        self.wait_queues = WaitQueues()
         self.repeated_writes: set[tuple[str, str]] = set()
         """The objects and commands of which the rerun of a transaction has warned."""
         self.numbers = itertools.count(runtime.random.getrandbits(63))

@@ -17,7 +17,7 @@ from .._evolution._describe._migrations import TypeChanged
 from .._evolution._registry._lookup import Lookup, ObjectGoneError
 from .._ready_made_bases import ready_made_methods
 from .._wire._headers import split_header
-from .._wire._transactions import Receipt
+from .._wire._transactions import Decision, Receipt
 from ._journal import Trail
 
 Step: TypeAlias = "tuple[Method, Sequence[Any]]"
@@ -72,7 +72,7 @@ class Dispatcher:
 
     def add(self, head: bytes, call: Callable[..., Any], hint: object) -> None:
         """Register a kind of entry that is no command of one object. `hint` is the type of its arguments."""
-        self.steps[head] = call, decoder_of(hint), (bool, tuple, Receipt, str, type(None)), None, Trail()
+        self.steps[head] = call, decoder_of(hint), (bool, Decision, Receipt, str, type(None)), None, Trail()
 
     def decode_step(self, data: bytes) -> Step:
         """Decode a command that is inside of the entry which is being applied."""

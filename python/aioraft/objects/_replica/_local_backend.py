@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal, TypeVar, cast
 
 from ..._binding._errors import ConfigError, ReadTimeoutError
@@ -14,13 +14,12 @@ from ..._binding._runtime._pacing import Deadline
 from .._classes._methods import Method
 from .._classes._replicated import Replicated
 from .._classes._signature import Signature
-from .._evolution._registry._adapters import AdaptedSignature
-from .._log._backend import Backend, Call, Request, pause_for_admission
+from .._log._backend import Backend, Call, Compound, Request, pause_for_admission
 from .._log._object_log import ObjectLog
 from .._tables._listing import Listing
 from .._wire._pages import Page
 from .._wire._questions import Browse, RunQuery
-from .._wire._transactions import Ask, Read, Reading, entry_of
+from .._wire._transactions import Reading, ReadRequest, entry_of
 from .._wire._type_ids import TypeId
 from ._objects import Objects
 from ._running_copy import RunningCopy
@@ -62,8 +61,7 @@ class LocalBackend(Backend):
 
     def prepare(self, request: Request) -> Outgoing | None:
         if not isinstance(request, tuple):
-            verdict = self._answers.admission.check_record(request.content)
-            return entry_of(request.content), None, None if isinstance(verdict, str) else verdict, False, True
+            return self._prepare_compound(request)
         target, name, args, kwargs = request
         method, budget = self._agreed.get((target._name, name)), self.route.budget
         if method is None or budget is None:
@@ -77,6 +75,12 @@ class LocalBackend(Backend):
         admitted_bytes = None if self.route.started_core().full else self._running.memory_gate.admit_now(method, data)
         return data, method, admitted_bytes, False, False
 
+    def _prepare_compound(self, compound: Compound) -> Outgoing:
+        """Encode a transaction, or a command with a key or a fence. Its steps have their versions already."""
+        admitted = self._answers.admission.check_record(compound.content)
+        reserved_bytes = None if isinstance(admitted, str) else admitted  # a text says why it must wait in `reserve`
+        return entry_of(compound.content), None, reserved_bytes, False, True
+
     async def negotiate(self, request: Request, declined: bytes | None, deadline: Deadline) -> Outgoing:
         method, data = await self._running.rollout.negotiator.negotiate_version(
             *cast(Call, request), deadline.seconds()
@@ -88,10 +92,10 @@ class LocalBackend(Backend):
         if isinstance(request, tuple):
             return await self._running.memory_gate.admit(cast(Method, version), data, deadline.seconds())
         pause_s = 0.0  # it may wait for a member's build too, so it must not hold up others in the line of the gate
-        while isinstance(verdict := self._answers.admission.check_record(request.content), str):
+        while isinstance(admitted := self._answers.admission.check_record(request.content), str):
             self.route.running_core()
-            pause_s = await pause_for_admission(request.what, verdict, pause_s, deadline)
-        return verdict
+            pause_s = await pause_for_admission(request.what, admitted, pause_s, deadline)
+        return admitted
 
     # Objects and queries
 
@@ -160,7 +164,7 @@ class LocalBackend(Backend):
     def future(self) -> asyncio.Future[None]:
         return self._running.future()
 
-    # What a `Compound` is made from
+    # Transactions, and commands with a key or a fence
 
     def check_transactions(self) -> None:
         if (objects := self._objects).open_log is None:
@@ -180,20 +184,15 @@ class LocalBackend(Backend):
         return (await self._running.rollout.negotiator.negotiate_version(*call, deadline.seconds()))[0]
 
     async def read(
-        self,
-        index: int | None,
-        reads: Collection[Read] | None,
-        asks: Sequence[Ask],
-        deadline: Deadline,
-        targets: Sequence[Replicated] = (),
-    ) -> Reading:
+        self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
+    ) -> Reading | None:
         core = self.route.started_core()
-        if index is None:
+        if request.read_index is None:
             await core.read_barrier_in_task(deadline.seconds())
-        await self._progress.entry_ended()
+        await self._progress.entry_ended()  # a long entry may have paused half-way (rule C8)
         if core.stopped is not None:
-            self.route.running_core()
-        return self._answers.reader.read(index, reads, asks)
+            self.route.running_core()  # raises why: the copy of a stopped node may lack a part of an entry
+        return self._answers.reader.read(request)
 
     async def was_applied(self, number: int, after: int, deadline: Deadline) -> bool | None:
         await self.route.started_core().read_barrier(deadline.seconds())

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import functools
 import typing
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Literal, Never
 
 from ..._binding._codec._hints import parameters
@@ -58,7 +58,6 @@ from .._wire._questions import (
     Exported,
     Introduce,
     ObjectQuestion,
-    ReadTogether,
     Wait,
     WasApplied,
     encode_object_question,
@@ -66,16 +65,17 @@ from .._wire._questions import (
     encode_reads,
 )
 from .._wire._registry import Plan
-from .._wire._transactions import Ask, Commit, Decision, Read, Reading, Receipt, entry_of, steps_of
+from .._wire._transactions import Commit, Decision, Reading, ReadRequest, Receipt, entry_of, steps_of
 from .._wire._type_ids import TypeId
 from ._negotiation import Negotiation
 
 _DECISION: Final[Any] = Decision | bool
+_READING: Final[Any] = Reading | None
 _RECEIPT: Final[Any] = Receipt | str
 
 # `decoder_of` would hash these long types at each call.
 _decision_decoder: Final = functools.cache(lambda: decoder_of(_DECISION))
-_reading_decoder: Final[Callable[[], Callable[[bytes], Reading]]] = functools.cache(lambda: decoder_of(Reading))
+_reading_decoder: Final[Callable[[], Callable[[bytes], Reading | None]]] = functools.cache(lambda: decoder_of(_READING))
 
 
 class _SessionHome:
@@ -262,7 +262,8 @@ class RemoteBackend(Backend):
             )
 
     async def _admit_record(self, record: Compound, deadline: Deadline) -> bytes:
-        self._agreed.clear()
+        """The host has declined a transaction or a guarded command. Ask until it admits it, and return its entry."""
+        self._agreed.clear()  # a member may have gone back to a build that lacks one of these versions
         arguments = [split_header(step)[1] for step in steps_of(record.content)]
         await self._negotiation.wait_until_held(zip(record.methods, arguments, strict=True), deadline)
         question, pause_s = AdmitRecord(entry_of(record.content)), 0.0
@@ -386,7 +387,7 @@ class RemoteBackend(Backend):
         """Raise `ConfigError`, since nothing wakes `Waiters` on a client."""
         raise ConfigError("Waiters work only on nodes: on a client, use wait_until or watch_query")
 
-    # What a `Compound` is made from
+    # Transactions, and commands with a key or a fence
 
     def check_transactions(self) -> None:
         self.route.started_core()
@@ -408,6 +409,7 @@ class RemoteBackend(Backend):
         return self._agreed.get((id(self.own(target)), command))
 
     async def agree(self, call: Call, deadline: Deadline) -> Method:
+        """The host only tries the command, which becomes a step. Later calls reuse its answer if that is the newest."""
         target, command = self.own(call[0]), call[1]
         newest, _ = self._look_up(target, command)
         if self._type_ids.must_wait(target):
@@ -418,24 +420,23 @@ class RemoteBackend(Backend):
         return method
 
     async def read(
-        self,
-        index: int | None,
-        reads: Collection[Read] | None,
-        asks: Sequence[Ask],
-        deadline: Deadline,
-        targets: Sequence[Replicated] = (),
-    ) -> Reading:
-        core, listed = self.route.started_core(), None if reads is None else [*reads]
-        if self._session.log_here is not None:
+        self, request: ReadRequest, deadline: Deadline, targets: Sequence[Replicated] = ()
+    ) -> Reading | None:
+        core = self.route.started_core()
+        if self._session.log_here is not None:  # the host runs in this process, so its copy can be read directly
             self.route.running_core()
-            least = await core.read_barrier_in_task(deadline.seconds()) if index is None else index
-            if (answers := self._answers_here(core, least)) is not None:
-                return answers.read_together(ReadTogether(index, listed, [*asks]))
-        for target in targets if self._type_ids.with_unjudged_defaults else ():
-            await self._type_ids.introduce_defaults(target, deadline.seconds())
-        question = encode_reads(index, listed, asks)
+            least_index = request.read_index
+            if least_index is None:
+                least_index = await core.read_barrier_in_task(deadline.seconds())
+            if (answers := self._answers_here(core, least_index)) is not None:
+                return answers.read_for_client(request)
+        if self._type_ids.with_unjudged_defaults:
+            for target in targets:
+                await self._type_ids.introduce_defaults(target, deadline.seconds())
+        # Only an attempt's first read needs a barrier. The later ones name the state that they must show.
+        is_stale = request.read_index is not None
         try:
-            _, answer = await core.query_in_task(question, OBJECT, index is not None, deadline.seconds())
+            _, answer = await core.query_in_task(encode_reads(request), OBJECT, is_stale, deadline.seconds())
         except ApplyError as error:
             raise refusal_in(error) from None
         return _reading_decoder()(answer)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import operator
 from collections.abc import Callable, Coroutine, Iterable
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ..._binding._config import Timeout, resolve_timeout
 from ..._binding._errors import ReadTimeoutError, ReentrantCallError
@@ -16,35 +16,34 @@ from .._log._backend import Call
 from .._log._object_log import ObjectLog
 from .._ready_made_bases import ready_made_base, ready_made_methods
 from .._wire._transactions import READS_MAX, WHOLE, Read
-from ._attempt import Attempt, Conflict, subject_of
+from ._attempt import Attempt
+from ._errors import TransactionErrors
+from ._prefetch import subject_of
+from ._reads import Conflict, OutsideRead
 from ._scopes import may_change
-
-_Write: TypeAlias = tuple[Replicated, str, Any]
-"""An object, its command, and the first argument."""
 
 _PAIRS_MAX: Final = 20_000
 """With more pairs of a read and a written key, all reads of a written object count: comparing would block the loop."""
 
 
-class _Seen(NamedTuple):
-    """A direct read shows the state after the entry `since`, or a later one."""
-
-    since: int
+class _Write(NamedTuple):
+    target: Replicated
+    command: str
     subject: Any
+    """The command's first argument."""
 
 
 class DirectCalls:
-    """Those of one attempt. Once its function has ended, its tasks are like any others."""
+    """The direct calls of one attempt. Once its function has ended, the calls of its tasks are like any others."""
 
     def __init__(self, attempt: Attempt, earlier: DirectCalls | None) -> None:
         self.attempt = attempt
         self.outer: DirectCalls | None = attempt.outer if isinstance(attempt.outer, DirectCalls) else None
         self.writes: list[_Write] = []
-        self.reads: dict[Read, _Seen] = {}
+        self.reads: dict[Read, OutsideRead] = {}
         self._warned: set[str] = set() if earlier is None else earlier._warned
         self._spoiled: list[tuple[Read, Any]] = [] if earlier is None else earlier._spoiled_now()
         """The reads that direct writes of earlier attempts may have changed."""
-        attempt.direct_writes = 0 if earlier is None else earlier.attempt.direct_writes
 
     def _running(self) -> list[DirectCalls]:
         """Return itself and those around it, as far as their functions still run."""
@@ -52,7 +51,8 @@ class DirectCalls:
         return outer if self.attempt.has_ended else [self, *outer]
 
     def _running_in(self, log: ObjectLog | None) -> list[DirectCalls]:
-        return [it for it in self._running() if log is not None and it.attempt.log.id == log.id]
+        """Return those of `_running` whose transactions are in this log."""
+        return [calls for calls in self._running() if log is not None and calls.attempt.log.id == log.id]
 
     # Warnings
 
@@ -80,10 +80,10 @@ class DirectCalls:
             return
         target, command, args, kwargs = call
         signature = next(iter(target._schema().commands[command].values()))
-        write = target, command, subject_of(signature, args, kwargs)
+        write = _Write(target, command, subject_of(signature, args, kwargs))
         in_log = self._running_in(target._home.log)
-        reads = [read for it in in_log for read in it.attempt.reads_so_far()]
-        if _changed_by(write, reads) or any(_changed_by(write, it._spoiled) for it in running):
+        reads = [read for calls in in_log for read in calls.attempt.reads_so_far()]
+        if _changed_by(write, reads) or any(_changed_by(write, calls._spoiled) for calls in running):
             raise ReentrantCallError(
                 f"{signature.what} was not sent: a transaction's function calls it for {target._name!r}, outside of "
                 f"that transaction, and it changes what the transaction has read. Write t.on(...).{command}(...), and "
@@ -91,19 +91,23 @@ class DirectCalls:
             )
         if not is_nested and not _is_internal(target, command):
             self.warn_of_write(target, command)
-        for it in running:
-            it.writes.append(write)
-            it.attempt.direct_writes += 1
-        for it in in_log:
-            it.attempt.forget_fetched()  # it would lack this write
-            for read, _ in _changed_by(write, ((read, seen.subject) for read, seen in it.reads.items())):
-                del it.reads[read]  # each attempt would conflict with its own write
+        for calls in running:
+            calls.writes.append(write)
+            calls.attempt.errors.direct_write_count += 1
+        for calls in in_log:
+            calls.attempt.prefetch.forget()  # its answers would lack this write
+            for read, _ in _changed_by(write, ((seen.read, seen.subject) for seen in calls.reads.values())):
+                del calls.reads[read]  # each attempt would conflict with its own write
 
     def _spoiled_now(self) -> list[tuple[Read, Any]]:
-        """Do not repeat a write that may have caused the conflict: one through another client, or beside a read."""
-        attempt = self.attempt
-        in_group = [it for it in self.writes if (log := it[0]._home.log) and log.id.group == attempt.log.id.group]
-        return self._spoiled + [read for write in in_group for read in _changed_by(write, attempt.reads.items())]
+        """Return the reads that direct writes may have changed, in this attempt or earlier ones, with their subjects.
+
+        `before_command` misses a write through another client, or one that overlaps with the read. Such a write may
+        have caused the conflict, so the next attempt is refused when it repeats it.
+        """
+        group, reads = self.attempt.log.id.group, self.attempt.reads.subjects
+        in_group = [write for write in self.writes if (log := write.target._home.log) and log.id.group == group]
+        return self._spoiled + [read for write in in_group for read in _changed_by(write, reads.items())]
 
     # Reads
 
@@ -124,31 +128,36 @@ class DirectCalls:
         return functools.partial(self._query, log) if can_be_written else log.query
 
     async def _query(self, log: ObjectLog, call: Call, timeout: Timeout, stale: bool) -> Any:
-        """The answer to a query names neither its index nor what it depends on. So a transaction asks first."""
-        target, query, args, kwargs = call
+        """Run a direct query, and record what it reads.
+
+        Its answer names neither its index nor what it depends on. So an attempt that is never committed asks first.
+        """
+        target = call[0]
         deadline = Deadline(resolve_timeout(timeout, log.config.read_timeout))
-        probe = Attempt(log, deadline, [])
+        probe = Attempt(log, deadline, TransactionErrors(deadline), [])
         try:
-            await probe.call(target, query, args, kwargs, wants_result=True)
-            reads: dict[Read, Any] = probe.reads
+            await probe.call(call, wants_result=True)
+            reads: dict[Read, Any] = probe.reads.subjects
         except (Conflict, Exception) as error:  # the query raises it too, unless it concerns only transactions
             if isinstance(error.__cause__, ReadTimeoutError):
                 await pause_after_failures()
                 raise error.__cause__ from None
-            reads = {(target._name, WHOLE, None): None}
-        self._note(log, probe.index or log.base.core().applied, reads)
+            reads = {Read(target._name, WHOLE, None): None}
+        self._note(log, probe.reads.index or log.base.core().applied, reads)
         return await log.query(call, deadline.seconds(), stale)
 
     def note_nested(self, inner: Attempt) -> None:
         """What a transaction inside of the function has only read is a direct read too."""
-        written = _written_by(inner, inner.reads)
-        self._note(inner.log, inner.index or 0, {it: key for it, key in inner.reads.items() if it not in written})
+        written = _written_by(inner, inner.reads.subjects)
+        only_read = {read: subject for read, subject in inner.reads.subjects.items() if read not in written}
+        self._note(inner.log, inner.reads.index or 0, only_read)
 
     def _note(self, log: ObjectLog, index: int, reads: dict[Read, Any]) -> None:
-        for it in self._running_in(log):
+        """Record direct reads of the state after the entry `index`, for all running transactions of this log."""
+        for calls in self._running_in(log):
             for read, subject in reads.items():
-                if read not in it.reads or index < it.reads[read].since:
-                    it.reads[read] = _Seen(index, subject)
+                if read not in calls.reads or index < calls.reads[read].since:
+                    calls.reads[read] = OutsideRead(read, index, subject)
 
     def forget_unwritten(self) -> None:
         """Keep only the reads that the steps so far may change."""
@@ -159,26 +168,34 @@ class DirectCalls:
     async def protect_reads(self) -> None:
         """Add the direct reads that the attempt overwrites to its own (rule X7). Raises `Conflict`."""
         self.forget_unwritten()
-        has_room = len(self.attempt.reads) + len(self.reads) <= READS_MAX
-        reads = [(read if has_room else (read[0], WHOLE, None), at, key) for read, (at, key) in self.reads.items()]
-        await self.attempt.add_reads(reads)
+        reads = [*self.reads.values()]
+        if len(self.attempt.reads.subjects) + len(reads) > READS_MAX:  # a read of each whole object covers them all
+            reads = [seen._replace(read=Read(seen.read.name, WHOLE, None)) for seen in reads]
+        await self.attempt.reads.merge(reads)
 
 
 def _is_internal(target: Replicated, method: str) -> bool:
+    """Whether a ready-made object calls this method itself, so that the user cannot add `t.on` to the call."""
     return method[0] == "_" and hasattr(ready_made_base(target.__class__), method)
 
 
 def _changed_by(write: _Write, reads: Iterable[tuple[Read, Any]]) -> list[tuple[Read, Any]]:
-    return [(read, key) for read, key in reads if read[0] == write[0]._name and may_change(*write, read[1], key)]
+    """Return the reads that a write may change. Each read comes with its subject."""
+    return [
+        (read, subject)
+        for read, subject in reads
+        if read.name == write.target._name and may_change(*write, read.scope, subject)
+    ]
 
 
 def _written_by(attempt: Attempt, reads: dict[Read, Any]) -> set[Read]:
+    """Return the reads that the steps of an attempt may change."""
     written: set[Read] = set()
-    for name, steps in attempt.steps_of.items():
-        own = [it for it in reads.items() if it[0][0] == name]
-        writes = [(steps.target, *it) for it in zip(steps.commands, steps.subjects, strict=True)]
-        key_count = sum(operator.length_hint(keys, 1) if command == "update" else 1 for _, command, keys in writes)
-        if len(own) * key_count <= _PAIRS_MAX:
-            own = [it for write in writes for it in _changed_by(write, own)]
-        written.update(read for read, _ in own)
+    for name, steps in attempt.steps.by_object.items():
+        candidates = [(read, subject) for read, subject in reads.items() if read.name == name]
+        writes = [_Write(steps.target, *step) for step in zip(steps.commands, steps.subjects, strict=True)]
+        key_count = sum(operator.length_hint(write.subject, 1) if write.command == "update" else 1 for write in writes)
+        if len(candidates) * key_count <= _PAIRS_MAX:
+            candidates = [changed for write in writes for changed in _changed_by(write, candidates)]
+        written.update(read for read, _ in candidates)
     return written

@@ -73,4 +73,4 @@ async def finish_in(t: Transaction, job: HeldJob, result: object) -> None:
     if job.is_registered:  # this reads nothing, and fails the transaction if the lease is over
         await t.write(job.queue._finish_lease, job.lease, await job.encode_result(result, t.write), True)
     elif not await t.on(cast("Queue[Any]", job.queue)).done(job.lease):
-        raise NotCommittedError(f"the lease of the job has ended; {t._attempt.denial()}")
+        raise NotCommittedError(f"the lease of the job has ended; {t._attempt.errors.denial()}")

@@ -111,28 +111,28 @@ def read_of(target: Any, method: str, arguments: Sequence[Any], earlier: Earlier
     base, name = ready_made_base(target.__class__), target._name
     scopes = _SCOPES.get(base)
     if target._has_replaced_table:  # the history of its keys has stayed with the former table, and misses all changes
-        return name, WHOLE, None
+        return Read(name, WHOLE, None)
     if base is Queue and method in _BY_JOB_ID & ready_made_methods(target.__class__) and target._home._is_gate_open:
         is_alone = earlier is None or earlier.commands <= {*_BY_JOB_ID, "put", "submit"}
-        return (name, KEY, shortened(key_of_job(arguments[0]))) if is_alone else (name, WHOLE, None)
+        return Read(name, KEY, shortened(key_of_job(arguments[0]))) if is_alone else Read(name, WHOLE, None)
     if scopes is None or method not in scopes.methods or method not in ready_made_methods(target.__class__):
-        return name, WHOLE, None
+        return Read(name, WHOLE, None)
     scope = scopes.methods[method]
     if scope == SIZE:
-        return name, WHOLE if earlier is not None and earlier.commands else SIZE, None
+        return Read(name, WHOLE if earlier is not None and earlier.commands else SIZE, None)
     key = arguments[0]
     if method == "get_many":
         if len(key) != 1:
-            return name, WHOLE, None
+            return Read(name, WHOLE, None)
         [key] = key
     if earlier is not None:
         if scopes.picks in earlier.commands:
-            return name, WHOLE, None
+            return Read(name, WHOLE, None)
         if base is Dict and scope == KEY and method != "ttl" and key in earlier.put_keys:
             return None
     if base is Map or base is Set:
         key = plain_key(target, key)
-    return (name, scope, shortened(key)) if type(key) in (str, int) else (name, WHOLE, None)
+    return Read(name, scope, shortened(key)) if type(key) in (str, int) else Read(name, WHOLE, None)
 
 
 def narrowed(read: Read, state: Dict[Any], method: str, arguments: Sequence[Any], earlier: Earlier | None) -> Read:
@@ -149,9 +149,9 @@ def narrowed(read: Read, state: Dict[Any], method: str, arguments: Sequence[Any]
         keys = [] if limit is None else state._items._sorted_keys(prefix, after, limit, end, reverse=reverse)
         last = keys[-1] if keys and len(keys) == limit else None
     else:
-        return read[0], scope, span.as_key()
+        return Read(read.name, scope, span.as_key())
     below, above = (end, after) if reverse else (after, end)
     span = span if below is None else span.from_on(below + "\0")
     span = span if above is None else span.before(above)
     span = span if last is None else span.from_on(last) if reverse else span.before(last + "\0")
-    return read[0], scope, span.as_key()
+    return Read(read.name, scope, span.as_key())

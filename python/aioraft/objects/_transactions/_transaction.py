@@ -32,10 +32,11 @@ class Transaction:
         objects of another group, node or client. So do the queries that could not see the transaction's writes: your
         own after a write to their object, and those of a `Topic` after `publish`.
         """
-        if id(target) not in self._views:
+        target_id = id(target)
+        if target_id not in self._views:
             self._check_target(target)
-            self._views[id(target)] = _view_class(type(target))(self._attempt, target)
-        view: T = self._views[id(target)]
+            self._views[target_id] = _view_class(type(target))(self._attempt, target)
+        view: T = self._views[target_id]
         return view
 
     def write(self, command: CommandCall[P, Any], /, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, None]:
@@ -46,10 +47,11 @@ class Transaction:
         """
         target, name = split_command(command)
         self._check_target(target)
-        return self._attempt.call(target, name, args, kwargs, wants_result=False)
+        return self._attempt.call((target, name, args, kwargs), wants_result=False)
 
     def __repr__(self) -> str:
-        return f"<aioraft.Transaction: {len(self._attempt.reads)} reads, {len(self._attempt.steps)} commands>"
+        reads, steps = self._attempt.reads.subjects, self._attempt.steps.encoded
+        return f"<aioraft.Transaction: {len(reads)} reads, {len(steps)} commands>"
 
     def _check_target(self, target: object) -> None:
         if not isinstance(target, Replicated):
@@ -80,10 +82,12 @@ class _View:
 
 
 def _make_view_class(kind: Any) -> type:
+    """Return a subclass of `_View` with a method for each command and query of an object's class."""
+
     def method(name: str) -> Callable[..., Any]:
         def call(view: _View, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
             attempt, target = view._bound_to
-            return attempt.call(target, name, args, kwargs, wants_result=True)
+            return attempt.call((target, name, args, kwargs), wants_result=True)
 
         return call
 

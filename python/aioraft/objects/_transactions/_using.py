@@ -13,7 +13,7 @@ from .._classes._methods import Method
 from .._classes._replicated import GUARDS, Replicated, members_of
 from .._log._backend import Call
 from .._wire._type_ids import NO_MIGRATIONS
-from ._marks import digest_fingerprint, mark_of_command
+from ._marks import digest_fingerprint, digest_of_command
 
 T = TypeVar("T", bound=Replicated)
 
@@ -40,7 +40,7 @@ def using(
     It takes the objects of `aioraft.sync` as well. Queries and other methods raise `ConfigError`.
     """
     return cast(
-        T, _Using(target, Guards(key, holding, None if key is None else digest_fingerprint(fingerprint), _mark))
+        T, _Using(target, Guards(key, holding, None if key is None else digest_fingerprint(fingerprint), _call_digest))
     )
 
 
@@ -63,8 +63,8 @@ def _is_command(method: object) -> bool:
     return isinstance(getattr(method, "made_by", None), Command)
 
 
-def _mark(call: Call, fingerprint: bytes | None) -> bytes:
+def _call_digest(call: Call, fingerprint: bytes | None) -> bytes:
     target, command, args, kwargs = call
     version, signature = next(iter(target._schema().commands[command].items()))
     method = Method(target, command, version, signature, NO_MIGRATIONS)
-    return mark_of_command(method, lambda: signature.encode(args, kwargs), fingerprint)
+    return digest_of_command(method, lambda: signature.encode(args, kwargs), fingerprint)

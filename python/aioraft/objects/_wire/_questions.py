@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from ..._binding._codec._composite import native_decoder
@@ -11,7 +11,7 @@ from ..._binding._codec._hints import msgspec
 from ..._binding._codec._values import encoder
 from ..._binding._errors import ConfigError, safe_repr
 from ._registry import Declaration
-from ._transactions import Ask, Read
+from ._transactions import ReadRequest
 
 OTHER_TYPES: Final = "generation"
 """The second argument of the `ConfigError` for a client whose types are not known. The third is the number of
@@ -110,14 +110,6 @@ class AdmitRecord(NamedTuple):
     entry: bytes
 
 
-class ReadTogether(NamedTuple):
-    """The arguments of `Reader.read`. Answered by a `Reading`."""
-
-    at: int | None
-    reads: list[Read] | None
-    asks: list[Ask]
-
-
 class WasApplied(NamedTuple):
     """The arguments of `Reader.was_applied`."""
 
@@ -162,7 +154,7 @@ ObjectQuestion: TypeAlias = (
     | ListBuilds
     | Convert
     | AdmitRecord
-    | ReadTogether
+    | ReadRequest
     | WasApplied
     | Browse
     | ReportWait
@@ -170,7 +162,7 @@ ObjectQuestion: TypeAlias = (
 
 _TAGS: Final[dict[type, tuple[str, ...]]] = {
     RunQuery: ("query",),  # the most frequent come first, for `decode_object_question`
-    ReadTogether: ("transaction", "read"),
+    ReadRequest: ("transaction", "read"),
     AdmitCall: ("command",),
     TryCall: ("command trial",),
     AdmitEntries: ("entries",),
@@ -198,9 +190,9 @@ def encode_query(target: str, query: str, arguments: bytes, type_number: int) ->
     )
 
 
-def encode_reads(at: int | None, reads: list[Read] | None, asks: Sequence[Ask]) -> bytes:
-    """The same for a `ReadTogether`."""
-    return encoder()(("transaction", "read", at, reads, asks))
+def encode_reads(request: ReadRequest) -> bytes:
+    """As `encode_object_question`, and quicker."""
+    return encoder()(("transaction", "read", *request))
 
 
 def decode_object_question(data: bytes) -> ObjectQuestion:

@@ -26,10 +26,11 @@ class Range(NamedTuple):
 
     @classmethod
     def of(cls, read: Read) -> Range:
-        _, scope, key = read
-        if scope == PREFIX:
-            return cls.under(str(key))
-        length, ends = ord(str(key)[:1] or "\0"), str(key)[1:]
+        """Return the range of a read with one of the `RANGE_SCOPES`. This reverses `as_key`."""
+        key = str(read.key)
+        if read.scope == PREFIX:
+            return cls.under(key)
+        length, ends = ord(key[:1] or "\0"), key[1:]
         return cls(ends[:length], ends[length:] or _END)
 
     def as_key(self) -> str:

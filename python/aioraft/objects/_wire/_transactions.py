@@ -1,4 +1,7 @@
-"""What transactions write into the log, and what they ask a node."""
+"""What passes between the caller of a transaction and the replicas: its requests, its entry, and their answers.
+
+Each of these records is encoded as an array of its fields, without their names. So names may change, but not the order.
+"""
 
 from __future__ import annotations
 
@@ -25,17 +28,37 @@ READS_MAX: Final = 10_000
 RESULT_BYTES_MAX: Final = 64 << 10
 """Longer results are not kept for a repeated call."""
 
-Read: TypeAlias = tuple[str, int, str | int | None]
-"""The name of an object, a scope, and the key or prefix."""
-
 # The scopes of reads.
 KEY: Final = 0
+"""One key: whether it exists, and its value."""
 PREFIX: Final = 1
+"""All items whose keys begin with a text."""
 SIZE: Final = 2
+"""The number of keys."""
 WHOLE: Final = 3
+"""Everything in the object."""
 RANGE: Final = 4
+"""The items in a `Range`. It needs the registry's level, and so does `KEYS`."""
 KEYS: Final = 5
-"""The items in a `Range`, and only which keys it has. These two need the registry's level."""
+"""Which keys a `Range` has, without their values."""
+
+RANGE_SCOPES: Final = frozenset({PREFIX, RANGE, KEYS})
+"""The scopes of the reads that `Range.of` takes."""
+
+
+class Read(NamedTuple):
+    """A part of an object on which a result depends. A transaction conflicts if it changes before the commit."""
+
+    name: str
+    """The object's name, or `RECEIPTS`."""
+    scope: int
+    key: str | int | None
+    """The shortened key or prefix, or an encoded `Range`. None for `SIZE` and `WHOLE`."""
+
+
+Age: TypeAlias = tuple[int, int]
+"""Orders transactions, the oldest first: the index that one had seen at its first commit, and a number to break
+ties."""
 
 KEY_CHARS_MAX: Final = 256
 """Only this much of a key counts for conflicts."""
@@ -78,12 +101,13 @@ class Commit(NamedTuple):
     """All reads show the state after this entry."""
     reads: list[Read]
     steps: list[bytes]
-    age: tuple[int, int]
-    """The same for all attempts at one transaction. Older transactions have lower ones."""
-    favour_s: float
-    """For how long younger transactions should give way, if this attempt conflicts."""
+    age: Age
+    """The same for all attempts at one transaction."""
+    priority_s: float
+    """For how long younger transactions should give way, if this attempt conflicts (rule X4)."""
     key: RequestKey | None
     result: bytes | None
+    """What the function has returned, for repeats with the same `key`."""
 
 
 class Guarded(NamedTuple):
@@ -100,26 +124,39 @@ class Verdict(enum.IntEnum):
 
     APPLIED = 0
     CONFLICT = 1
+    """Something that it has read has changed since."""
     GIVES_WAY = 2
+    """It would change what an older transaction with priority has read."""
     UNTRACKED = 3
     """It has read an object whose history the replicas did not keep yet. They do now."""
     FAILED = 4
     """A step would have raised, or there is no room for the key."""
 
 
-Decision: TypeAlias = tuple[Verdict, Read | None, bytes | None]
-"""The verdict; the read that it is about, or a key within that; and the encoded error."""
+class Decision(NamedTuple):
+    """The result of a `Commit` that was not applied. An applied one has the result True."""
+
+    verdict: Verdict
+    about: Read | None
+    """For `CONFLICT` and `GIVES_WAY`: the read that has caused it, or a key within that read."""
+    error: bytes | None
+    """For `FAILED`: the encoded exception."""
+
+
+APPLIED: Final = Decision(Verdict.APPLIED, None, None)
 
 
 class Ask(NamedTuple):
-    """A query, or a command whose result is wanted."""
+    """One call that a replica is to answer: a query, or a command whose result is wanted."""
 
     name: str
+    """The object's name, or `RECEIPTS`."""
     type_number: int
+    """The number of the `TypeId` by which the caller knows the object's types."""
     query: str | None
-    """None for a command."""
+    """None for a command. For `RECEIPTS`, the digest of the idempotency key."""
     data: bytes
-    """The arguments of the query, or the command as a step. For `RECEIPTS`, the mark."""
+    """The arguments of the query, or the command as a step. For `RECEIPTS`, the call digest."""
     earlier: tuple[bytes, ...]
     """The transaction's steps on which the result may depend. Or the name of a draft that the node keeps, which begins
     with a zero as no step does, and the steps that this draft lacks."""
@@ -130,10 +167,12 @@ NEW_DRAFT_BYTES: Final = 9
 
 
 def reads_objects(reads: Iterable[Read | Ask]) -> bool:
-    return any(it[0] != RECEIPTS for it in reads)
+    """Whether any of these is about an object, and not only about an idempotency key."""
+    return any(read.name != RECEIPTS for read in reads)
 
 
 def has_draft(ask: Ask) -> bool:
+    """Whether an ask names a draft that the replica keeps between requests."""
     return bool(ask.earlier) and ask.earlier[0][:1] == b"\0"
 
 
@@ -144,15 +183,35 @@ def draft_after(name: bytes, steps: Iterable[bytes]) -> bytes:
     return name
 
 
-Answer: TypeAlias = tuple[Read | None, bytes, Any]
-"""What an `Ask` has read, its encoded result, and its exception. From a host, that is encoded too."""
+class ReadRequest(NamedTuple):
+    """One round trip of an attempt to a replica. `Reader.read` answers with a `Reading`, or with None."""
 
-Reading: TypeAlias = tuple[int, list[Answer]] | None
-"""The index at which these answers and the earlier reads are all valid; None if there is none."""
+    read_index: int | None
+    """The earlier reads show the state after this entry. None for an attempt's first request, which is linearizable."""
+    earlier_reads: list[Read] | None
+    """None if they are many. The caller sends them in a second request if the first is answered with None."""
+    asks: list[Ask]
+
+
+class Answer(NamedTuple):
+    """The answer to an `Ask`."""
+
+    read: Read | None
+    """What the result depends on. None if it follows from the transaction's own steps."""
+    result: bytes
+    error: Any
+    """The exception that the call has raised, or None. A host sends it encoded."""
+
+
+class Reading(NamedTuple):
+    read_index: int
+    """After this entry, the answers and all earlier reads hold together."""
+    answers: list[Answer]
+    """One for each `Ask`."""
 
 
 def entry_of(record: Commit | Guarded) -> bytes:
-    """A record is encoded as the arguments of a command."""
+    """Return the data of a record's entry: a header, and the record as the only argument of a command."""
     if isinstance(record, Commit):
         return COMMIT + encoder()((record,))
     return GUARDED + encoder()((record[:2] if record.fingerprint is None else record,))

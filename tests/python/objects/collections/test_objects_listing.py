@@ -11,7 +11,7 @@ import aioraft.sync
 from aioraft.objects import Dict, Set
 from aioraft.objects._tables import _scan
 from aioraft.objects._wire._ranges import Range, Ranges
-from aioraft.objects._wire._transactions import RANGE
+from aioraft.objects._wire._transactions import RANGE, Read
 from deployments import Deployment, side_by_side
 from shops import PLACES, shops
 
@@ -114,7 +114,7 @@ async def test_a_subclass_keeps_fields_and_commands_with_the_names_of_later_meth
 def test_a_range_covers_its_keys_also_at_the_ends_of_the_alphabet_and_beyond_their_counted_length():
     texts = ["", "a", "a\0", "ab", "b", "a\ud7ff", "a\ue000", "a\U0010ffff", "\U0010ffff" * 2, "a" * 256, "a" * 257]
     for prefix, low, high in itertools.product(texts, repeat=3):
-        read = "it", RANGE, Range.under(prefix).from_on(low).before(high).as_key()
+        read = Read("it", RANGE, Range.under(prefix).from_on(low).before(high).as_key())
         for key in texts:
             is_inside, is_covered = key.startswith(prefix) and low <= key < high, Ranges([read]).covering(key[:256])
             assert is_covered if is_inside else not is_covered or len(key) >= 256 or not high

@@ -7,9 +7,9 @@ import itertools
 import pytest
 
 from aioraft.objects import Dict
-from aioraft.objects._log._lines import Lines
+from aioraft.objects._log._wait_queues import WaitQueues
 from aioraft.objects._wire._ranges import Range
-from aioraft.objects._wire._transactions import KEY, RANGE
+from aioraft.objects._wire._transactions import KEY, RANGE, Read
 from deployments import Deployment
 
 pytestmark = pytest.mark.asyncio
@@ -52,7 +52,7 @@ async def test_entries_for_each_call(function, processes, most):
         results = await asyncio.gather(*(work(clients[task % processes]) for task in range(TASKS)))
         assert len({it for some in results for it in some}) == CALLS
         assert await cluster.nodes[0].read_barrier() - before < most * CALLS
-        assert not any(it._log.upper_floor.lines.by_read for it in clients)
+        assert not any(it._log.upper_floor.wait_queues.by_read for it in clients)
 
 
 @pytest.mark.slow
@@ -63,7 +63,7 @@ async def test_a_range_that_stays_the_same_makes_no_line():
         await rows.get_many(keys)
         await asyncio.sleep(0.02)
         await rows.update(dict.fromkeys(keys, 1))
-        scopes.update(scope for _, scope, _ in node._log.upper_floor.lines.by_read)
+        scopes.update(scope for _, scope, _ in node._log.upper_floor.wait_queues.by_read)
 
     async with Deployment(None, it=Dict[int]) as cluster:
         [node], scopes = cluster.nodes, set()
@@ -74,12 +74,12 @@ async def test_a_range_that_stays_the_same_makes_no_line():
 
 async def test_only_ranges_that_overlap_share_a_line():
     def read(low, high, name="it"):
-        return name, RANGE, Range(low, high).as_key()
+        return Read(name, RANGE, Range(low, high).as_key())
 
-    lines = Lines()
-    places = [lines.join(read("a", "z"), (1, 0)), lines.join(read("c", "e"), (2, 0))]
-    assert lines.find(read("d", "f")) is places[0][0]
-    assert lines.find(read("e", "f")) is lines.find(read("d", "f", "other")) is None
+    queues = WaitQueues()
+    places = [queues.join(read("a", "z"), (1, 0)), queues.join(read("c", "e"), (2, 0))]
+    assert queues.find(read("d", "f")) is places[0].queue
+    assert queues.find(read("e", "f")) is queues.find(read("d", "f", "other")) is None
     for place in places:
-        lines.leave(*place)
-    assert lines.find(read("d", "f")) is None
+        queues.leave(place)
+    assert queues.find(read("d", "f")) is None

@@ -9,7 +9,7 @@ import aioraft
 from aioraft.objects._replica import _journal
 from aioraft.objects._replica._transactions._reader import Reader
 from aioraft.objects._tables import _scan
-from aioraft.objects._transactions import _run
+from aioraft.objects._transactions import _contention
 from shops import PLACES, shops
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
@@ -28,7 +28,7 @@ def beside():
 @pytest.fixture
 def questions(monkeypatch):
     asked, read = [], Reader.read
-    monkeypatch.setattr(Reader, "read", lambda *args: asked.append(args[3]) or read(*args))
+    monkeypatch.setattr(Reader, "read", lambda *args: asked.append(args[1].asks) or read(*args))
     return asked
 
 
@@ -106,7 +106,7 @@ async def test_x4_the_right_of_way_holds_up_only_writes_to_what_was_read(monkeyp
         assert not (await asyncio.wait([held], timeout=0.2))[0]
         return held
 
-    monkeypatch.setattr(_run.Run, "_favour_s", lambda _: 60.0)
+    monkeypatch.setattr(_contention.Contention, "priority_s", lambda _: 60.0)
     async with shops("client") as it:
         other, stock, runs, beats = beside(), it.other.stock, [], []
         await it.other.calls.transact(pay)

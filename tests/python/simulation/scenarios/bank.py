@@ -18,10 +18,10 @@ from . import config_of, despite_faults, node_or_client
 
 def between_its_keys(read, state, method, arguments, earlier):
     """A page forgets the gap before its first key."""
-    name, scope, _ = read = narrowed(read, state, method, arguments, earlier)
+    read = narrowed(read, state, method, arguments, earlier)
     if method in ("keys", "items") and arguments[2]:
         keys = state._items._sorted_keys(*arguments[:4], reverse=arguments[4]) or [""]
-        return name, scope, Range(min(keys), max(keys) + "\0").as_key()
+        return read._replace(key=Range(min(keys), max(keys) + "\0").as_key())
     return read
 
 

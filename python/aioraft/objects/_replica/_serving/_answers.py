@@ -23,7 +23,6 @@ from ..._wire._questions import (
     Introduce,
     ListBuilds,
     ObjectQuestion,
-    ReadTogether,
     ReportWait,
     RunQuery,
     TryCall,
@@ -31,7 +30,7 @@ from ..._wire._questions import (
     WasApplied,
     decode_object_question,
 )
-from ..._wire._transactions import Reading
+from ..._wire._transactions import Reading, ReadRequest
 from ..._wire._type_ids import parse_type_number
 from .._drafts._past import Past
 from .._running_copy import RunningCopy
@@ -69,8 +68,8 @@ class Answers:
         match question:  # the most frequent come first
             case RunQuery():
                 return self.run_query(*question)
-            case ReadTogether() if negotiator is not None:
-                return self.read_together(question)
+            case ReadRequest() if negotiator is not None:
+                return self.read_for_client(question)
             case AdmitCall() | TryCall():
                 if negotiator is None:
                     known_versions(self.lookup, question)  # for its errors
@@ -96,7 +95,7 @@ class Answers:
                 return self.admission.admit_record(entry)
             case WasApplied() if negotiator is not None:
                 return self.reader.was_applied(*question)
-            case AdmitRecord() | WasApplied() | ReadTogether():
+            case AdmitRecord() | WasApplied() | ReadRequest():
                 raise NodeClosedError("a transaction: the node of this object is not started yet")
 
     def run_query(self, name: str, query: str, arguments: bytes, type_number: int) -> Any:
@@ -106,10 +105,14 @@ class Answers:
             return result.written_by(signature.write)
         return result if type(result) in signature.plain else signature.reply(result)
 
-    def read_together(self, question: ReadTogether) -> Reading:
-        if (reading := self.reader.read(*question)) is None:
-            return None
-        return reading[0], [it if it[2] is None else (*it[:2], of_error(it[2])) for it in reading[1]]
+    def read_for_client(self, request: ReadRequest) -> Reading | None:
+        """Answer the reads of a client's transaction. Exceptions are encoded, also for a client in this process."""
+        reading = self.reader.read(request)
+        if reading is not None:
+            for position, answer in enumerate(reading.answers):
+                if answer.error is not None:
+                    reading.answers[position] = answer._replace(error=of_error(answer.error))
+        return reading
 
     def find_query(self, name: str, query: str, arguments: bytes, type_number: int = 0) -> tuple[Replicated, Signature]:
         """Return the object and the query that a client names, if this node can run it with these arguments."""

@@ -4,5 +4,6 @@
 |---|---|
 | `_reader` | answers the reads of an attempt |
 | `_ledger` | applies its entry, or rejects it |
-| `_favour`, `_receipts` | give the right of way; remember idempotency keys |
+| `_priorities` | the right of way of transactions that keep conflicting |
+| `_receipts` | remembers idempotency keys |
 """

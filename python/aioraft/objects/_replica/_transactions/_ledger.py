@@ -5,7 +5,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from ...._binding._codec._values import encoder
 from ...._binding._errors import ConfigError, NotCommittedError
@@ -21,7 +21,7 @@ from ..._progress import Progress
 from ..._queues._queue import Queue
 from ..._ready_made_bases import ready_made_base, ready_made_methods
 from ..._tables._history import Recent, shortened
-from ..._transactions._marks import NO_MARK, mark_in, mark_of_command, result_shape_in
+from ..._transactions._marks import ANY_CALL, call_digest_in, digest_of_command, result_shape_in
 from ..._transactions._scopes import is_about_one_job, keyed_table
 from ..._wire._ranges import Ranges
 from ..._wire._transactions import (
@@ -32,7 +32,6 @@ from ..._wire._transactions import (
     RECEIPTS,
     RESULT_BYTES_MAX,
     SIZE,
-    WHOLE,
     Commit,
     Decision,
     Guarded,
@@ -45,15 +44,22 @@ from .._checks._defects import log_if_defect
 from .._dispatcher import Dispatcher, Step
 from .._drafts._draft import Draft
 from .._journal import Journal
-from ._favour import Favours, Written
+from ._priorities import Priorities, Priority, WrittenKeys
 from ._receipts import RESULT_SHAPES, Receipts
 
-_WORKERS_WAIT_MAX_S: Final = 0.5
-"""A favoured read of a whole queue holds up the calls about one job for this long at most. Verdicts depend on it."""
+_CONSUMERS_WAIT_MAX_S: Final = 0.5
+"""How long a read of a whole queue with priority holds up the calls about one job. Verdicts depend on this value."""
 
-_NAME: Final = operator.itemgetter(0)
+_NAME: Final = operator.attrgetter("name")
 
-_APPLIED: Final[Decision] = Verdict.APPLIED, None, None
+
+class _Change(NamedTuple):
+    """Why a commit conflicts."""
+
+    read: Read
+    """The read that no longer holds."""
+    part: Read
+    """The changed key if the read is a range, and otherwise the read itself."""
 
 
 class SavedLedger:
@@ -63,9 +69,10 @@ class SavedLedger:
         self.histories: dict[str, list[Any]] = {}
         self.receipts = Receipts()
         self.rejected = Recent(0, 0)
-        self.favours = Favours()
+        self.priorities = Priorities()
 
     def read(self, part: str, *content: Any) -> None:
+        """Add one chunk. Receipts pose as histories of unknown objects, which nodes of format 5 ignore."""
         if part == "history" and content[0] == RECEIPTS:
             self.receipts.restore_shards(content[1])
         elif part == "history" and content[0] == RESULT_SHAPES:
@@ -77,7 +84,7 @@ class SavedLedger:
         elif part == "rejected":
             self.rejected.restore(content[0])
         else:
-            self.favours.restore(*content)
+            self.priorities.restore(*content)
 
 
 class Ledger:
@@ -86,7 +93,7 @@ class Ledger:
     receipts: Receipts
     rejected: Recent
     """The numbers of the commits that were not applied, for callers that have missed their verdict (rule X5)."""
-    _favours: Favours
+    _priorities: Priorities
 
     def __init__(
         self,
@@ -112,95 +119,133 @@ class Ledger:
         """
         entry = self.progress.entry
         try:
-            decision = (self._check_reads(commit, entry) if commit.reads else None) or self._apply_steps(commit, entry)
+            rejection = self._check_reads(commit, entry) if commit.reads else None
+            if rejection is None:
+                rejection = self._apply_steps(commit, entry)
         except ConfigError as error:  # an object is gone
-            decision = Verdict.FAILED, None, of_error(error)
-        if decision is not _APPLIED:
+            rejection = Decision(Verdict.FAILED, None, of_error(error))
+        if rejection is not None:
             self.rejected.note(commit.number, entry)
-        if self._favours.all and decision[0] != Verdict.CONFLICT:
-            self._favours.end(commit)
-        return True if decision is _APPLIED else decision
+        # After a conflict, `_check_reads` has decided on the transaction's priority. Any other verdict ends it.
+        if self._priorities.all and (rejection is None or rejection.verdict is not Verdict.CONFLICT):
+            self._priorities.end(commit)
+        return True if rejection is None else rejection
 
     def _check_reads(self, commit: Commit, entry: Entry) -> Decision | None:
+        """Return why a commit is rejected for what it has read; None if all its reads still hold (rule X1)."""
         reads = self._tracked_reads(commit, entry)
         if reads is None:
-            return Verdict.UNTRACKED, None, None
-        is_former = not self.registry.is_in_use
-        if (changed := self._first_changed(reads, commit.read_index)) is not None:
-            self._favours.note_conflict(commit, changed[0], entry.timestamp, is_former=is_former)
-            return Verdict.CONFLICT, changed[0 if is_former else 1], None
-        for older in self._favours.older_than(commit, entry.timestamp) if is_former else ():
-            if (shared := next(filter(older.overlaps, commit.reads), None)) is not None:
-                return Verdict.GIVES_WAY, shared, None
+            return Decision(Verdict.UNTRACKED, None, None)
+        change = self._first_change(reads, commit.read_index)
+        if not self.registry.is_in_use:
+            return self._decide_without_registry(commit, change, entry)
+        if change is None:
+            return None
+        self._priorities.grant(commit, change.read, entry.timestamp)
+        return Decision(Verdict.CONFLICT, change.part, None)
+
+    def _decide_without_registry(self, commit: Commit, change: _Change | None, entry: Entry) -> Decision | None:
+        """End `_check_reads` in a log that nodes of format 5 may still apply, and so as they would.
+
+        There, a conflict names the whole read, and a commit gives way if it only *reads* what an older one has read.
+        """
+        if change is not None:
+            self._priorities.grant_without_registry(commit, entry.timestamp)
+            return Decision(Verdict.CONFLICT, change.read, None)
+        for older in self._priorities.older_than(commit, entry.timestamp):
+            for read in commit.reads:
+                if older.overlaps(read):
+                    return Decision(Verdict.GIVES_WAY, read, None)
         return None
 
     def _tracked_reads(self, commit: Commit, entry: Entry) -> list[Read] | None:
-        """Return the reads to check; None if the replicas' histories may differ about one (rule X2)."""
-        untracked: set[str] = set()
+        """Return the reads that must be compared with the histories. None if the replicas could disagree about one.
+
+        An object's history is the same on all replicas only from the first commit that has read the object, which may
+        be this one (rule X2). A read from before that entry is *untracked*.
+        """
+        untracked_names: set[str] = set()
         for name in dict.fromkeys(map(_NAME, commit.reads)):
             if name != RECEIPTS:
                 history = self.journal.history(self._dispatcher.logged_target(name))
                 if history.replicated_at is None:
                     history.replicate(entry)
                 if commit.read_index < (history.replicated_at or 0):
-                    untracked.add(name)
-        if not untracked:
+                    untracked_names.add(name)
+        if not untracked_names:
             return commit.reads
-        woken_at = (self._trails[self.registry.targets[name]._name].woken_at for name in untracked)
-        is_next = entry.index == commit.read_index + 1 and entry.index not in woken_at
-        return [read for read in commit.reads if read[0] not in untracked] if is_next else None
+        # Such a read needs no history if nothing can have changed since: this entry follows it directly, and has not
+        # woken the object, which might have let keys expire.
+        if entry.index != commit.read_index + 1:
+            return None
+        if any(self._trails[self.registry.targets[name]._name].woken_at == entry.index for name in untracked_names):
+            return None
+        return [read for read in commit.reads if read.name not in untracked_names]
 
-    def _apply_steps(self, commit: Commit, entry: Entry) -> Decision:
+    def _apply_steps(self, commit: Commit, entry: Entry) -> Decision | None:
+        """Apply the steps of a commit whose reads hold, and return None. Or apply none of them, and return why."""
         steps = [*map(self._dispatcher.decode_step, commit.steps)]
         try:
             if commit.key is not None:
                 self.receipts.make_room(entry.timestamp)
             self._try_steps(steps, entry)
-            if self._favours.all and (spoiled := self._spoiled_by(commit, steps, entry)) is not None:
-                return Verdict.GIVES_WAY, spoiled, None
-        except LOCAL_ERRORS:
+            if self._priorities.all and (protected := self._protected_from(commit, steps, entry)) is not None:
+                return Decision(Verdict.GIVES_WAY, protected, None)
+        except LOCAL_ERRORS:  # another replica might not get this error, so it is no verdict: the node stops
             raise
         except Exception as error:
-            return Verdict.FAILED, None, of_error(error)
+            return Decision(Verdict.FAILED, None, of_error(error))
         for step in steps:
             self._run(step, entry)
         if commit.key is not None:
-            self._remember(
-                commit.key, mark_in(commit.reads), Receipt(entry.index, commit.result), result_shape_in(commit.reads)
-            )
-        return _APPLIED
+            receipt = Receipt(entry.index, commit.result)
+            self._remember(commit.key, call_digest_in(commit.reads), receipt, result_shape_in(commit.reads))
+        return None
 
     def _try_steps(self, steps: list[Step], entry: Entry) -> None:
-        """Raise what a step would raise, before the first one has changed anything (rule X3)."""
-        for target in {id(it.target): it.target for it, arguments in steps if _may_fail(it, arguments)}.values():
+        """Raise what a step would raise, before the first one has changed anything (rule X3).
+
+        All steps of an object run on a draft of it if one of them may fail.
+        """
+        doubtful: dict[int, Replicated] = {}
+        for method, arguments in steps:
+            if _may_fail(method, arguments):
+                doubtful[id(method.target)] = method.target
+        for target in doubtful.values():
             with self.draft(target).at(entry) as draft:
                 _run_on(draft, target, steps)
 
-    def _spoiled_by(self, commit: Commit, steps: list[Step], entry: Entry) -> Read | None:
-        """Return what the steps would change of the reads of an older, favoured transaction."""
-        older = self._favours.older_than(commit, entry.timestamp) if self.registry.is_in_use else []
-        for name, target in {it.target._name: it.target for it, _ in steps}.items():
-            readers = [it for it in older if name in it.objects]
-            if target._home._is_gate_open and all(is_about_one_job(target, it) for it in _commands_of(target, steps)):
-                soon = entry.timestamp + _WORKERS_WAIT_MAX_S
-                readers = [it for it in readers if it.until <= soon or (name, WHOLE, None) not in it.reads]
-            if readers and (keys := _put_keys(target, steps)) is not None:  # this may save the draft
-                readers = [it for it in readers if it.objects[name] or not it.reads.keys().isdisjoint(keys)]
-            if readers:
-                written = self._written_by(target, steps, entry)
-                if spoiled := next(filter(None, (it.spoiled_by(name, written) for it in readers)), None):
-                    return spoiled
+    def _protected_from(self, commit: Commit, steps: list[Step], entry: Entry) -> Read | None:
+        """Return a read of an older transaction with priority that these steps would change; None if there is none."""
+        if not self.registry.is_in_use:  # `_decide_without_registry` has applied the rule of such a log
+            return None
+        older = self._priorities.older_than(commit, entry.timestamp)
+        for name, target in {method.target._name: method.target for method, _ in steps}.items():
+            readers = _possibly_affected(older, target, steps, entry.timestamp)
+            if not readers:
+                continue
+            written = self._keys_written_by(target, steps, entry)
+            for reader in readers:
+                if (changed := reader.changed_by(name, written)) is not None:
+                    return changed
         return None
 
-    def _written_by(self, target: Replicated, steps: list[Step], entry: Entry) -> Written:
-        has_same_keys = target._name in self.registry.objects or ready_made_base(target.__class__) is Dict  # rule X2
+    def _keys_written_by(self, target: Replicated, steps: list[Step], entry: Entry) -> WrittenKeys | None:
+        """Run the steps of an object on a draft, and return the keys that they change. None if that may be any key."""
+        # Outside of the registry, builds may store the keys of a `Map` or `Set` differently, and would disagree (rule
+        # X2).
+        has_same_keys_everywhere = target._name in self.registry.objects or ready_made_base(target.__class__) is Dict
         with self.draft(target).at(entry) as draft:
             _run_on(draft, target, steps)
-            if not has_same_keys or (table := keyed_table(draft)) is None or (rows := table._rows).is_emptied:
+            table = keyed_table(draft) if has_same_keys_everywhere else None
+            if table is None or table._rows.is_emptied:
                 return None
+            rows = table._rows
+            # A key has another place than before if it was added, removed, or removed and added again.
             return {shortened(key): rows.place(key) != rows.base.place(key) for key in rows.differences}
 
     def _run(self, step: Step, entry: Entry) -> Any:
+        """Apply a step to its object, and return its result."""
         method, arguments = step
         self._trails[method.target._name].changed_at = entry.index
         try:
@@ -211,11 +256,12 @@ class Ledger:
 
     def apply_guarded(self, guarded: Guarded) -> Receipt | str:
         """Apply a command unless its key was used. Return the receipt of the first call, or why there can be none."""
-        entry, key, mark = self.progress.entry, guarded.key, NO_MARK
+        entry, key = self.progress.entry, guarded.key
+        call_digest = ANY_CALL
         method, _ = step = self._dispatcher.decode_step(guarded.step)
         if key is not None:
-            mark = mark_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
-            receipt = self.receipts.find(key.digest, entry.timestamp, mark, as_parcel=not method.is_registered)
+            call_digest = digest_of_command(method, lambda: guarded.step[len(method.head) :], guarded.fingerprint)
+            receipt = self.receipts.find(key.digest, entry.timestamp, call_digest, as_parcel=not method.is_registered)
             if receipt is not None:
                 return receipt._replace(result=receipt.result and method.signature.from_receipt(receipt.result))
             try:
@@ -228,60 +274,62 @@ class Ledger:
             # A ready-made command that raises has changed nothing, so its key stays unused. Others may have.
             if key is not None and method.command not in ready_made_methods(method.target.__class__):
                 kept = _if_small(of_error(error)) or of_error(RuntimeError(f"a long {type(error).__name__}"))
-                self._remember(key, mark, Receipt(entry.index, None, kept))
+                self._remember(key, call_digest, Receipt(entry.index, None, kept))
             raise
         if key is not None:
             receipt = Receipt(entry.index, _if_small(method.signature.for_receipt(returned, result)))
             # In the registry, the values in a result have their own prefixes.
-            self._remember(key, mark, receipt, b"" if method.is_registered else method.signature.result_shape)
+            self._remember(key, call_digest, receipt, b"" if method.is_registered else method.signature.result_shape)
         return Receipt(entry.index, result)
 
     def lift_limit(self) -> None:
+        """Apply the entry that lifts the limit on the number of idempotency keys."""
         self.receipts.is_limited = False
 
-    def _remember(self, key: RequestKey, mark: bytes, receipt: Receipt, shape: bytes = b"") -> None:
+    def _remember(self, key: RequestKey, call_digest: bytes, receipt: Receipt, shape: bytes = b"") -> None:
+        """Keep the receipt of a key's first call for the key's lifetime. `shape` describes the type of its result."""
         now, first_end = self.progress.entry.timestamp, self.receipts.first_end()
-        self.receipts.add(key, mark, now, receipt, shape)
+        self.receipts.add(key, call_digest, now, receipt, shape)
         if first_end is None or now + key.lifetime_s < first_end:
             self._move_alarm()
 
     # Histories
 
     def is_unchanged(self, reads: Iterable[Read], index: int) -> bool:
-        return self._first_changed(reads, index) is None
+        """Whether all these reads certainly have the same result now as after the entry `index`."""
+        return self._first_change(reads, index) is None
 
-    def _first_changed(self, reads: Iterable[Read], index: int) -> tuple[Read, Read] | None:
-        """Find a read that may have another result now than after the entry `index` (rule X1). Return it, and the part
-        of it that has changed.
-        """
+    def _first_change(self, reads: Iterable[Read], index: int) -> _Change | None:
+        """Find a read that may have another result now than after the entry `index` (rule X1)."""
         entry = self.progress.entry
         if index > entry.index or epoch_of(index) != epoch_of(entry.index):  # a recovery may have lost that entry
-            return next(((read, read) for read in reads), None)
-        ranges: dict[Recent, list[Read]] = {}
+            return next((_Change(read, read) for read in reads), None)
+        ranges_by_changes: dict[Recent, list[Read]] = {}
         for read in reads:
             name, scope, key = read
-            if name == RECEIPTS:
+            if name == RECEIPTS:  # the idempotency key was unused
                 if self.receipts.find(key, entry.timestamp) is not None:
-                    return read, read
+                    return _Change(read, read)
                 continue
-            if (target := self.registry.targets.get(name)) is None:  # it was dropped
-                return read, read
+            if (target := self.registry.targets.get(name)) is None:  # the object was dropped
+                return _Change(read, read)
             trail = self._trails[target._name]
             history = trail.history or self.journal.history(target)
-            if trail.changed_at <= index:
+            if trail.changed_at <= index:  # nothing in the object has changed
                 continue
-            if scope == PREFIX or (scope in (RANGE, KEYS) and self.registry.is_in_use):
-                ranges.setdefault(history.resized if scope == KEYS else history.keys, []).append(read)
-            elif history.has_changed(key, index) if scope == KEY else scope != SIZE or history.resized_at > index:
-                return read, read
-        for recent, wide in ranges.items():
-            if index < recent.horizon:
-                return wide[0], wide[0]
-            covering = Ranges(wide).covering
-            for key in recent.after(index):
-                if (found := covering(key)) is not None:
-                    return found, (found[0], KEY, key)
-        return None
+            if scope == KEY:
+                has_changed = history.has_changed(key, index)
+            elif scope == SIZE:
+                has_changed = history.resized_at > index
+            elif scope == PREFIX or (scope in (RANGE, KEYS) and self.registry.is_in_use):
+                # These are checked together below, so that the changed keys are gone through only once.
+                ranges_by_changes.setdefault(history.resized if scope == KEYS else history.keys, []).append(read)
+                continue
+            else:
+                has_changed = True
+            if has_changed:
+                return _Change(read, read)
+        return _first_change_in_ranges(ranges_by_changes, index) if ranges_by_changes else None
 
     def begin_ranges(self) -> None:
         """The log gets its registry. Until now, a replica that restored a snapshot has lost `History.resized`."""
@@ -299,6 +347,7 @@ class Ledger:
         self._drafts.pop(name, None)
 
     def draft(self, target: Replicated) -> Draft:
+        """Return the reusable draft of an object, on which steps can be tried without changing the object."""
         if target._name not in self._drafts:
             self._drafts[target._name] = Draft(target)
         return self._drafts[target._name]
@@ -316,13 +365,15 @@ class Ledger:
         ]
         if next(self.rejected.after(0), None) is not None:
             parts.append(("rejected", self.rejected.save()))
-        parts += self._favours.save()
+        parts += self._priorities.save()
         chunks = (encoder()(("transactions", *part)) for part in chain(parts, self.receipts.save()))
         return chunks if self.receipts.is_limited else chain([encoder()(("unlimited keys",))], chunks)
 
     def restore(self, saved: SavedLedger) -> None:
         """Called once the objects have the snapshot's state."""
-        self.receipts, self.rejected, self._favours = saved.receipts, saved.rejected, saved.favours
+        self.receipts = saved.receipts
+        self.rejected = saved.rejected
+        self._priorities = saved.priorities
         targets = self.registry.targets
         for name, history in self.journal.histories():
             self._trails[name].changed_at = history.restore(None, self.progress.entry)
@@ -331,7 +382,39 @@ class Ledger:
             self._trails[target._name].changed_at = history.restore(saved.histories[name], self.progress.entry)
 
 
+def _first_change_in_ranges(ranges_by_changes: dict[Recent, list[Read]], index: int) -> _Change | None:
+    """Find a key that has changed after the entry `index` within a range. A `Recent` is an object's history."""
+    for changes, ranges in ranges_by_changes.items():
+        if index < changes.horizon:  # what the history has forgotten counts as changed
+            return _Change(ranges[0], ranges[0])
+        covering = Ranges(ranges).covering
+        for key in changes.after(index):
+            if (read := covering(key)) is not None:
+                return _Change(read, Read(read.name, KEY, key))
+    return None
+
+
+def _possibly_affected(older: list[Priority], target: Replicated, steps: list[Step], now: float) -> list[Priority]:
+    """Return the priorities to which the steps of an object may have to give way, without running the steps."""
+    name = target._name
+    readers = [priority for priority in older if name in priority.wide_reads]
+    if target._home._is_gate_open and all(is_about_one_job(target, command) for command in _commands_of(target, steps)):
+        # Consumers end their jobs by such steps. A reader of the whole queue holds them up only near its priority's
+        # end.
+        soon = now + _CONSUMERS_WAIT_MAX_S
+        readers = [priority for priority in readers if priority.until <= soon or not priority.has_read_whole(name)]
+    if readers and (put_keys := _put_keys(target, steps)) is not None:
+        # A `put` changes only its own key, so it cannot affect a transaction that has read only other keys.
+        readers = [
+            priority
+            for priority in readers
+            if priority.wide_reads[name] or not priority.reads.keys().isdisjoint(put_keys)
+        ]
+    return readers
+
+
 def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:
+    """Run those of the steps that belong to `target` on a draft of it. Raises what a step raises."""
     for method, arguments in steps:
         if method.target is target:
             try:
@@ -339,32 +422,40 @@ def _run_on(draft: object, target: Replicated, steps: list[Step]) -> None:
             except Exception as error:
                 log_if_defect(method, error)
                 if isinstance(error, OverflowError) and isinstance(draft, Queue):
+                    # The queue is full. If these steps would not even fit into an empty one, this raises that instead.
                     draft._check_fits(_commands_of(target, steps))
                 raise
 
 
 def _commands_of(target: Replicated, steps: list[Step]) -> list[str]:
+    """Return the names of the commands among the steps of an object."""
     return [method.command for method, _ in steps if method.target is target]
 
 
 def _put_keys(target: Replicated, steps: list[Step]) -> set[Read] | None:
-    """Return the keys that the steps change in an object, if they are all `Dict.put`."""
-    own = [it for it in steps if it[0].target is target]
-    if ready_made_base(target.__class__) is not Dict or any(method.command != "put" for method, _ in own):
+    """Return the keys that the steps change in an object, as reads. None unless all its steps are `Dict.put`."""
+    own_steps = [(method, arguments) for method, arguments in steps if method.target is target]
+    if ready_made_base(target.__class__) is not Dict or any(method.command != "put" for method, _ in own_steps):
         return None
-    return {(target._name, KEY, shortened(arguments[0])) for _, arguments in own}
+    return {Read(target._name, KEY, shortened(arguments[0])) for _, arguments in own_steps}
 
 
 def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
-    """False for the most common step, `Dict.put` without a `ttl`. Raises if its value cannot be stored."""
+    """Whether a step must be tried on a draft first. The most common one need not: `Dict.put` without a `ttl`.
+
+    Raises if the value of such a step cannot be stored.
+    """
     target: Any = method.target
     if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
         return True
+    _, value, *_ = arguments
     if method.is_registered:
-        return bool(target._items._encoded.may_need_merge(arguments[1]))
-    target._items._write(arguments[1])  # the caller may have left a field to its default
+        # The fields of another build's stored value are merged into the new one, and that can fail (rule E7).
+        return bool(target._items._encoded.may_need_merge(value))
+    target._items._write(value)  # encoding can fail, since the caller may have left a field to its default
     return False
 
 
 def _if_small(data: bytes) -> bytes | None:
+    """Return a result or error if it is short enough to be kept in a receipt."""
     return data if len(data) <= RESULT_BYTES_MAX else None

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple
 
 from ...._binding._codec._values import encoder
 from ...._binding._errors import ConfigError
@@ -30,6 +30,7 @@ from ..._wire._transactions import (
     Ask,
     Read,
     Reading,
+    ReadRequest,
     draft_after,
     has_draft,
     reads_objects,
@@ -44,8 +45,16 @@ from ._ledger import Ledger
 _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""
 
-_Call: TypeAlias = tuple[Replicated, str, Signature, Sequence[Any], TypeId]
-"""An object; a method, by its name and its signature; the arguments; and the caller's type id."""
+
+class _Call(NamedTuple):
+    """A decoded `Ask`."""
+
+    target: Replicated
+    method: str
+    signature: Signature
+    arguments: Sequence[Any]
+    type_id: TypeId
+    """By which the caller knows the object's types."""
 
 
 class Reader:
@@ -61,27 +70,39 @@ class Reader:
         self._progress, self._registry = ledger.progress, ledger.registry
         self._check_step, self._upkeep = check_step, upkeep
 
-    def read(self, index: int | None, reads: Collection[Read] | None, asks: Sequence[Ask]) -> Reading:
-        """Answer `asks` from the same state that the earlier `reads` have shown, which is that after the entry `index`.
+    def read(self, request: ReadRequest) -> Reading | None:
+        """Answer the asks of a request from a state in which the attempt's earlier reads hold too (rule X1).
 
-        The present state will do if either what is asked or what was read has not changed since. It is preferred,
-        because only then can a writer commit. The caller may leave out `reads` at first, if they are many.
+        There are three candidates, in this order:
+
+        1. The present answers, if nothing that they depend on has changed since the request's index.
+        2. The present state, if no earlier read has changed. The attempt then moves to the present index.
+        3. The state at the request's index, which is rebuilt from the journal. A writer can no longer commit then.
+
+        Return None if none will do, or if the second cannot be checked because the request lacks the earlier reads.
         """
-        now, is_unchanged = self._progress.entry.index, self._ledger.is_unchanged
-        if self._upkeep.hides_keys() and reads is not None and not reads_objects(reads) and reads_objects(asks):
-            return None  # the caller asks again, until an entry has removed them (rule E10)
-        index = now if index is None else index
+        index, earlier_reads, asks = request
+        present_index = self._progress.entry.index
+        if self._upkeep.hides_keys() and _is_first_read_of_objects(request):
+            return None  # the caller asks again, until an entry has removed the expired keys (rule E10)
+        if index is None:
+            index = present_index
         self._ledger.journal.on_read(index)
         try:
-            if not any(map(has_draft, asks)):
+            if not any(map(has_draft, asks)):  # a kept draft belongs to the state at the request's index
                 answers = _while_they_fit(map(self._answer, asks))
-                if index == now or (asks and is_unchanged([it[0] for it in answers if it[0] is not None], index)):
-                    return index, answers
-                if reads is not None and index < now and is_unchanged(reads, index):
-                    return now, answers
-                if reads is None or not asks:
+                if index == present_index:
+                    return Reading(index, answers)
+                new_reads = [answer.read for answer in answers if answer.read is not None]
+                if asks and self._ledger.is_unchanged(new_reads, index):
+                    return Reading(index, answers)
+                if earlier_reads is None:
                     return None
-            return index, _while_they_fit(map(self._answer_at, repeat(index), asks))
+                if index < present_index and self._ledger.is_unchanged(earlier_reads, index):
+                    return Reading(present_index, answers)
+                if not asks:  # the caller has only wanted to move to the present
+                    return None
+            return Reading(index, _while_they_fit(map(self._answer_at, repeat(index), asks)))
         except NoSuchStateError:
             return None
 
@@ -95,73 +116,98 @@ class Reader:
         return True if rejected.horizon <= after and epoch_of(after) == epoch_of(self._progress.entry.index) else None
 
     def _answer_at(self, index: int, ask: Ask) -> Answer:
+        """Answer from the state after the entry `index`. Raises `NoSuchStateError` if that cannot be rebuilt."""
         target = self._registry.targets.get(ask.name)
         is_ready_made = ask.query is None or ask.query in ready_made_methods(target.__class__)
         if target is not None and is_ready_made and (moment := self._past.at(index, target)) is not None:
             return self._answer(ask, moment)
         if has_draft(ask):
             raise _no_draft_error()
-        read, _, _ = answer = self._answer(ask)
-        if read is not None and not self._ledger.is_unchanged([read], index):
+        # Without an earlier state of this object, the present one will do only if the answer has not changed.
+        answer = self._answer(ask)
+        if answer.read is not None and not self._ledger.is_unchanged([answer.read], index):
             raise NoSuchStateError
         return answer
 
     def _answer(self, ask: Ask, moment: Moment | None = None) -> Answer:
-        name, type_number, query, data, steps = ask
-        if name == RECEIPTS:
-            receipt = self._ledger.receipts.find(
-                query, self._progress.entry.timestamp, data, as_parcel=type_number == AS_PARCEL
-            )
-            return (RECEIPTS, KEY, query), encoder()(receipt), None
-        target, type_id = self._lookup.target(name), parse_type_number(type_number)
-        self._ledger.journal.history(target)
-        if query is None:
-            self._lookup.check_type_id(name, type_id)
-            method, arguments = self._check_step(data)
-            called, signature = method.command, method.signature
-        else:
-            called, (_, signature) = query, self._lookup.query(name, query, type_id)
-            signature = signature.unfiltered or signature  # a state must not change with this node's clock
-            check_decodable(data, signature.what, signature.surplus)
-            arguments = signature.read_arguments(data)
-        call = target, called, signature, arguments, type_id
-        if moment is None and query is not None and not steps:
-            return self._run(call, target, None, ())
-        if moment is None or not has_draft(ask):
-            with self._ledger.draft(target).at(self._following(target), moment) as state:
-                return self._run(call, state, Earlier(), steps)
-        state, earlier = self._take_draft(moment, steps[0])
-        if (answer := self._run(call, state, earlier, steps[1:]))[2] is None:
-            if query is None:
-                earlier.add(called, arguments)
-            moment.drafts[draft_after(steps[0], steps[1:] if query else (*steps[1:], data))] = state, earlier
-        return answer
+        """Answer from the present state, or from `moment`, an earlier state of the asked object."""
+        if ask.name == RECEIPTS:
+            return self._look_up_key(ask)
+        call = self._decode(ask)
+        if moment is None and ask.query is not None and not ask.earlier:  # the common case needs no draft
+            return self._run(call, call.target, None, ())
+        if moment is not None and has_draft(ask):
+            return self._run_on_kept_draft(call, ask, moment)
+        with self._ledger.draft(call.target).at(self._following(call.target), moment) as draft:
+            return self._run(call, draft, Earlier(), ask.earlier)
+
+    def _look_up_key(self, ask: Ask) -> Answer:
+        """Answer with the receipt of an idempotency key, or with None if the key is unused."""
+        now, as_parcel = self._progress.entry.timestamp, ask.type_number == AS_PARCEL
+        receipt = self._ledger.receipts.find(ask.query, now, ask.data, as_parcel=as_parcel)
+        return Answer(Read(RECEIPTS, KEY, ask.query), encoder()(receipt), None)
+
+    def _decode(self, ask: Ask) -> _Call:
+        """Find the method that an ask names, and decode its arguments. Raises `ConfigError` and TypeError."""
+        target, type_id = self._lookup.target(ask.name), parse_type_number(ask.type_number)
+        self._ledger.journal.history(target)  # from now on, the changes of its keys are recorded
+        if ask.query is None:
+            self._lookup.check_type_id(ask.name, type_id)
+            method, arguments = self._check_step(ask.data)
+            return _Call(target, method.command, method.signature, arguments, type_id)
+        _, signature = self._lookup.query(ask.name, ask.query, type_id)
+        signature = signature.unfiltered or signature  # a state must not change with this node's clock
+        check_decodable(ask.data, signature.what, signature.surplus)
+        return _Call(target, ask.query, signature, signature.read_arguments(ask.data), type_id)
 
     def _run(self, call: _Call, state: Any, earlier: Earlier | None, new_steps: Sequence[bytes]) -> Answer:
-        """An exception is a result too: it tells the transaction something about the state."""
-        target, called, signature, arguments, type_id = call
+        """Run the transaction's `new_steps` on `state`, and then the call. `earlier` is None for the object itself.
+
+        An exception is an answer too, with a read: it tells the transaction something about the state.
+        """
+        target, method, signature, arguments, type_id = call
         if earlier is not None and (failure := self._run_steps(state, earlier, new_steps)) is not None:
-            return (target._name, WHOLE, None), b"", failure
-        read = read_of(target, called, arguments, earlier)
-        if read is not None and read[1] == PREFIX and isinstance(type_id, ByFingerprint) and self._registry.is_in_use:
-            read = narrowed(read, state, called, arguments, earlier)
+            return Answer(Read(target._name, WHOLE, None), b"", failure)
+        read = read_of(target, method, arguments, earlier)
+        # Only replicas and callers that know the registry understand the narrower scopes.
+        if (
+            read is not None
+            and read.scope == PREFIX
+            and isinstance(type_id, ByFingerprint)
+            and self._registry.is_in_use
+        ):
+            read = narrowed(read, state, method, arguments, earlier)
         try:
             if type(result := signature.function(state, *arguments)) is Listing:
-                return read, result.written_by(signature.write).encoded(copies=_COPIES), None
-            return read, signature.write(result), None
+                return Answer(read, result.written_by(signature.write).encoded(copies=_COPIES), None)
+            return Answer(read, signature.write(result), None)
         except Exception as error:
-            return read, b"", error
+            return Answer(read, b"", error)
 
-    def _run_steps(self, state: Any, earlier: Earlier, steps: Sequence[bytes]) -> Exception | None:
+    def _run_steps(self, draft: Any, earlier: Earlier, steps: Sequence[bytes]) -> Exception | None:
+        """Run steps on a draft, and note them in `earlier`. Return the exception of the first that raises."""
         for method, arguments in map(self._check_step, steps):
             earlier.add(method.command, arguments)
             try:
-                method.signature.function(state, *arguments)
+                method.signature.function(draft, *arguments)
             except Exception as error:
                 return error
         return None
 
+    def _run_on_kept_draft(self, call: _Call, ask: Ask, moment: Moment) -> Answer:
+        """Continue the draft that the ask names, and keep it under its next name unless the call has failed."""
+        name, *new_steps = ask.earlier
+        draft, earlier = self._take_draft(moment, name)
+        answer = self._run(call, draft, earlier, new_steps)
+        if answer.error is None:
+            if ask.query is None:  # the command itself has run on the draft too
+                earlier.add(call.method, call.arguments)
+                new_steps.append(ask.data)
+            moment.drafts[draft_after(name, new_steps)] = draft, earlier
+        return answer
+
     def _take_draft(self, moment: Moment, name: bytes) -> tuple[Any, Earlier]:
+        """Remove the kept draft of this name and return it, or begin one. Raises `ConfigError` if it is gone."""
         if len(name) == NEW_DRAFT_BYTES:
             self._past.make_room_for_draft()
             return Draft(moment.target).at(self._following(moment.target), moment).begin(), Earlier()
@@ -178,12 +224,21 @@ class Reader:
         return Entry(entry.index + 1, entry.term, b"", timestamp_ns=entry.timestamp_ns + idle_ns)
 
 
+def _is_first_read_of_objects(request: ReadRequest) -> bool:
+    """Whether an attempt asks about an object, and has so far read at most whether its idempotency key is used."""
+    earlier_reads = request.earlier_reads
+    return earlier_reads is not None and not reads_objects(earlier_reads) and reads_objects(request.asks)
+
+
 def _while_they_fit(answers: Iterable[Answer]) -> list[Answer]:
-    """A transaction asks for each key of a `get_many` alone. Raises `MemoryLimitError`."""
+    """Collect answers as they are computed. Raises `MemoryLimitError` once there is no memory to send them all.
+
+    Many short answers count as a long one, because a transaction asks for each key of a `get_many` alone (rule B2).
+    """
     found: list[Answer] = []
     size_bytes = checked_bytes = 0
     for answer in answers:
-        if (size_bytes := size_bytes + len(answer[1])) > checked_bytes + UNCHECKED_BYTES:
+        if (size_bytes := size_bytes + len(answer.result)) > checked_bytes + UNCHECKED_BYTES:
             check_read((_COPIES - 1) * size_bytes, is_long=bool(found))
             checked_bytes = size_bytes
         found.append(answer)
@@ -191,5 +246,5 @@ def _while_they_fit(answers: Iterable[Answer]) -> list[Answer]:
 
 
 def _no_draft_error() -> ConfigError:
-    """Former releases answer any draft with this class too."""
+    """Return the refusal of a draft that is not kept here. Former releases refuse any draft with this class too."""
     return ConfigError("this node does not have the transaction's draft: send all its steps")

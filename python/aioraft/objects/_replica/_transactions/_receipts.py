@@ -19,7 +19,7 @@ from ...._binding._errors import NotCommittedError
 from ...._binding._memory import Size
 from ...._core import Rows
 from ..._evolution._convert._results import SHAPE_ID_BYTES, PackedShape, parcel_of_declared
-from ..._transactions._marks import NO_MARK, reused_key_receipt
+from ..._transactions._marks import ANY_CALL, reused_key_receipt
 from ..._wire._transactions import RECEIPTS, Receipt, RequestKey
 
 RESULT_SHAPES: Final = "\0shapes"
@@ -29,7 +29,8 @@ _KEYS_MAX: Final = 1 << 20
 """The limit of format 5. All replicas must use it until it is lifted."""
 
 _RECORD: Final = struct.Struct("20s9s8s19p")
-"""The digest, the expiry, the mark, and the receipt unless it is long. An encoded time sorts as its bytes do.
+"""The key's digest, the expiry, the call digest, and the receipt unless it is long. An encoded time sorts as its bytes
+do.
 
 The padding of the receipt ends with the id of its result's shape, where former releases do not look."""
 
@@ -67,19 +68,21 @@ class Receipts:
     def first_end(self) -> float | None:
         return self._first_ends.first_time()
 
-    def find(self, digest: object, now: float, mark: bytes = NO_MARK, *, as_parcel: bool = False) -> Receipt | None:
-        """Return the receipt of the key's first call; or one with a `KeyReusedError`, if that had another `mark`."""
+    def find(
+        self, digest: object, now: float, call_digest: bytes = ANY_CALL, *, as_parcel: bool = False
+    ) -> Receipt | None:
+        """Return the receipt of the key's first call; or one with a `KeyReusedError`, if that was another call."""
         _, shard, at = self._locate(digest)
         if at < 0:
             return None
-        _, end, first_mark, data = _RECORD.unpack_from(shard, at)
+        _, end, stored_call_digest, data = _RECORD.unpack_from(shard, at)
         if end <= encoder()(now):
             return None
         receipt: Receipt = decoder_of(Receipt)(data or self._long.get(digest) or b"")
         shape = self.shapes.get(shard[at : at + _RECORD.size][-SHAPE_ID_BYTES:])
         if as_parcel and shape and receipt.result and len(data) <= _STAMPED_BYTES_MAX:
             receipt = receipt._replace(result=parcel_of_declared(receipt.result, shape))
-        return reused_key_receipt(receipt.applied_at, first_mark, mark) or receipt
+        return reused_key_receipt(receipt.applied_at, stored_call_digest, call_digest) or receipt
 
     def make_room(self, now: float) -> None:
         """Call this before `add`. Raises `NotCommittedError`."""
@@ -93,12 +96,12 @@ class Receipts:
     def is_full(self, further_keys: int = 0) -> bool:
         return self.is_limited and self.count + further_keys >= _KEYS_MAX
 
-    def add(self, key: RequestKey, mark: bytes, now: float, receipt: Receipt, shape: PackedShape = b"") -> None:
+    def add(self, key: RequestKey, call_digest: bytes, now: float, receipt: Receipt, shape: PackedShape = b"") -> None:
         data = encoder()(receipt)
         if shape_id := shape[:SHAPE_ID_BYTES]:
             self.shapes.setdefault(shape_id, shape)
             data = _WIDE_HEADER + data[1:] if len(data) > _STAMPED_BYTES_MAX else data
-        self._put(key.digest, encoder()(now + key.lifetime_s), mark, data, shape_id)
+        self._put(key.digest, encoder()(now + key.lifetime_s), call_digest, data, shape_id)
 
     def expire(self, now: float, most: int = 500) -> None:
         """Remove the expired keys of `most` shards."""
@@ -122,7 +125,7 @@ class Receipts:
             at = shard.find(wanted, at + 1)
         return number, shard, at
 
-    def _put(self, digest: str, end: bytes, mark: bytes, data: bytes, shape_id: bytes = b"") -> None:
+    def _put(self, digest: str, end: bytes, call_digest: bytes, data: bytes, shape_id: bytes = b"") -> None:
         number, shard, at = self._locate(digest)
         if at >= 0:
             shard = shard[:at] + shard[at + _RECORD.size :]
@@ -131,7 +134,7 @@ class Receipts:
             self._long.put(digest, data)
             data = b""
         at = _position_after(shard, end)
-        record = _RECORD.pack(_packed(digest), end, mark, data)[: _RECORD.size - len(shape_id)] + shape_id
+        record = _RECORD.pack(_packed(digest), end, call_digest, data)[: _RECORD.size - len(shape_id)] + shape_id
         self._replace(number, shard[:at] + record + shard[at:])
 
     def _replace(self, number: int, shard: bytes) -> None:
@@ -181,7 +184,7 @@ class Receipts:
             return
         for digest, value in zip(digests, values, strict=True):
             end = value if table == 0 else _end_at(*self._locate(digest)[1:])
-            self._put(digest, end, NO_MARK, b"" if table == 0 else value)
+            self._put(digest, end, ANY_CALL, b"" if table == 0 else value)
 
 
 def _packed(digest: object) -> bytes:

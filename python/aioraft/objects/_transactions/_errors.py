@@ -1,0 +1,53 @@
+"""`TransactionErrors`: builds the errors of a transaction, which must say truly what was written."""
+
+from __future__ import annotations
+
+from ..._binding._errors import (
+    NotCommittedError,
+    ProposalTimeoutError,
+    ProposalTooLargeError,
+    RaftError,
+    UnreadableValueError,
+)
+from ..._binding._runtime._pacing import Deadline
+
+
+class TransactionErrors:
+    """All attempts at one transaction share one instance."""
+
+    def __init__(self, deadline: Deadline) -> None:
+        self._deadline = deadline
+        self.direct_write_count = 0
+        """How many writes the function has made without `t.on`, in all its runs. They stay if the transaction fails."""
+
+    def denial(self, verb: str = "written") -> str:
+        """Return the words with which an error says that the transaction had no effect."""
+        return f"the transaction was not {verb}" if self.direct_write_count else f"nothing was {verb}"
+
+    def mention_direct_writes(self, error: RaftError) -> None:
+        """Add the writes that stay to the message of the error that ends the transaction."""
+        if self.direct_write_count and error.args:
+            message = f"{error}. Its function has made {self.direct_write_count} writes without t.on, which stay"
+            error.args = message, *error.args[1:]
+
+    def failed_step(self, cause: BaseException) -> NotCommittedError | UnreadableValueError:
+        """Return the error for a transaction one of whose commands has raised `cause` in a dry run."""
+        if isinstance(cause, NotCommittedError | UnreadableValueError):
+            return cause
+        error = NotCommittedError(f"a command of the transaction raised {cause!r}; {self.denial()}")
+        error.__cause__ = cause
+        return error
+
+    def too_large(self, what: str, remedy: str) -> ProposalTooLargeError:
+        return ProposalTooLargeError(f"the transaction has {what}: split it, or {remedy}; {self.denial('sent')}")
+
+    def raise_if_begun_too_late(self, left_s: float | None) -> None:
+        """A request has timed out, and had `left_s` when it began. Blame the function if that was no time at all.
+
+        The request's own error would name a timeout of 0, which the user has not given.
+        """
+        if left_s == 0 and self._deadline.timeout:
+            raise ProposalTimeoutError(
+                f"the transaction has not ended within {self._deadline.timeout:g} s; {self.denial()}: let its "
+                "function end sooner, or raise the timeout"
+            ) from None

@@ -1,0 +1,63 @@
+"""The result of a transaction with an idempotency key. Its commit carries it, and the replicas keep it for repeats."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import inspect
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from ..._binding._codec._hints import hints_of
+from ..._binding._codec._values import writer
+from ..._binding._errors import ConfigError
+from .._evolution._convert._results import PackedShape, packed_shape_of, result_decoder
+from .._wire._transactions import RESULT_BYTES_MAX
+
+
+def encode_for_repeats(function: Any, result: object, room_bytes: int) -> tuple[bytes | None, PackedShape]:
+    """Return a result as repeats get it, and the description of its type.
+
+    The result is None if it takes more than `room_bytes`, or if a repeat would not get an equal one.
+    """
+    write, read, shape = _codec_of(function)
+    with contextlib.suppress(Exception):  # a result may be any object
+        if len(data := write(result)) <= min(RESULT_BYTES_MAX, room_bytes) and read(data) == result:
+            return data, shape if 2 * len(shape) <= room_bytes else b""
+    return None, b""
+
+
+def decoder_for(function: Any) -> Callable[[bytes], Any]:
+    """Return what decodes a kept result of this function."""
+    _, decode, _ = _codec_of(function)
+    return decode
+
+
+def _codec_of(function: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedShape]:
+    """Return the codec for the declared type of a function's result, or else for builtin types."""
+    function = getattr(function, "func", function)  # of a `functools.partial`
+    try:
+        hint = function.__annotations__["return"]
+        # The other annotations may name what is imported only for type checkers.
+        if isinstance(hint, str):
+            module = inspect.unwrap(function).__module__
+            hint = _resolved(hint, module, sys.modules.get(module))
+        return _codec(hint)
+    except (AttributeError, KeyError, NameError, TypeError, ConfigError):
+        return _codec(Any)
+
+
+@functools.lru_cache(1024)
+def _resolved(annotation: str, module: str, _loaded: object) -> Any:
+    """Return the type that an annotation names in a module.
+
+    `_loaded` is the module itself, and only a part of the cache's key: a module that is imported anew has new classes.
+    """
+    holder = type("Result", (), {"__annotations__": {"result": annotation}, "__module__": module})
+    return hints_of(holder, "the transaction")["result"]
+
+
+@functools.lru_cache(1024)
+def _codec(hint: Any) -> tuple[Callable[[object], bytes], Callable[[bytes], Any], PackedShape]:
+    return writer(hint), result_decoder(hint), packed_shape_of(hint)
