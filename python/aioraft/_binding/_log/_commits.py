@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
-from typing import Any
+from typing import Any, NamedTuple
 
-from ..._core import Entry
+from ..._core import Core, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
-from .._runtime._pacing import ignore_failure, paced_call
+from .._runtime._pacing import has_succeeded, ignore_failure, paced_call
 from .._runtime._tasks import start_task
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known
@@ -23,6 +23,16 @@ _HOW_TO_GO_ON = (
     "commits(after=max(that index, error.restart)). After `restart` alone, you would get entries that the state has "
     "already (docs/guide/log.md#when-the-log-no-longer-has-your-position)"
 )
+
+
+class _LogRead(NamedTuple):
+    """A request to the driver for the entries after an index."""
+
+    core: Core
+    after: int
+    applied: int
+    """The core's applied index when the request was made."""
+    result: asyncio.Future[tuple[list[Entry], int]]
 
 
 class Commits(AsyncIterator["Entry"]):
@@ -45,6 +55,7 @@ class Commits(AsyncIterator["Entry"]):
         self._position = after
         self._buffer: list[Entry] = []  # reversed: the next one is at the end
         self._is_reading = False
+        self._log_read: _LogRead | None = None
         self._is_ahead = after > self._core.applied and after > self._core.status()["commit"]
         """Whether the position has yet to be checked. This copy may lag, or the position is from another log."""
         self._commit_index: asyncio.Future[int] | None = None
@@ -135,6 +146,20 @@ class Commits(AsyncIterator["Entry"]):
         if self._core.stopped is not None:  # it stays on a session when a copy arrives, whose log begins later
             self._core = self._log.core()
 
+    def _begin_or_resume_log_read(self) -> _LogRead:
+        """Return the read of the entries after `_fetched_index`. One that a cancelled wait has left goes on.
+
+        The driver cannot withdraw a read. If each wait began its own, those of a reader with a short timeout would pile
+        up there, and none would ever reach the reader.
+        """
+        read = self._log_read
+        is_of_use = read is not None and read.core is self._core and read.after == self._fetched_index
+        if read is None or not is_of_use or (read.result.done() and not has_succeeded(read.result)):
+            result = asyncio.ensure_future(self._core.read_applied(self._fetched_index, _READ_BYTES))
+            ignore_failure(result)  # the iteration may be gone
+            read = self._log_read = _LogRead(self._core, self._fetched_index, self._core.applied, result)
+        return read
+
     async def _read(self) -> list[Entry]:
         self._follow_move()
         applied = self._core.applied
@@ -143,8 +168,9 @@ class Commits(AsyncIterator["Entry"]):
             if just_applied is not None:
                 entries, self._fetched_index = just_applied
                 return entries
-        applied = self._core.applied
-        entries, through = await self._core.read_applied(self._fetched_index, _READ_BYTES)
+        read = self._begin_or_resume_log_read()
+        entries, through = await asyncio.shield(read.result)
+        self._log_read, applied = None, read.applied
         if epoch_of(self._core.applied) != epoch_of(applied):
             return []  # the read did not know of the recovery yet, so the position was not checked
         if through == self._fetched_index and epoch_of(through) != epoch_of(applied):

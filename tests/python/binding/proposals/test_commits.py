@@ -36,6 +36,28 @@ async def test_a_wait_cancelled_before_and_after_the_entry_arrives_loses_nothing
     assert (await anext(commits)).data == b"1"
 
 
+async def test_waits_that_are_cancelled_again_and_again_share_one_read_of_the_log(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    core, loop = StubCore(), asyncio.get_running_loop()
+    reads = [loop.create_future() for _ in range(2)]
+    unused = iter(reads)
+    monkeypatch.setattr(core, "read_applied", lambda *_: next(unused))
+    core.apply(b"1")
+    commits = aioraft.Commits(log_over(core.as_core()), 0)
+
+    async def give_up_three_times() -> None:
+        for _ in range(3):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(commits), 0.01)
+
+    await give_up_three_times()
+    reads[0].set_exception(aioraft.ReadTimeoutError("no caller waits for this one"))
+    await give_up_three_times()
+    reads[1].set_result((core.log[:], 1))
+    assert (await anext(commits)).data == b"1"
+
+
 async def test_entries_and_batches_share_the_cursor() -> None:
     core = StubCore()
     core.apply(b"1", b"2", b"3")

@@ -1,4 +1,4 @@
-"""A reader of `commits()` that has caught up gets the entries that its loop has just applied, and the same as any other."""
+"""A reader of `commits()` that has caught up gets the entries that its loop has just applied."""
 
 import asyncio
 
