@@ -5,8 +5,6 @@ The types are not refused, because a command that converts its keys, as with `st
 
 from __future__ import annotations
 
-import enum
-import typing
 from typing import Any
 
 from ..._binding._codec._shapes import Shape, shape_of
@@ -46,13 +44,5 @@ def _can_be_stored(hint: Any, *, takes_enums: bool) -> bool:
 
 def _is_key_shape(shape: Shape, *, takes_enums: bool) -> bool:
     if shape.kind == "literal":
-        values = _literal_values(shape.hint)
-        return all(type(value) in (str, int) or (takes_enums and isinstance(value, enum.Enum)) for value in values)
+        return takes_enums or not shape.is_foreign  # it is foreign if it has members of an enum
     return shape.kind == "Any" or shape.cls in (str, int, object) or (takes_enums and shape.kind == "enum")
-
-
-def _literal_values(hint: Any) -> tuple[Any, ...]:
-    """Return the values of a `Literal`, which may be inside of `Annotated` or a `NewType`."""
-    while typing.get_origin(hint) is not typing.Literal:
-        hint = getattr(hint, "__supertype__", None) or typing.get_args(hint)[0]
-    return typing.get_args(hint)

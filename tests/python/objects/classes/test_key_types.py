@@ -8,6 +8,7 @@ from typing import Annotated, Any, Literal, NewType
 
 import pydantic
 import pytest
+from typing_extensions import TypeAliasType
 
 import aioraft
 from aioraft.objects import Map, Objects, Set, Table
@@ -23,9 +24,10 @@ class Unencodable:
 
 
 UserId = NewType("UserId", int)
+Colour = TypeAliasType("Colour", Literal["red", "green"])
 
 STORED = [str, int, str | int, UserId, Any, Literal["a", 1], Annotated[Literal["a"], "note"], pydantic.PositiveInt]
-NOT_STORED = [uuid.UUID, datetime.date, tuple[int, str], bool, float, bytes, str | None, Literal["a", True]]
+NOT_STORED = [uuid.UUID, datetime.date, tuple[int, str], bool, float, bytes, str | None]
 
 
 def shop_with(key_type):
@@ -60,6 +62,7 @@ def test_keys_that_can_be_stored_draw_no_warning():
         Objects(
             {"sizes": Set[Size](), "small": Set[Literal[Size.SMALL]](), "bare": Set(), "map": Map[uuid.UUID, int]()}
         )
+        Objects({"shop": shop_with(Annotated[Colour, "note"])})
     assert warned == []
 
 
