@@ -5,9 +5,10 @@ from __future__ import annotations
 import datetime
 import decimal
 import enum
+import functools
 import uuid
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from ..._binding._codec._hints import is_model
 from ..._binding._codec._values import PLAIN
@@ -37,14 +38,25 @@ def _is_immutable(value: Any) -> bool:
 def _parts_if_frozen(value: Any) -> Collection[Any] | None:
     """Return what a tuple, a frozen set or a frozen record contains. None for anything else."""
     cls = value.__class__
-    attributes = getattr(value, "__dict__", None)
-    if issubclass(cls, tuple | frozenset):
-        return value if attributes is None else None  # a subclass without `__slots__` takes new attributes
-    if is_model(cls):  # private attributes can be set in a frozen model too
-        is_frozen = cls.model_config.get("frozen") and not cls.__private_attributes__ and value.model_extra is None
-        return vars(value).values() if is_frozen else None
-    options = getattr(cls, "__struct_config__", None) or getattr(cls, "__dataclass_params__", None)
-    if options is None or not options.frozen:
+    if not _is_frozen_class(cls):
         return None
+    if issubclass(cls, tuple | frozenset):
+        return cast("Collection[Any]", value)
+    if is_model(cls):
+        return vars(value).values() if value.model_extra is None else None
     names = getattr(cls, "__struct_fields__", None) or getattr(cls, "__dataclass_fields__", ())
-    return [*(getattr(value, name, None) for name in names), *(attributes or {}).values()]
+    return [*(getattr(value, name, None) for name in names), *getattr(value, "__dict__", {}).values()]
+
+
+@functools.lru_cache(maxsize=256)
+def _is_frozen_class(cls: Any) -> bool:
+    """Whether no attribute of an instance can be set, neither by an assignment nor by a cached property."""
+    if any(isinstance(member, functools.cached_property) for base in cls.__mro__ for member in vars(base).values()):
+        return False
+    if issubclass(cls, tuple | frozenset):
+        return cls.__dictoffset__ == 0  # a subclass without `__slots__` takes new attributes
+    if is_model(cls):  # private attributes can be set in a frozen model too
+        return bool(cls.model_config.get("frozen")) and not cls.__private_attributes__
+    # A subclass of a frozen dataclass takes new attributes, unless it is decorated itself.
+    options = getattr(cls, "__struct_config__", None) or vars(cls).get("__dataclass_params__")
+    return options is not None and bool(options.frozen)

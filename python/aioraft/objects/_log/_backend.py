@@ -8,7 +8,7 @@ from __future__ import annotations
 import abc
 import asyncio
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias, TypeVar, cast
 
 from ..._binding._errors import ApplyError, ConfigError
@@ -24,6 +24,7 @@ from .._wire._type_ids import TypeId
 if TYPE_CHECKING:  # an object calls its back end, which encodes the call by the class of that object
     from .._classes._methods import Method
     from .._classes._replicated import Replicated
+from .._classes._signature import Signature
 
 CHECK_AGAIN_S: Final = 0.5
 """How often a command that waits for announcements checks which members are connected."""
@@ -125,9 +126,9 @@ class Backend(abc.ABC):
         """For a client in this process. None unless this is a sound copy that has applied the entry `index`."""
         return None
 
-    def result_copier(self, target: Replicated, query: str) -> Callable[[Any], Any]:
-        """Return what makes a caller's own copy, with this build's types, of a result straight from the object."""
-        return target._schema().queries[query].copy
+    def signature_for_copy(self, target: Replicated, query: str) -> Signature:
+        """Return what encodes a result straight from the object, and decodes it with this build's types."""
+        return target._schema().queries[query]
 
     @abc.abstractmethod
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:

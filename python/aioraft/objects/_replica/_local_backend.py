@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Literal, TypeVar, cast
 
 from ..._binding._errors import ConfigError, ReadTimeoutError
@@ -138,9 +138,8 @@ class LocalBackend(Backend):
             ) from error
         return signature
 
-    def result_copier(self, target: Replicated, query: str) -> Callable[[Any], Any]:
-        signature = self._lookup.local_query(target, query)
-        return super().result_copier(target, query) if signature is None else signature.copy
+    def signature_for_copy(self, target: Replicated, query: str) -> Signature:
+        return self._lookup.local_query(target, query) or super().signature_for_copy(target, query)
 
     async def order(self, kind: Literal["drop", "switch"], name: str) -> list[str]:
         if (running := self._objects._running) is None:

@@ -93,9 +93,10 @@ class _Source(Generic[V]):
             return await self._ask(self._changes)
         stored = await self._changes.read(self._cursor)
         backend = owner._home._backend
-        copy = owner._schema().queries[_STEP].copy if backend is None else backend.result_copier(owner, _STEP)
-        updates, last_key = copy(stored)
-        return _Step(updates, last_key, self._cursor.is_behind, functools.partial(copy, stored))
+        query = owner._schema().queries[_STEP] if backend is None else backend.signature_for_copy(owner, _STEP)
+        decode = functools.partial(query.read, query.write(stored))
+        updates, last_key = decode()
+        return _Step(updates, last_key, self._cursor.is_behind, decode)
 
     async def _ask(self, wait: RemoteWait) -> _Step[V]:
         """As `Changes.read`, at the host."""

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import datetime
+import functools
 import gc
 
 import msgspec
@@ -171,6 +172,18 @@ class Path:
     points: list[Point]
 
 
+class NamedPoint(Point):
+    """It is no dataclass itself, so it takes new attributes."""
+
+
+class Words(pydantic.BaseModel, frozen=True):
+    text: str
+
+    @functools.cached_property
+    def words(self):
+        return self.text.split()
+
+
 class Label(msgspec.Struct, frozen=True):
     text: str
 
@@ -212,6 +225,8 @@ async def updates_of_three_watchers(place, cls, value):
         (dict[str, str], {"address": "1 Main Street"}),
         (tuple[int, list[int]], (1, [2])),
         (Path, Path([POINT])),
+        (NamedPoint, NamedPoint(1, POINT.day)),
+        (Words, Words(text="nuts and bolts")),
         (Order, Order(address="1 Main Street")),
         (NotedOrder, NotedOrder(address="1 Main Street")),
     ],
