@@ -86,15 +86,14 @@ class Attempt:
         schema = target._schema()
         if method in schema.first_puts.arguments:
             schema.first_puts.check(method, args, kwargs)
+        is_query = method in schema.queries
+        signature = schema.queries[method] if is_query else next(iter(schema.commands[method].values()))
         if wants_result:
             if not self.unfinished_count:
                 self.prefetch.begin_concurrent()
             self.prefetch.concurrent.append(call)
         self.unfinished_count += 1
-        if method in schema.queries:
-            return self._run_call(call, schema.queries[method], is_query=True, wants_result=True)
-        newest = next(iter(schema.commands[method].values()))
-        return self._run_call(call, newest, is_query=False, wants_result=wants_result)
+        return self._run_call(call, signature, is_query=is_query, wants_result=wants_result or is_query)
 
     async def _run_call(self, call: Call, signature: Signature, *, is_query: bool, wants_result: bool) -> Any:
         """Wait until the calls before this one have ended, and then run it."""
@@ -110,7 +109,8 @@ class Attempt:
             target, method, args, kwargs = call
             if not is_query:
                 if signature.steps is not None:
-                    # It consists of several calls on the caller's side, as one that compares models does.
+                    # The caller makes this command out of several calls, such as a read, a comparison of models and a
+                    # write. These "steps" of a signature are calls. Only its commands become steps of the attempt.
                     caller = _Caller(self, target, method, signature)
                     result = await signature.steps(caller, signature, signature.bind(args, kwargs))
                     return result if wants_result else None
@@ -181,7 +181,10 @@ class Attempt:
         return result
 
     async def _negotiate_version(self, call: Call) -> Method:
-        """Return the newest version of a command that all voters can apply. This may wait for a deployment."""
+        """Return the newest version of a command that all voters can apply.
+
+        A client asks its host at the first use of each command. This may also wait for a deployment.
+        """
         left_s = self._deadline.seconds()
         try:
             return await self.log.on_backend(lambda backend: backend.agree(call, self._deadline))
@@ -284,7 +287,9 @@ class Attempt:
             self.prefetch.expected += others.values()
         elif has_draft(ask):
             # The replica has lost the draft, so a new one begins. If it has refused even a new one, it keeps none.
-            self.steps.may_keep_drafts = len(ask.earlier[0]) != NEW_DRAFT_BYTES
+            draft_name = ask.earlier[0]
+            was_new_draft = len(draft_name) == NEW_DRAFT_BYTES  # the name of a continued one is longer
+            self.steps.may_keep_drafts = not was_new_draft
         elif isinstance(refusal, ConfigError):
             # The replica may know the object's types by another id now. This raises the refusal if not.
             sent_type_id = parse_type_number(ask.type_number)

@@ -157,7 +157,8 @@ class Contention:
         """Ask for priority over the whole prefix, if the range that the function reads moves faster than its attempts.
 
         That happens to the first or last page of a prefix. Priority for the range of the previous attempt is of no use
-        if the next change is outside of it.
+        if the next change is outside of it. So this acts from the second conflict over a range on, if `changed`, the
+        key that has changed within `lost_range`, was not in the range before.
         """
         previous_range, self._last_lost_range = self._last_lost_range, lost_range
         if previous_range is not None and not Ranges([previous_range]).covering(changed.key):

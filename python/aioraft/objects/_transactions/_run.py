@@ -240,6 +240,8 @@ class Run:
         """Ask a replica what became of the commit with this number, whose entry comes after `index_before`.
 
         The entry is in the log, but its result was lost, as in a snapshot. It may have been rejected (rule X5).
+        The replica does not remember why, so each rejection counts as a conflict. If a step has failed, the next
+        attempt finds that out again.
         """
         deadline = self._deadline
         try:
@@ -271,7 +273,10 @@ class Run:
         return decision
 
     async def _handle_rejection(self, decision: Decision, age: Age) -> None:
-        """Raise if a step has failed, which ends the transaction. Otherwise note the conflict, for the next attempt."""
+        """Raise if a step has failed, which ends the transaction. Otherwise tell `Contention` which read has lost.
+
+        A recovered verdict and `UNTRACKED` name no read. The function then simply runs again.
+        """
         if decision.error is not None:
             failure = self.errors.failed_step(error_of(decision.error))
             failure._group = self._log.id.group

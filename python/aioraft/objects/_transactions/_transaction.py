@@ -91,7 +91,8 @@ def _make_view_class(kind: Any) -> type:
 
         return call
 
-    names = [name for name, it in members_of(kind).items() if hasattr(it, "made_by")]
+    # `@command` and `@query` leave themselves in the attribute `made_by` of the methods that they make.
+    names = [name for name, member in members_of(kind).items() if hasattr(member, "made_by")]
     scan = getattr(ready_made_base(kind), "scan", None)  # it only calls a query
     others = {"scan": scan} if scan is not None and kind.scan is scan else {}
     return type(kind.__name__, (_View,), {"__slots__": (), **others, **{name: method(name) for name in names}})

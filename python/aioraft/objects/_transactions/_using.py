@@ -51,7 +51,8 @@ class _Using:
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self.__target, name)
-        if not (_is_command(method) or _is_command(members_of(type(self.__target)).get(name))):  # it may be a mock
+        # A test may have replaced the object's method by a mock. Its class then still has the command.
+        if not (_is_command(method) or _is_command(members_of(type(self.__target)).get(name))):
             raise ConfigError(
                 f"using({describe_type(self.__target)}).{name}: only commands take a key or a fence: call this method "
                 "on the object itself"
@@ -60,6 +61,7 @@ class _Using:
 
 
 def _is_command(method: object) -> bool:
+    """Whether `@command` has made this method. The decorators leave themselves in its attribute `made_by`."""
     return isinstance(getattr(method, "made_by", None), Command)
 
 

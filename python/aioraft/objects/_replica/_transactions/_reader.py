@@ -138,7 +138,7 @@ class Reader:
             return self._run(call, call.target, None, ())
         if moment is not None and has_draft(ask):
             return self._run_on_kept_draft(call, ask, moment)
-        with self._ledger.draft(call.target).at(self._following(call.target), moment) as draft:
+        with self._ledger.draft(call.target).at(self._next_entry(call.target), moment) as draft:
             return self._run(call, draft, Earlier(), ask.earlier)
 
     def _look_up_key(self, ask: Ask) -> Answer:
@@ -210,13 +210,13 @@ class Reader:
         """Remove the kept draft of this name and return it, or begin one. Raises `ConfigError` if it is gone."""
         if len(name) == NEW_DRAFT_BYTES:
             self._past.make_room_for_draft()
-            return Draft(moment.target).at(self._following(moment.target), moment).begin(), Earlier()
+            return Draft(moment.target).at(self._next_entry(moment.target), moment).begin(), Earlier()
         if name not in moment.drafts:
             raise _no_draft_error()
         found: tuple[Any, Earlier] = moment.drafts.pop(name)
         return found
 
-    def _following(self, target: Replicated) -> Entry:
+    def _next_entry(self, target: Replicated) -> Entry:
         """Return a stand-in for the entry in which a transaction's steps will run on this object."""
         entry = self._progress.entry
         # In a quiet log the last entry may be old. `Dict.ttl` counts the time since, so a draft has to as well.

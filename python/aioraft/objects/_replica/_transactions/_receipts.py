@@ -28,7 +28,9 @@ RESULT_SHAPES: Final = "\0shapes"
 _KEYS_MAX: Final = 1 << 20
 """The limit of format 5. All replicas must use it until it is lifted."""
 
-_RECORD: Final = struct.Struct("20s9s8s19p")
+_DIGEST_BYTES: Final = 20
+_TIME_BYTES: Final = 9
+_RECORD: Final = struct.Struct(f"{_DIGEST_BYTES}s{_TIME_BYTES}s8s19p")
 """The key's digest, the expiry, the call digest, and the receipt unless it is long. An encoded time sorts as its bytes
 do.
 
@@ -109,11 +111,11 @@ class Receipts:
             if (number := self._first_ends.first_due(now)) is None:
                 return
             shard = self._shards[number]
-            end = _position_after(shard, encoder()(now))
-            for digest, _, _, data in _RECORD.iter_unpack(shard[:end]) if len(self._long) else ():
+            expired_bytes = _position_after(shard, encoder()(now))
+            for digest, _, _, data in _RECORD.iter_unpack(shard[:expired_bytes]) if len(self._long) else ():
                 if not data:
                     self._long.remove(digest.decode())
-            self._replace(number, shard[end:])
+            self._replace(number, shard[expired_bytes:])
 
     def _locate(self, digest: object) -> tuple[int, bytes, int]:
         """Return the number of a key's shard, the shard, and the position of its record or -1."""
@@ -141,7 +143,7 @@ class Receipts:
         self.count += (len(shard) - len(self._shards.pop(number, b""))) // _RECORD.size
         if shard:
             self._shards[number] = shard
-            self._first_ends.put(number, _end_at(shard, 0))
+            self._first_ends.put(number, _expiry_of_record(shard, 0))
         else:
             self._first_ends.remove(number)
 
@@ -183,20 +185,24 @@ class Receipts:
                 self._long.extend(digests, values)
             return
         for digest, value in zip(digests, values, strict=True):
-            end = value if table == 0 else _end_at(*self._locate(digest)[1:])
+            end = value if table == 0 else _expiry_of_record(*self._locate(digest)[1:])
             self._put(digest, end, ANY_CALL, b"" if table == 0 else value)
 
 
 def _packed(digest: object) -> bytes:
-    return str(digest).encode("ascii", "replace")[:20].ljust(20)
+    return str(digest).encode("ascii", "replace")[:_DIGEST_BYTES].ljust(_DIGEST_BYTES)
 
 
-def _end_at(shard: bytes, at: int) -> bytes:
-    return shard[at + 20 : at + 29]
+def _expiry_of_record(shard: bytes, position: int) -> bytes:
+    """Return when the record at this position of a shard expires, as an encoded time."""
+    start = position + _DIGEST_BYTES
+    return shard[start : start + _TIME_BYTES]
 
 
 def _position_after(shard: bytes, end: bytes) -> int:
     """Return the position of the first record that expires after `end`."""
-    if not shard or _end_at(shard, len(shard) - _RECORD.size) <= end:
+    if not shard or _expiry_of_record(shard, len(shard) - _RECORD.size) <= end:
         return len(shard)
-    return _RECORD.size * bisect.bisect(range(0, len(shard), _RECORD.size), end, key=lambda at: _end_at(shard, at))
+    return _RECORD.size * bisect.bisect(
+        range(0, len(shard), _RECORD.size), end, key=lambda at: _expiry_of_record(shard, at)
+    )
