@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ...._binding._codec._values import encoder
 from ...._binding._errors import ConfigError
@@ -46,7 +47,8 @@ _COPIES: Final = 4
 """Results are copied into one answer, and that again on its way to a client."""
 
 
-class _Call(NamedTuple):
+@dataclasses.dataclass(slots=True)
+class _Call:
     """A decoded `Ask`."""
 
     target: Replicated
@@ -165,7 +167,7 @@ class Reader:
 
         An exception is an answer too, with a read: it tells the transaction something about the state.
         """
-        target, method, signature, arguments, type_id = call
+        target, method, signature, arguments = call.target, call.method, call.signature, call.arguments
         if earlier is not None and (failure := self._run_steps(state, earlier, new_steps)) is not None:
             return Answer(Read(target._name, WHOLE, None), b"", failure)
         read = read_of(target, method, arguments, earlier)
@@ -173,7 +175,7 @@ class Reader:
         if (
             read is not None
             and read.scope == PREFIX
-            and isinstance(type_id, ByFingerprint)
+            and isinstance(call.type_id, ByFingerprint)
             and self._registry.is_in_use
         ):
             read = narrowed(read, state, method, arguments, earlier)
