@@ -1,6 +1,6 @@
 """Counts the Python calls of the commonest operations, and compares them with saved counts (`make instructions`).
 
-Three nodes of `Node.from_env` run in virtual time, so the counts do not depend on the machine's load. They cover the
+The nodes run in virtual time, so the counts do not depend on the machine's load. They cover the
 caller and all nodes: each start or resumption of a function of aioraft, and each call that one makes to another
 library or a builtin. The calls inside those, and inside the simulator, are left out. Versions of Python differ in what
 is a call, so each has its own saved counts.
@@ -112,6 +112,46 @@ def count_all() -> dict[str, dict[str, float]]:
     return found
 
 
+class Echo(aioraft.StateMachine[None]):
+    def apply(self, entry: aioraft.Entry) -> None: ...
+
+    def query(self, question: bytes) -> bytes:
+        return question
+
+
+def count_binding() -> dict[str, dict[str, float]]:
+    """The caller has a plain `Node` with a state machine, which is the only member."""
+    found = dict[str, dict[str, float]]()
+
+    async def follow(node: aioraft.Node[None]) -> None:
+        async for _ in node.commits():
+            pass
+
+    async def count_calls(name: str, call: Call) -> None:
+        await repeat(call, MANY, max(SAMPLES))
+        for batch in SAMPLES:
+            found[f"{name}, {batch} at a time"] = await count(call, batch)
+
+    async def call_node(data_dir: str) -> None:
+        async with aioraft.Node(id=1, members={1: "127.0.0.1:7001"}, data_dir=data_dir, state_machine=Echo()) as node:
+            await count_calls("query", node.query)
+            following = asyncio.create_task(follow(node))
+            await count_calls("propose with a reader", node.propose)
+            following.cancel()
+
+    async def idle(_: Process) -> None:
+        await asyncio.Event().wait()
+
+    async def script() -> None:
+        with mock.patch.object(runtime, "is_under_test", return_value=False):
+            await asyncio.sleep(1)
+            [machine] = world.machines
+            await machine.processes[0].call(call_node, machine.data_dir)
+
+    (world := World(SEED, main=idle, processes=1)).play(script)
+    return found
+
+
 def compare(counts: Mapping[str, float], saved: Mapping[str, float]) -> None:
     """Print both, and exit with an error if a count has grown."""
     changes = {name: 100 * (counts[name] / saved[name] - 1) for name in counts if name in saved}
@@ -130,7 +170,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--write", action="store_true", help="save the counts")
     parser.add_argument("--top", type=int, metavar="N", help="print the N functions that each operation calls most")
-    options, found = parser.parse_args(), count_all()
+    options, found = parser.parse_args(), count_all() | count_binding()
     if options.top:
         for name, functions in found.items():
             print(table(("calls", name), [(calls, it) for it, calls in functions.items()][: options.top]))
