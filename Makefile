@@ -96,6 +96,7 @@ verify: verify-lints ## Check formatting, lints, types, links in comments, stubs
 fix: venv build ## Format, apply the linters' automatic fixes, and regenerate the pages of settings and metrics
 	cargo fmt --all
 	cargo fmt --manifest-path fuzz/Cargo.toml
+	cargo fmt --manifest-path benches/openraft/Cargo.toml
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 	$(BIN)/python .ci/reference.py
@@ -145,6 +146,7 @@ test-python-slow: venv build ## Run the Python tests that are marked as slow
 verify-lints: venv ## Check formatting, Python's lints and imports, and the workflows; compiles nothing
 	cargo fmt --check --all
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
+	cargo fmt --check --manifest-path benches/openraft/Cargo.toml
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	PYTHONPATH=python $(BIN)/lint-imports --no-cache
@@ -174,7 +176,7 @@ test-pythons: TEST_WHEEL = $(BIN)/maturin build $(TESTED) --compatibility linux 
 test-pythons: $(BUILD_TOOLS) ## Run quick tests with every installed Python from 3.11 on (ARGS=unit, or paths)
 	$(TEST_WHEEL)
 	for python in $$($(BIN)/python .ci/pythons.py --free-threaded); do $(TEST_WHEEL) --interpreter $$python --target-dir target/pythons/free-threaded; done
-	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),unit $(addprefix tests/python/,binding/workers/test_from_env.py binding/proposals/test_propose.py binding/proposals/test_threads.py beside/sync/test_sync.py))
+	$(BIN)/python .ci/pythons.py target/pythons/dist $(or $(ARGS),unit $(addprefix tests/python/,contract binding/workers/test_task_factories.py binding/workers/test_from_env.py binding/proposals/test_propose.py binding/proposals/test_threads.py beside/sync/test_sync.py))
 
 # The profile dev has debug assertions and overflow checks. PROFILE=release tests the wheel of `make wheels`.
 test-windows: venv build ## Build the wheel for Windows, and test it under wine, which is installed if it is missing (ARGS=tests/windows)
@@ -309,8 +311,13 @@ instructions: venv build ## Count the instructions and Python calls of the hot p
 compile-instructions: $(BUILD_TOOLS)
 	@$(INSTRUCTIONS) --no-run
 
-bench-peers: $(BENCH_TOOLS) optimised ## Compare aioraft with etcd and PySyncObj, in alternating runs on one disk (ARGS="--rounds 5 --seconds 4 --publish")
-	cargo build --quiet --release --package aioraft-benches --bin without_python
+# No other target builds openraft, so its node is linted here.
+bench-peers: OPENRAFT := --quiet --locked --release --manifest-path benches/openraft/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target)/openraft
+bench-peers: $(BENCH_TOOLS) optimised ## Compare the binding with openraft, the floor, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --seconds 2 --publish")
+	cargo build --quiet --release --package aioraft-benches --bin without_python --bin floor
+	cargo build $(OPENRAFT)
+	cargo clippy $(OPENRAFT) -- -D warnings
+	@$(BIN)/python benches/beside_openraft.py $(ARGS)
 	@$(BIN)/python benches/side_by_side.py $(ARGS)
 
 bench-calls: $(BENCH_TOOLS) optimised ## Compare objects, locks and clients with Redis, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --publish")

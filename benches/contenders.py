@@ -192,8 +192,8 @@ async def _start_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int, *
     return nodes, await agreed_leader(nodes.children.values())
 
 
-def without_python() -> Contender:
-    program = TARGET / "release" / "without_python"
+def three_processes(name: str, program: pathlib.Path) -> Contender:
+    """Three nodes of a program in Rust, with the arguments of protocol.rs. The leader makes the calls."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
@@ -210,7 +210,12 @@ def without_python() -> Contender:
     def missing_dependency() -> str | None:
         return None if program.exists() else f"there is no {program}: `make bench-peers` builds it"
 
-    return Contender("aioraft's Rust alone, without Python", FSYNCED, start, missing_dependency)
+    return Contender(name, FSYNCED, start, missing_dependency)
+
+
+WITHOUT_PYTHON = three_processes("aioraft's Rust alone, without Python", TARGET / "release" / "without_python")
+OPENRAFT = three_processes("openraft", TARGET / "openraft" / "release" / "openraft-node")
+FLOOR = three_processes("the floor", TARGET / "release" / "floor")
 
 
 def one_node(*, durable: bool) -> Contender:

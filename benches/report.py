@@ -12,6 +12,7 @@ import re
 import shutil
 import statistics
 import subprocess
+import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from typing import Any
@@ -186,6 +187,7 @@ def machine_info() -> dict[str, Any]:
     """Return the hardware and the versions of the software."""
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide", "saq"
+    openraft = tomllib.loads((HERE / "openraft" / "Cargo.toml").read_text())
     versions = {package: _version(package) for package in packages}
     return {
         "cpu": model[1] if model else platform.machine(),
@@ -195,7 +197,8 @@ def machine_info() -> dict[str, Any]:
         "load_average_before": os.getloadavg()[0],
         "commit": _first_line("git", "rev-parse", "--short", "HEAD"),
         "versions": versions
-        | {"etcd": _first_line("etcd", "--version"), "redis-server": _first_line("redis-cli", "--version")},
+        | {"etcd": _first_line("etcd", "--version"), "redis-server": _first_line("redis-cli", "--version")}
+        | {"openraft": openraft["dependencies"]["openraft"]["version"].removeprefix("=")},
     }
 
 

@@ -14,7 +14,7 @@ import shutil
 import sys
 
 import chart
-from contenders import DISK, aioraft, etcd, from_command, pysyncobj, without_python
+from contenders import DISK, WITHOUT_PYTHON, aioraft, etcd, from_command, pysyncobj
 from load import Load
 from report import (
     PAGE,
@@ -36,7 +36,7 @@ NAME = "side-by-side"
 OURS = aioraft()
 PEERS = (
     aioraft(on_follower=True),
-    without_python(),
+    WITHOUT_PYTHON,
     etcd(connections=1),
     etcd(connections=8),
     pysyncobj(batch=True),

@@ -8,38 +8,28 @@
 
 #![allow(clippy::expect_used, clippy::panic)] // an error ends the measurement
 
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
-use std::path::PathBuf;
+mod protocol;
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aioraft_core::engine::command::Command;
 use aioraft_core::node::{AdminFrom, Tuning};
 use aioraft_core::port::{CallEnd, Completion, Port, Proposal, Wake};
 use aioraft_io::driver::{self, Listen, NodeOptions};
+use protocol::{Arguments, Load};
 use tokio::sync::{mpsc, oneshot, Notify};
 use tokio::task::{spawn_local, LocalSet};
 
-/// The most different random values that are proposed. They are many, so that compressing the log gains nothing.
-const VALUES: usize = 1024;
-
 fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    let mut arguments = std::env::args().skip(1);
-    let mut argument = || arguments.next().expect("NUMBER ID=HOST:PORT,... DATA_DIR");
-    let id = argument().parse().expect("a number");
-    let member = |text: &str| {
-        let (id, address) = text.split_once('=').expect("ID=HOST:PORT");
-        (id.parse().expect("a number"), address.to_string())
-    };
-    let members = argument().split(',').map(member).collect::<BTreeMap<u64, String>>();
-    let data_dir = PathBuf::from(argument());
-    LocalSet::new().block_on(&runtime, run(id, members, data_dir));
+    LocalSet::new().block_on(&runtime, run(Arguments::read()));
 }
 
-async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
+async fn run(Arguments { id, members, data_dir }: Arguments) {
     let wake = Arc::new(Notify::new());
     let listen = Listen::Address(members.get(&id).expect("NUMBER is one of the ids").clone());
     let options = NodeOptions {
@@ -71,7 +61,7 @@ async fn run(id: u64, members: BTreeMap<u64, String>, data_dir: PathBuf) {
     let (sender, mut commands) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     while let Some(command) = commands.recv().await {
-        load(&application, &command).await;
+        run_load(&application, Load::begin(&command)).await;
     }
     draining.abort();
 }
@@ -121,10 +111,10 @@ struct Application {
 }
 
 impl Application {
-    async fn propose(&self, client: usize, value: &[u8]) {
+    async fn propose(&self, client: usize, command: Command) {
         let (done, wait) = oneshot::channel();
         self.waiting.borrow_mut()[client] = Some(done);
-        self.port.inbox.propose(Proposal { token: client as u64, command: Command::new(value), deadline_ns: None });
+        self.port.inbox.propose(Proposal { token: client as u64, command, deadline_ns: None });
         wait.await.expect("the node stopped");
     }
 }
@@ -152,10 +142,10 @@ async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
                 }
                 Completion::Leadership(leadership) => {
                     if leader.is_none() && leadership.leader.is_some() {
-                        println!(r#"{{"ready": true}}"#);
+                        protocol::report_ready();
                     }
                     leader = leadership.leader;
-                    println!(r#"{{"leader": {}}}"#, leader.map_or("null".into(), |id| id.to_string()));
+                    protocol::report_leader(leader);
                 }
                 Completion::Ended(_, CallEnd::Failed(failure)) => panic!("a proposal failed: {failure:?}"),
                 Completion::Stopped { fatal } => panic!("the node stopped: {fatal:?}"),
@@ -165,56 +155,21 @@ async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
     }
 }
 
-/// The load of `load.py`: each client keeps one proposal in flight. Proposals that end after the warm-up are measured.
-async fn load(application: &Rc<Application>, command: &str) {
-    let number = |name| field(command, name).unwrap_or_else(|| panic!("the command has no {name}: {command}"));
-    let (clients, seconds) = (number("in_flight") as usize, number("seconds"));
-    let begin = Instant::now() + Duration::from_secs_f64(number("warm_up_s"));
-    let end = begin + Duration::from_secs_f64(seconds);
-    let bytes = number("value_bytes") as usize;
-    let value_count = VALUES.min((32 << 20) / bytes);
-    let values = Rc::new((0..value_count).map(|_| random(bytes)).collect::<Vec<_>>());
-    let (calls, latencies) = (Rc::new(Cell::new(0_usize)), Rc::new(RefCell::new(Vec::new())));
-    application.waiting.borrow_mut().resize_with(clients, || None);
-    let tasks = (0..clients).map(|client| {
-        let (application, values) = (application.clone(), values.clone());
-        let (calls, latencies) = (calls.clone(), latencies.clone());
-        spawn_local(async move {
-            loop {
-                let start = Instant::now();
-                if start >= end {
-                    return;
-                }
-                application.propose(client, &values[calls.get() % values.len()]).await;
-                calls.set(calls.get() + 1);
-                let now = Instant::now();
-                if (begin..end).contains(&now) {
-                    latencies.borrow_mut().push((now - start).as_secs_f64() * 1000.0);
-                }
-            }
-        })
-    });
-    for task in tasks.collect::<Vec<_>>() {
-        task.await.expect("a client");
+async fn run_load(application: &Rc<Application>, load: Load) {
+    let (in_flight, load) = (load.in_flight, Rc::new(RefCell::new(load)));
+    application.waiting.borrow_mut().resize_with(in_flight, || None);
+    let spawn_client = |client| spawn_local(run_client(application.clone(), client, load.clone()));
+    for client in (0..in_flight).map(spawn_client).collect::<Vec<_>>() {
+        client.await.expect("a client");
     }
-    let mut latencies = latencies.take();
-    latencies.sort_by(f64::total_cmp);
-    let quantile = |q: f64| latencies.get((latencies.len() as f64 * q) as usize).copied().unwrap_or_default();
-    println!(
-        r#"{{"found": {{"rate": {}, "p50_ms": {}, "p99_ms": {}, "calls": {}}}}}"#,
-        latencies.len() as f64 / seconds,
-        quantile(0.5),
-        quantile(0.99),
-        calls.get()
-    );
+    load.borrow_mut().report();
 }
 
-fn random(bytes: usize) -> Vec<u8> {
-    std::iter::repeat_with(|| fastrand::u8(..)).take(bytes).collect()
-}
-
-/// Reads a number from a line of JSON in which each name occurs once.
-fn field(json: &str, name: &str) -> Option<f64> {
-    let (_, rest) = json.split_once(&format!("\"{name}\":"))?;
-    rest.split([',', '}']).next()?.trim().parse().ok()
+async fn run_client(application: Rc<Application>, client: usize, load: Rc<RefCell<Load>>) {
+    loop {
+        let Some(start) = load.borrow().next_start() else { return };
+        let command = Command::new(load.borrow().value());
+        application.propose(client, command).await;
+        load.borrow_mut().record(start, 1);
+    }
 }

@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+import beside_openraft
 import beside_redis
 import chart
 import python_calls
@@ -57,6 +58,25 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
     assert found["append + fdatasync", "propose", 1, 4096]["rate"] > 0
     ElementTree.parse(tmp_path / "out" / "side-by-side.svg")
     assert [it.name for it in tmp_path.iterdir()] == ["out"]
+
+
+def test_the_binding_is_measured_in_turns_with_the_programs_that_are_built(tmp_path: pathlib.Path) -> None:
+    printed = run("beside_openraft.py", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
+    assert "| 16,384 bytes, 256 in flight |" in printed
+    found = json.loads((tmp_path / "out" / "beside-openraft.json").read_text())
+    assert all(cell["found"]["rate"] > 0 for cell in found["rounds"] + found["with_journal"])
+    assert [it.name for it in tmp_path.iterdir()] == ["out"]
+
+
+def test_a_ratio_to_openraft_is_taken_within_each_round() -> None:
+    load = Load(in_flight=1)
+    rates = [(100.0, 200.0), (300.0, 400.0), (900.0, 300.0), (500.0, None)]
+    rounds = [
+        Cell(who, load, {"failed": "it hung"} if rate is None else {"rate": rate})
+        for pair in rates
+        for who, rate in zip(("aioraft", "openraft"), pair, strict=True)
+    ]
+    assert beside_openraft.paired_ratio(rounds, load, "openraft", "rate") == 0.75
 
 
 def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:

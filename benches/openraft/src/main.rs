@@ -1,0 +1,107 @@
+//! A node of openraft, with a log that is fsynced and a counter as its state (`make bench-peers`).
+//!
+//!     openraft-node NUMBER ID=HOST:PORT,ID=HOST:PORT,... DATA_DIR
+//!
+//! It reads and writes the same messages as `bench_node.py`. Its settings are those that were fastest with three nodes
+//! on two cores: a runtime of one thread, and entries that are sent before the leader's own fsync has ended.
+
+mod network;
+#[path = "../../protocol.rs"]
+mod protocol;
+mod store;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::{BasicNode, Config};
+use protocol::{Arguments, Load};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::task::{LocalSet, spawn_local};
+
+/// The bytes of a proposal.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Command(Bytes);
+
+impl std::fmt::Display for Command {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+openraft::declare_raft_types!(pub Types: D = Command, R = u64);
+
+pub type Raft = openraft::Raft<Types, store::Counter>;
+
+fn main() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    LocalSet::new().block_on(&runtime, run(Arguments::read()));
+}
+
+async fn run(arguments: Arguments) {
+    let raft = start(arguments).await;
+    spawn_local(report_leaders(raft.clone()));
+    let (sender, mut commands) = mpsc::unbounded_channel();
+    std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    while let Some(command) = commands.recv().await {
+        run_load(&raft, Load::begin(&command)).await;
+    }
+}
+
+async fn start(Arguments { id, members, data_dir }: Arguments) -> Raft {
+    let config = Config {
+        // A follower waits for the lease (the maximum) and then for the timeout: 1 to 1.4 s, near aioraft's default.
+        election_timeout_min: 300,
+        election_timeout_max: 700,
+        heartbeat_interval: 100,
+        max_payload_entries: 1024,
+        max_in_snapshot_log_to_keep: 10_000,
+        enable_pre_vote: Some(true),
+        broadcast_submitted_on_append: Some(true),
+        ..Config::default()
+    };
+    let (config, log) = (Arc::new(config.validate().unwrap()), store::Log::create(&data_dir));
+    let raft = Raft::new(id, config, network::Network, log, store::Counter::default()).await.unwrap();
+    network::listen(&members[&id], raft.clone()).await;
+    if id == 1 {
+        let nodes = members.iter().map(|(id, address)| (*id, BasicNode::new(address)));
+        raft.initialize(nodes.collect::<BTreeMap<_, _>>()).await.unwrap();
+    }
+    raft
+}
+
+/// Polls, because a task that watches openraft's metrics would wake for every batch.
+async fn report_leaders(raft: Raft) {
+    protocol::report_ready();
+    let mut reported = None;
+    loop {
+        let leader = raft.current_leader().await;
+        if leader != std::mem::replace(&mut reported, leader) {
+            protocol::report_leader(leader);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn run_load(raft: &Raft, load: Load) {
+    let (in_flight, load) = (load.in_flight, Rc::new(RefCell::new(load)));
+    let clients: Vec<_> = (0..in_flight).map(|_| spawn_local(run_client(raft.clone(), load.clone()))).collect();
+    for client in clients {
+        client.await.unwrap();
+    }
+    load.borrow_mut().report();
+}
+
+async fn run_client(raft: Raft, load: Rc<RefCell<Load>>) {
+    // Its commands share this buffer, so that no call copies the value.
+    let command = Command(Bytes::copy_from_slice(load.borrow().value()));
+    loop {
+        let Some(start) = load.borrow().next_start() else { return };
+        raft.client_write(command.clone()).await.expect("this node leads");
+        load.borrow_mut().record(start, 1);
+    }
+}
