@@ -15,10 +15,11 @@ from contextlib import AsyncExitStack
 from child import Child, agreed_leader
 from contenders import FSYNCED, HERE, Cluster, Contender, glide, redis, redis_server, reserved_addresses
 from load import Load
-from report import PAGE, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
+from report import PAGE, README, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
 from rounds import run_rounds
 
 NAME = "service"
+OURS = "aioraft, three nodes"
 CONNECTIONS = 128
 METHODS = ("PUT", "GET")
 FIGURES = {"per second": "rate", "median ms": "p50_ms", "p99 ms": "p99_ms"}
@@ -68,8 +69,19 @@ def results(cells: Sequence[Cell]) -> str:
     return table([f"{CONNECTIONS} connections", *titles], rows.values()) + remarks(cells)
 
 
+def headline(cells: Sequence[Cell]) -> str:
+    """Return the README's sentence, which has the faster of Redis's clients."""
+    rates = {(cell.who, cell.load.what): cell.found.get("rate", 0) for cell in cells}
+    ours = [rates[OURS, method] for method in METHODS]
+    theirs = [max(rate for (who, what), rate in rates.items() if who != OURS and what == method) for method in METHODS]
+    return (
+        "A whole aiohttp service with two workers answers {:,.0f} PUTs and {:,.0f} GETs a second on aioraft, "
+        "and {:,.0f} and {:,.0f} on one Redis.\n"
+    ).format(*(round(rate, -2) for rate in (*ours, *theirs)))
+
+
 async def main(options: argparse.Namespace) -> None:
-    ours = Contender("aioraft, three nodes", FSYNCED, on_aioraft)
+    ours = Contender(OURS, FSYNCED, on_aioraft)
     loads = [Load.lasting(options.seconds, in_flight=CONNECTIONS, what=method) for method in METHODS]
     plan, machine = [], machine_info()
     for system in (ours, on_redis(redis(0), "redis-py"), on_redis(glide(0), "valkey-glide")):
@@ -85,6 +97,7 @@ async def main(options: argparse.Namespace) -> None:
             machine, options.rounds, options.seconds, "redis-server", "redis", "hiredis", "valkey-glide", "pydantic"
         )
         publish(NAME, f"{run}\n\n{text}", PAGE)
+        publish(NAME, headline(medians(cells)), README)
 
 
 if __name__ == "__main__":
@@ -93,5 +106,5 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
-    parser.add_argument("--publish", action="store_true", help="also put the table into docs/performance.md")
+    parser.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")
     asyncio.run(main(parser.parse_args()))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import pathlib
 import re
 import shutil
@@ -46,18 +45,20 @@ async def test_another_process_takes_over_the_job_when_its_process_ends(tmp_path
 
 
 def test_its_figures_are_those_that_were_measured() -> None:
-    text = (ROOT / "README.md").read_text()
-    found = re.findall(r"([\d,]+) durable proposals a second .* etcd does ([\d,]+) .* takes ([\d.]+) ms", text)
-    ours, theirs, alone_ms = (float(figure.replace(",", "")) for figure in found[0])
-    measured = {
-        (one["who"], one["load"]["in_flight"]): one["found"]
-        for one in json.loads((ROOT / "benches/results/side-by-side.json").read_text())["medians"]
-        if (one["load"]["what"], one["load"]["value_bytes"]) == ("propose", 64)
-    }
-    etcd = [figures["rate"] for (who, in_flight), figures in measured.items() if "etcd" in who and in_flight == 256]
-    assert ours == pytest.approx(measured["aioraft", 256]["rate"], rel=0.05)
-    assert theirs == pytest.approx(max(etcd), rel=0.05)
-    assert alone_ms == pytest.approx(measured["aioraft", 1]["p50_ms"], abs=0.05)
+    text, page = (ROOT / "README.md").read_text(), (ROOT / "docs/performance.md").read_text()
+
+    def first_row(label: str) -> list[float]:
+        cells = re.findall(rf"^\| {label} +\|(.*)\|$", page, re.MULTILINE)[0].split("|")
+        return [float(cell.replace(",", "")) for cell in cells]
+
+    [(rate, *ratios)] = re.findall(
+        r"([\d,]+) a second with 256 in flight.*\n.*is ([\d.]+) times .* ([\d.]+) with 16, and ([\d.]+) with 256", text
+    )
+    rows = [first_row(f"64 bytes, {in_flight} in flight") for in_flight in (1, 16, 256)]
+    assert float(rate.replace(",", "")) == pytest.approx(rows[-1][0], abs=500)
+    assert [float(ratio) for ratio in ratios] == [row[-1] for row in rows]
+    [puts] = re.findall(r"aiohttp service with two workers answers ([\d,]+) PUTs", text)
+    assert float(puts.replace(",", "")) == pytest.approx(first_row("aioraft, three nodes")[0], abs=50)
 
 
 @pytest.mark.slow
