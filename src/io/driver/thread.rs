@@ -2,7 +2,7 @@
 //! application talks to the driver through the queues of a [`Port`].
 
 use std::future::Future;
-use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -58,7 +58,7 @@ pub struct SpawnOptions {
 /// The operating system cannot start a thread.
 pub fn spawn<F, R>(start: SpawnOptions, run: R) -> Result<Spawned, SpawnError>
 where
-    F: Future<Output = Option<Fatal>> + 'static,
+    F: Future<Output = Option<Fatal>>,
     R: FnOnce(Port, Arc<Notify>) -> F + Send + 'static,
 {
     let SpawnOptions { what, name, dispatch, applied, status, application } = start;
@@ -112,19 +112,12 @@ fn new_port(applied: u64, status: Status, application: Box<dyn Wake>) -> (Port, 
     (Port::new(applied, status, Box::new(DriverWaker(wake.clone())), application), wake)
 }
 
-fn block_on<F: Future<Output = Option<Fatal>> + 'static>(what: &str, run: impl FnOnce() -> F) -> Option<Fatal> {
+fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() -> F) -> Option<Fatal> {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return Some(Fatal::new(format!("the {what}'s runtime cannot be started: {error}"))),
     };
-    // The driver is a task like the connections' readers, so it runs right after the reader that wakes it. Before the
-    // runtime polls its main future again, it would ask the kernel for new events.
-    let tasks = LocalSet::new();
-    let fatal = match tasks.block_on(&runtime, tasks.spawn_local(run())) {
-        Ok(fatal) => fatal,
-        Err(ended) => resume_unwind(ended.try_into_panic().unwrap_or_else(|_| Box::new(()))),
-    };
-    drop(tasks);
+    let fatal = LocalSet::new().block_on(&runtime, run());
     // Does not wait for blocking tasks: a name lookup can hang.
     runtime.shutdown_background();
     fatal
