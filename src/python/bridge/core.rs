@@ -124,6 +124,9 @@ struct ProposalOptions<'a> {
 /// What `Core.first_call` returns: the index of the call, whether it was accepted, and its kept outcome.
 type FirstCallRow<'py> = (u64, bool, Option<Bound<'py, PyBytes>>);
 
+/// Applied entries, and the index through which they are complete.
+type EntriesThrough = (Vec<Entry>, u64);
+
 /// Marks that `apply` is running, until this guard is dropped.
 pub(super) struct ApplyGuard<'a>(&'a AtomicBool);
 
@@ -921,7 +924,7 @@ impl Core {
         py: Python<'py>,
         after: u64,
         max_bytes: u64,
-    ) -> PyResult<FutureOf<'py, (Vec<Entry>, u64)>> {
+    ) -> PyResult<FutureOf<'py, EntriesThrough>> {
         let port = self.port_for_call(py)?;
         let after = after.min(epoch::IS_QUALIFIED - 1);
         // Until the first recovery, a client's host may run a release that knows no epochs.
@@ -959,7 +962,7 @@ impl Core {
     /// resolves with what `read_applied` would then return. It resolves with None if the entries must be read from the
     /// log, as when they are large.
     #[pyo3(signature = (after: "int"))]
-    fn wait_entries<'py>(&self, py: Python<'py>, after: u64) -> PyResult<FutureOf<'py, Option<(Vec<Entry>, u64)>>> {
+    fn wait_entries<'py>(&self, py: Python<'py>, after: u64) -> PyResult<FutureOf<'py, Option<EntriesThrough>>> {
         let applied = self.port_for_call(py)?.cursor.applied();
         // A slice has taken the fresh entries out of the state. Within it, only an eager task could call this.
         let is_in_slice = self.callbacks.is_draining.load(Ordering::Relaxed);
