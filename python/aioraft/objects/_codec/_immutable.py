@@ -40,10 +40,10 @@ def _parts_if_frozen(value: Any) -> Collection[Any] | None:
     cls = value.__class__
     if not _is_frozen_class(cls):
         return None
-    if issubclass(cls, tuple | frozenset):
+    if _is_tuple_or_frozen_set(cls):
         return cast("Collection[Any]", value)
     if is_model(cls):
-        return vars(value).values() if value.model_extra is None else None
+        return value.__dict__.values() if value.model_extra is None else None
     names = getattr(cls, "__struct_fields__", None) or getattr(cls, "__dataclass_fields__", ())
     return [*(getattr(value, name, None) for name in names), *getattr(value, "__dict__", {}).values()]
 
@@ -51,12 +51,16 @@ def _parts_if_frozen(value: Any) -> Collection[Any] | None:
 @functools.lru_cache(maxsize=256)
 def _is_frozen_class(cls: Any) -> bool:
     """Whether no attribute of an instance can be set, neither by an assignment nor by a cached property."""
-    if any(isinstance(member, functools.cached_property) for base in cls.__mro__ for member in vars(base).values()):
+    if any(isinstance(member, functools.cached_property) for base in cls.__mro__ for member in base.__dict__.values()):
         return False
-    if issubclass(cls, tuple | frozenset):
-        return cls.__dictoffset__ == 0  # a subclass without `__slots__` takes new attributes
+    if _is_tuple_or_frozen_set(cls):
+        return not cls.__dictoffset__  # a subclass without `__slots__` takes new attributes
     if is_model(cls):  # private attributes can be set in a frozen model too
         return bool(cls.model_config.get("frozen")) and not cls.__private_attributes__
     # A subclass of a frozen dataclass takes new attributes, unless it is decorated itself.
-    options = getattr(cls, "__struct_config__", None) or vars(cls).get("__dataclass_params__")
+    options = getattr(cls, "__struct_config__", None) or cls.__dict__.get("__dataclass_params__")
     return options is not None and bool(options.frozen)
+
+
+def _is_tuple_or_frozen_set(cls: type) -> bool:
+    return issubclass(cls, tuple | frozenset)
