@@ -109,7 +109,7 @@ class ObjectsApplier(Applier):
     # Clients and operators
 
     def answer(self, question: bytes, *, has_workers: bool) -> object:
-        result = self._objects.answers.answer(question)
+        result = self._objects.query_object(question)
         return result.answer(copies=3 if has_workers else 1) if type(result) is Listing else result
 
     def admits(self, commands: list[bytes]) -> bool:

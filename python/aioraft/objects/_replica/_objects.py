@@ -343,6 +343,9 @@ class Objects(StateMachine[Any]):
             raise ConfigError("these nodes have no state_machine that could answer: ask one of their objects")
         return self.own.query(question)
 
+    def query_object(self, question: bytes) -> Any:
+        return self.answers.answer(question)
+
     def admits_commands(self, commands: list[bytes]) -> bool:
         return self._running is not None and self.answers.admission.admits_all(commands)
 
