@@ -103,6 +103,9 @@ impl GroupPorts {
     /// Closes the ports of all groups, because the node has ended. The first group's application learns that last,
     /// when the driver's thread ends.
     pub fn close_all(&mut self, fatal: Option<&Fatal>) {
+        // That can take seconds. Meanwhile the node must not look like one that works: its ended groups refuse no build,
+        // so the application would record a refused one as ready (rule E21).
+        self.first.status.lock().leader = None;
         for (_, port) in self.ports.split_off(&(FIRST_GROUP + 1)) {
             port.stop(fatal.cloned());
         }

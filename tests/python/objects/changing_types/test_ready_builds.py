@@ -62,6 +62,20 @@ async def test_a_refused_build_stops_at_its_first_node_and_a_rollback_goes_throu
         assert await (await cluster.groups(3, "carts").open("b")).state.get("bolts") == deployment.old("many")
 
 
+async def test_a_node_that_stops_does_not_record_its_refused_build_as_ready(tmp_path, monkeypatch):
+    deployment = Deployment(tmp_path)
+    async with deployment.cluster as cluster:
+        await deployment.fill(a="many")
+        await until(lambda: len([*tmp_path.glob("*/READY")]) == 3, "the old build to be ready")
+        ready_builds = (tmp_path / "node-3/READY").read_text()
+        # Its groups end a moment before the node does, and their refusals with them. A poll must fall in between.
+        monkeypatch.setattr("aioraft._binding._cluster._groups._ready_builds._POLL_S", 0)
+        for _ in range(3):
+            await until_refused(await deployment.deploy(3, deployment.new))
+            await cluster.crash(3)
+            assert (tmp_path / "node-3/READY").read_text() == ready_builds
+
+
 async def test_a_restart_of_the_ready_members_lets_no_refused_build_through(tmp_path):
     deployment = Deployment(tmp_path, has_several_objects=True)
     async with deployment.cluster as cluster:

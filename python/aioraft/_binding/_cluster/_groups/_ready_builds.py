@@ -79,7 +79,8 @@ class ReadyBuilds:
             return False
         core, now = self._first.running_core(), asyncio.get_running_loop().time()
         until = now + _ELECTIONS_UNTIL_PEERS_ARE_READY * self._first.config.election_timeout
-        if core.status()["leader"] is None:  # so it may lack the reports of the peers
+        # A node without a leader may lack the reports of its peers. Or it is stopping, and its groups have ended.
+        if core.status()["leader"] is None:
             self._held_until = dict.fromkeys(self._held_until, until)
             return True
         if core.has_ready_peer_with_other_types(kind.name, kind.types):
