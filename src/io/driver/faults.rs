@@ -2,7 +2,7 @@
 //!
 //! All nodes of such a cluster share one [`InjectedFaults`]. Each node applies the faults to what it receives
 //! ([`FaultFilter`]). So a partition behaves like a network that drops packets: connections stay open, and no node gets
-//! an error.
+//! an error. The sender applies a cut too ([`InjectedFaults::loses_at_sender`]).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::engine::NodeId;
 use crate::messages::NetworkEvent;
+use crate::node::Packet;
 
 /// The direction from one node to another.
 type Direction = (NodeId, NodeId);
@@ -95,6 +96,12 @@ impl InjectedFaults {
     /// Whether this node must crash now. This clears the request, so only the node itself calls it.
     pub fn take_crash_request(&self, node: NodeId) -> bool {
         self.0.lock().crashing.remove(&node)
+    }
+
+    /// Whether `packet` must not be sent, because its direction is cut. A receiver whose thread is slow could otherwise
+    /// read it after the cut has healed. The reports that [`FaultFilter`] only delays are sent all the same.
+    pub(super) fn loses_at_sender(&self, direction: Direction, packet: &Packet) -> bool {
+        !matches!(packet, Packet::Formation(_) | Packet::Groups(_)) && self.is_cut(direction)
     }
 
     fn is_cut(&self, direction: Direction) -> bool {

@@ -349,7 +349,9 @@ impl Driver {
     }
 
     fn send(&mut self, to: NodeId, packet: &Packet) -> bool {
+        let is_lost = self.options.faults.as_ref().is_some_and(|faults| faults.loses_at_sender((self.id, to), packet));
         self.network.send(to, |batch| match packet {
+            _ if is_lost => Ok(()),
             Packet::Raft(group, message) => batch.raft(*group, message),
             Packet::Forward(group, command) => batch.propose(*group, command),
             Packet::Reject(group, rejected) => batch.rejected(*group, rejected),

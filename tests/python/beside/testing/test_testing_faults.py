@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import pathlib
+from unittest import mock
 
 import pytest
 
 import aioraft
+from aioraft._core import Faults
 from aioraft.testing import TEST_CONFIG, Cluster
 from core_help import DEADLINE
 from machines import Adder
@@ -83,6 +85,22 @@ async def test_a_link_that_is_cut_in_one_direction_only() -> None:
         cluster.heal()
         await cluster.wait_agreement()
         assert total(deaf) == 1
+
+
+async def test_what_is_sent_into_a_cut_is_lost_although_a_slow_node_reads_it_after_the_healing() -> None:
+    async with Cluster(1, Adder) as cluster:
+        leader = await cluster.leader()
+        # Such a node never sees the cut. This one has a table of faults of its own, which stays empty.
+        with mock.patch.object(cluster, "_faults", Faults(0)):
+            slow = await cluster.add()
+        await slow.propose(b"1")
+        cluster.isolate(slow.id)
+        await leader.propose(b"1")
+        with pytest.raises(aioraft.ReadTimeoutError):
+            await slow.read_barrier(timeout=0.1)
+        assert total(slow) == 1
+        cluster.heal()
+        assert await slow.propose(b"1") == 3
 
 
 async def test_delayed_messages_arrive_later_and_in_order() -> None:
