@@ -5,11 +5,15 @@ The types are not refused, because a command that converts its keys, as with `st
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
 from ..._binding._codec._shapes import Shape, shape_of
 from ..._binding._errors import ConfigError
 from ..._binding._usage import warn_of_usage
+
+_REPR_OF_STR_OR_INT: Final = re.compile(r"""['"].*|-?\d+""")
+"""The shape of a `Literal` has only the `repr` of each value."""
 
 
 def warn_of_set_elements(name: str, hint: Any) -> None:
@@ -25,7 +29,7 @@ def warn_of_table_keys(table: str, hint: Any) -> None:
         warn_of_usage(
             f"{table} is a Table[{_written(hint)}, ...], but a Table takes only str and int as keys. A write with "
             "another key raises, and what its command has changed before stays: declare and write str or int keys, "
-            f"or use a Map[{_written(hint)}, ...]"
+            f"or use a Map[{_written(hint)}, ...] as a separate object"
         )
 
 
@@ -44,5 +48,6 @@ def _can_be_stored(hint: Any, *, takes_enums: bool) -> bool:
 
 def _is_key_shape(shape: Shape, *, takes_enums: bool) -> bool:
     if shape.kind == "literal":
-        return takes_enums or not shape.is_foreign  # it is foreign if it has members of an enum
+        are_str_or_int = all(_REPR_OF_STR_OR_INT.fullmatch(value) for value in shape.detail["values"])
+        return are_str_or_int and (takes_enums or not shape.is_foreign)  # it is foreign if it has members of an enum
     return shape.kind == "Any" or shape.cls in (str, int, object) or (takes_enums and shape.kind == "enum")

@@ -28,6 +28,7 @@ Colour = TypeAliasType("Colour", Literal["red", "green"])
 
 STORED = [str, int, str | int, UserId, Any, Literal["a", 1], Annotated[Literal["a"], "note"], pydantic.PositiveInt]
 NOT_STORED = [uuid.UUID, datetime.date, tuple[int, str], bool, float, bytes, str | None]
+NOT_STORED += [Literal["a", None], Literal[True]]
 
 
 def shop_with(key_type):
