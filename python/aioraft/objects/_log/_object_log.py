@@ -66,7 +66,7 @@ class ObjectLog:
 
 
 class MovingObjectLog(ObjectLog):
-    """That of a group on a node. A query or a step is repeated if the node's copy moves."""
+    """The `ObjectLog` of a group on a node. A query or a step is repeated if the node's copy moves."""
 
     def current(self) -> Backend:
         return backend_of(self.base.current())

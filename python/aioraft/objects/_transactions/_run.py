@@ -279,6 +279,7 @@ class Run:
         """
         if decision.error is not None:
             failure = self.errors.failed_step(error_of(decision.error))
+            # A job's handler must tell its own full queue from one of the same name in another group.
             failure._group = self._log.id.group
             raise failure
         if decision.about is not None:

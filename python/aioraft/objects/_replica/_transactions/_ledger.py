@@ -446,13 +446,16 @@ def _may_fail(method: Method, arguments: Sequence[Any]) -> bool:
     Raises if the value of such a step cannot be stored.
     """
     target: Any = method.target
-    if method.command != "put" or arguments[-1] is not None or ready_made_base(target.__class__) is not Dict:
+    if method.command != "put" or ready_made_base(target.__class__) is not Dict:
         return True
-    _, value, *_ = arguments
+    value, ttl = arguments[1], arguments[-1]
+    if ttl is not None:
+        return True
     if method.is_registered:
         # The fields of another build's stored value are merged into the new one, and that can fail (rule E7).
         return bool(target._items._encoded.may_need_merge(value))
-    target._items._write(value)  # encoding can fail, since the caller may have left a field to its default
+    # This only encodes the value. That can fail, since the caller may have left a field to its default.
+    target._items._write(value)
     return False
 
 

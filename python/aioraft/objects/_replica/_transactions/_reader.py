@@ -144,10 +144,14 @@ class Reader:
             return self._run(call, draft, Earlier(), ask.earlier)
 
     def _look_up_key(self, ask: Ask) -> Answer:
-        """Answer with the receipt of an idempotency key, or with None if the key is unused."""
-        now, as_parcel = self._progress.entry.timestamp, ask.type_number == AS_PARCEL
-        receipt = self._ledger.receipts.find(ask.query, now, ask.data, as_parcel=as_parcel)
-        return Answer(Read(RECEIPTS, KEY, ask.query), encoder()(receipt), None)
+        """Answer with the receipt of an idempotency key, or with None if the key is unused.
+
+        If another call has used the key, the receipt has a `KeyReusedError`.
+        """
+        key_digest, call_digest = ask.query, ask.data
+        now = self._progress.entry.timestamp
+        receipt = self._ledger.receipts.find(key_digest, now, call_digest, as_parcel=ask.type_number == AS_PARCEL)
+        return Answer(Read(RECEIPTS, KEY, key_digest), encoder()(receipt), None)
 
     def _decode(self, ask: Ask) -> _Call:
         """Find the method that an ask names, and decode its arguments. Raises `ConfigError` and TypeError."""

@@ -53,11 +53,14 @@ class Receipts:
         self.count = 0
         self.is_limited = True
         self.shapes: dict[bytes, PackedShape] = {}
-        """Those of the results, by their ids."""
+        """The shapes of the kept results, by their ids. With them, a later build can convert a result to its types."""
         self._shards: dict[int, bytes] = {}
-        self._first_ends, self._long = Rows(), Rows()
+        self._first_ends = Rows()
+        """For each shard, the expiry of its first record."""
         self._first_ends.index_times()
-        self._was_packed = False
+        self._long = Rows()
+        """The receipts that do not fit into their records, by their keys' digests. Those records have an empty one."""
+        self._has_restored_shards = False
 
     def size(self) -> Size:
         rows, long_bytes = self._long.size()
@@ -119,7 +122,7 @@ class Receipts:
 
     def _locate(self, digest: object) -> tuple[int, bytes, int]:
         """Return the number of a key's shard, the shard, and the position of its record or -1."""
-        wanted = _packed(digest)
+        wanted = _digest_field(digest)
         number = int.from_bytes(wanted[:2])
         shard = self._shards.get(number, b"")
         at = shard.find(wanted)
@@ -128,6 +131,7 @@ class Receipts:
         return number, shard, at
 
     def _put(self, digest: str, end: bytes, call_digest: bytes, data: bytes, shape_id: bytes = b"") -> None:
+        """Add or replace a key's record. `end` is its encoded expiry, and `data` its encoded receipt."""
         number, shard, at = self._locate(digest)
         if at >= 0:
             shard = shard[:at] + shard[at + _RECORD.size :]
@@ -136,7 +140,7 @@ class Receipts:
             self._long.put(digest, data)
             data = b""
         at = _position_after(shard, end)
-        record = _RECORD.pack(_packed(digest), end, call_digest, data)[: _RECORD.size - len(shape_id)] + shape_id
+        record = _RECORD.pack(_digest_field(digest), end, call_digest, data)[: _RECORD.size - len(shape_id)] + shape_id
         self._replace(number, shard[:at] + record + shard[at:])
 
     def _replace(self, number: int, shard: bytes) -> None:
@@ -174,13 +178,13 @@ class Receipts:
         return parts()
 
     def restore_shards(self, shards: list[tuple[int, bytes]]) -> None:
-        self._was_packed = True
+        self._has_restored_shards = True
         for number, shard in shards:
             self._replace(number, shard)
 
     def restore_rows(self, table: int, digests: list[str], values: list[bytes]) -> None:
         """Read a part of a table of format 5."""
-        if self._was_packed:
+        if self._has_restored_shards:
             if table == 1 and len(values[0]) > _SHORT_BYTES_MAX:
                 self._long.extend(digests, values)
             return
@@ -189,7 +193,11 @@ class Receipts:
             self._put(digest, end, ANY_CALL, b"" if table == 0 else value)
 
 
-def _packed(digest: object) -> bytes:
+def _digest_field(digest: object) -> bytes:
+    """Return a key's digest as the first field of a record.
+
+    A sound digest is ASCII of that length already. But a client may send anything, and that must not raise in `apply`.
+    """
     return str(digest).encode("ascii", "replace")[:_DIGEST_BYTES].ljust(_DIGEST_BYTES)
 
 
