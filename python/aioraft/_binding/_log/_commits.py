@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from ..._core import Core, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
-from .._runtime._pacing import has_succeeded, ignore_failure, paced_call
+from .._runtime._pacing import failure_of, has_succeeded, ignore_failure, paced_call
 from .._runtime._tasks import start_task
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known
@@ -34,12 +34,19 @@ class _LogRead(NamedTuple):
     """The core's applied index when the request was made."""
     result: asyncio.Future[tuple[list[Entry], int]]
 
+    @property
+    def must_be_repeated(self) -> bool:
+        """Whether it has failed for a cause that may have passed, such as a timeout. `Compacted` is an answer."""
+        if not self.result.done() or has_succeeded(self.result):
+            return False
+        return not isinstance(failure_of(self.result), Compacted)
+
 
 class Commits(AsyncIterator["Entry"]):
     """Iterates over the entries that this node has applied, in the order of the log. Made by `Node.commits`.
 
-    It is a cursor into the log, not a queue. So a reader that pauses costs nothing, and after a cancelled wait (also by
-    `asyncio.timeout`) the iteration can continue without a gap.
+    It is a cursor into the log, not a queue. So nothing piles up for a reader that pauses: it keeps only the entries
+    of its last read. After a cancelled wait (also by `asyncio.timeout`), the iteration can continue without a gap.
 
     The iteration ends when the node is closed. It raises `FatalError` if the node stops by itself, and `Compacted` if
     the log no longer has the next entries, or if the position is from entries that a recovery has lost, from a removed
@@ -104,7 +111,8 @@ class Commits(AsyncIterator["Entry"]):
         self._is_reading = True
         try:
             if (start := self._start) is not None:
-                await asyncio.shield(start.own_read)
+                await _until_done(start.own_read)
+                start.own_read.result()  # raises if it has failed
                 self._start, self._fetched_index, self._position = None, start.position, start.position
             if self._is_ahead:
                 await self._check_position()
@@ -125,7 +133,9 @@ class Commits(AsyncIterator["Entry"]):
 
     async def _check_position(self) -> None:
         """Raise `Compacted` if no node can have given out the position. Waiting for it would skip entries."""
-        commit_index = await asyncio.shield(self._ask_for_commit_index())
+        barrier = self._ask_for_commit_index()
+        await _until_done(barrier)
+        commit_index = barrier.result()
         if self._position > commit_index:
             raise Compacted(
                 f"the position {self._position} is beyond all that this cluster had committed, which was "
@@ -154,7 +164,7 @@ class Commits(AsyncIterator["Entry"]):
         """
         read = self._log_read
         is_of_use = read is not None and read.core is self._core and read.after == self._fetched_index
-        if read is None or not is_of_use or (read.result.done() and not has_succeeded(read.result)):
+        if read is None or not is_of_use or read.must_be_repeated:
             result = asyncio.ensure_future(self._core.read_applied(self._fetched_index, _READ_BYTES))
             ignore_failure(result)  # the iteration may be gone
             read = self._log_read = _LogRead(self._core, self._fetched_index, self._core.applied, result)
@@ -169,8 +179,10 @@ class Commits(AsyncIterator["Entry"]):
                 entries, self._fetched_index = just_applied
                 return entries
         read = self._begin_or_resume_log_read()
-        entries, through = await asyncio.shield(read.result)
-        self._log_read, applied = None, read.applied
+        await _until_done(read.result)
+        self._log_read = None
+        entries, through = read.result.result()
+        applied = read.applied
         if epoch_of(self._core.applied) != epoch_of(applied):
             return []  # the read did not know of the recovery yet, so the position was not checked
         if through == self._fetched_index and epoch_of(through) != epoch_of(applied):
@@ -178,6 +190,12 @@ class Commits(AsyncIterator["Entry"]):
         # No await from here on, so that each entry is either returned or still after the cursor.
         self._fetched_index = max(self._fetched_index, through)
         return entries
+
+
+async def _until_done(future: asyncio.Future[Any]) -> None:
+    """Wait for a future that outlives a cancelled wait. From Python 3.14 on, `asyncio.shield` would log its failure."""
+    if not future.done():
+        await asyncio.wait([future])
 
 
 def read_index(log: Log, _: object) -> Coroutine[Any, Any, int]:

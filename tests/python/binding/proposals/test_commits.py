@@ -58,6 +58,26 @@ async def test_waits_that_are_cancelled_again_and_again_share_one_read_of_the_lo
     assert (await anext(commits)).data == b"1"
 
 
+async def test_a_reader_whose_waits_all_time_out_still_learns_of_a_compaction(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    core, loop = StubCore(), asyncio.get_running_loop()
+    reads = [loop.create_future() for _ in range(2)]
+    unused = iter(reads)
+    monkeypatch.setattr(core, "read_applied", lambda *_: next(unused))
+    core.apply(b"1")
+    commits = aioraft.Commits(log_over(core.as_core()), 0)
+    for restart, read in enumerate(reads, 1):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(commits), 0.01)
+        read.set_exception(aioraft.Compacted("the entries are gone", restart))
+        await settle()
+        with pytest.raises(aioraft.Compacted) as raised:
+            await asyncio.wait_for(anext(commits), 0.01)
+        assert raised.value.restart == restart
+    assert caplog.messages == []  # with `asyncio.shield`, Python 3.14 would log each failure
+
+
 async def test_entries_and_batches_share_the_cursor() -> None:
     core = StubCore()
     core.apply(b"1", b"2", b"3")
