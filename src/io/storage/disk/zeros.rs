@@ -5,13 +5,17 @@
 //! for many batches.
 //!
 //! Preallocated blocks read as zeros anyway. So the zeros change no byte of the file, whichever of them reach the disk.
+//!
+//! Linux may cache a step of zeros as one large page, and then counts all of it in a process's `write_bytes` for each small
+//! batch. On ext4, the device still gets only the changed blocks. Writing the zeros block by block would correct the count,
+//! but costs commands of 16 KiB 7 % of their rate.
 
 use std::ops::Range;
 
 /// A larger batch spends its time on its own bytes. Zeros would double them, and cost a third of the rate.
 ///
-/// Single commands of 8 or 16 KiB are within this limit, although many of them wait for zeros. With a journal, their
-/// rate rises by 70 % and more, at the same p99. Without one, it rises by a fifth, and so does their p99.
+/// Single commands of 8 or 16 KiB are within this limit, although many of them wait for zeros. At 16 KiB, their
+/// rate rises by two thirds with a journal, and by a fifth without one.
 const SMALL_BATCH_BYTES_MAX: u64 = 48 << 10;
 
 /// Fewer zeros than this would serve too few batches.
