@@ -36,14 +36,20 @@ async def test_a_wait_cancelled_before_and_after_the_entry_arrives_loses_nothing
     assert (await anext(commits)).data == b"1"
 
 
-async def test_waits_that_are_cancelled_again_and_again_share_one_read_of_the_log(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def core_with_two_slow_reads(monkeypatch):
+    """Return a core with one entry, and the futures of its reads, which the test ends. A third read raises."""
     core, loop = StubCore(), asyncio.get_running_loop()
     reads = [loop.create_future() for _ in range(2)]
     unused = iter(reads)
     monkeypatch.setattr(core, "read_applied", lambda *_: next(unused))
     core.apply(b"1")
+    return core, reads
+
+
+async def test_waits_that_are_cancelled_again_and_again_share_one_read_of_the_log(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    core, reads = core_with_two_slow_reads(monkeypatch)
     commits = aioraft.Commits(log_over(core.as_core()), 0)
 
     async def give_up_three_times() -> None:
@@ -61,11 +67,7 @@ async def test_waits_that_are_cancelled_again_and_again_share_one_read_of_the_lo
 async def test_a_reader_whose_waits_all_time_out_still_learns_of_a_compaction(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    core, loop = StubCore(), asyncio.get_running_loop()
-    reads = [loop.create_future() for _ in range(2)]
-    unused = iter(reads)
-    monkeypatch.setattr(core, "read_applied", lambda *_: next(unused))
-    core.apply(b"1")
+    core, reads = core_with_two_slow_reads(monkeypatch)
     commits = aioraft.Commits(log_over(core.as_core()), 0)
     for restart, read in enumerate(reads, 1):
         with pytest.raises(TimeoutError):
