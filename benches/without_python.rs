@@ -10,10 +10,8 @@
 
 mod protocol;
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aioraft_core::engine::command::Command;
@@ -22,11 +20,10 @@ use aioraft_core::port::{CallEnd, Completion, Port, Proposal, Wake};
 use aioraft_io::driver::{self, Listen, NodeOptions};
 use protocol::{Arguments, Load};
 use tokio::sync::{mpsc, oneshot, Notify};
-use tokio::task::{spawn_local, LocalSet};
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    LocalSet::new().block_on(&runtime, run(Arguments::read()));
+    runtime.block_on(run(Arguments::read()));
 }
 
 async fn run(Arguments { id, members, data_dir }: Arguments) {
@@ -56,8 +53,8 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         faults: None,
     };
     let spawned = driver::spawn(options, Box::new(Waker(wake.clone()))).expect("a thread");
-    let application = Rc::new(Application { port: spawned.port, waiting: RefCell::default() });
-    let draining = spawn_local(drain(application.clone(), wake));
+    let application = Arc::new(Application { port: spawned.port, waiting: Mutex::default() });
+    let draining = tokio::spawn(drain(application.clone(), wake));
     let (sender, mut commands) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     while let Some(command) = commands.recv().await {
@@ -107,19 +104,19 @@ impl Wake for Waker {
 struct Application {
     port: Port,
     /// For each client task, the channel that ends its pending proposal. The index is also the proposal's token.
-    waiting: RefCell<Vec<Option<oneshot::Sender<()>>>>,
+    waiting: Mutex<Vec<Option<oneshot::Sender<()>>>>,
 }
 
 impl Application {
     async fn propose(&self, client: usize, command: Command) {
         let (done, wait) = oneshot::channel();
-        self.waiting.borrow_mut()[client] = Some(done);
+        lock(&self.waiting)[client] = Some(done);
         self.port.inbox.propose(Proposal { token: client as u64, command, deadline_ns: None });
         wait.await.expect("the node stopped");
     }
 }
 
-async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
+async fn drain(application: Arc<Application>, wake: Arc<Notify>) {
     let port = &application.port;
     let mut completions = VecDeque::new();
     let mut leader = None;
@@ -130,7 +127,7 @@ async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
         for completion in completions.drain(..) {
             match completion {
                 Completion::Apply { entries, through, bytes } => {
-                    let mut waiting = application.waiting.borrow_mut();
+                    let mut waiting = lock(&application.waiting);
                     for token in entries.iter().filter_map(|entry| entry.token) {
                         if let Some(done) = waiting[token as usize].take() {
                             let _ = done.send(());
@@ -155,21 +152,25 @@ async fn drain(application: Rc<Application>, wake: Arc<Notify>) {
     }
 }
 
-async fn run_load(application: &Rc<Application>, load: Load) {
-    let (in_flight, load) = (load.in_flight, Rc::new(RefCell::new(load)));
-    application.waiting.borrow_mut().resize_with(in_flight, || None);
-    let spawn_client = |client| spawn_local(run_client(application.clone(), client, load.clone()));
+async fn run_load(application: &Arc<Application>, load: Load) {
+    let (in_flight, load) = (load.in_flight, Arc::new(Mutex::new(load)));
+    lock(&application.waiting).resize_with(in_flight, || None);
+    let spawn_client = |client| tokio::spawn(run_client(application.clone(), client, load.clone()));
     for client in (0..in_flight).map(spawn_client).collect::<Vec<_>>() {
         client.await.expect("a client");
     }
-    load.borrow_mut().report();
+    lock(&load).report();
 }
 
-async fn run_client(application: Rc<Application>, client: usize, load: Rc<RefCell<Load>>) {
+async fn run_client(application: Arc<Application>, client: usize, load: Arc<Mutex<Load>>) {
     loop {
-        let Some(start) = load.borrow().next_start() else { return };
-        let command = Command::new(load.borrow().value());
+        let Some(start) = lock(&load).next_start() else { return };
+        let command = Command::new(lock(&load).value());
         application.propose(client, command).await;
-        load.borrow_mut().record(start, 1);
+        lock(&load).record(start, 1);
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no task has panicked")
 }

@@ -10,10 +10,8 @@ mod network;
 mod protocol;
 mod store;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +19,6 @@ use openraft::{BasicNode, Config};
 use protocol::{Arguments, Load};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tokio::task::{LocalSet, spawn_local};
 
 /// The bytes of a proposal.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -39,12 +36,12 @@ pub type Raft = openraft::Raft<Types, store::Counter>;
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    LocalSet::new().block_on(&runtime, run(Arguments::read()));
+    runtime.block_on(run(Arguments::read()));
 }
 
 async fn run(arguments: Arguments) {
     let raft = start(arguments).await;
-    spawn_local(report_leaders(raft.clone()));
+    tokio::spawn(report_leaders(raft.clone()));
     let (sender, mut commands) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     while let Some(command) = commands.recv().await {
@@ -87,21 +84,23 @@ async fn report_leaders(raft: Raft) {
     }
 }
 
+/// The callers must share the run queue of openraft's own tasks. A `LocalSet` has a separate queue and runs only 61 tasks
+/// in a turn, which splits openraft's batches and costs it a third of its throughput with 256 calls in flight.
 async fn run_load(raft: &Raft, load: Load) {
-    let (in_flight, load) = (load.in_flight, Rc::new(RefCell::new(load)));
-    let clients: Vec<_> = (0..in_flight).map(|_| spawn_local(run_client(raft.clone(), load.clone()))).collect();
+    let (in_flight, load) = (load.in_flight, Arc::new(Mutex::new(load)));
+    let clients: Vec<_> = (0..in_flight).map(|_| tokio::spawn(run_client(raft.clone(), load.clone()))).collect();
     for client in clients {
         client.await.unwrap();
     }
-    load.borrow_mut().report();
+    load.lock().unwrap().report();
 }
 
-async fn run_client(raft: Raft, load: Rc<RefCell<Load>>) {
+async fn run_client(raft: Raft, load: Arc<Mutex<Load>>) {
     // Its commands share this buffer, so that no call copies the value.
-    let command = Command(Bytes::copy_from_slice(load.borrow().value()));
+    let command = Command(Bytes::copy_from_slice(load.lock().unwrap().value()));
     loop {
-        let Some(start) = load.borrow().next_start() else { return };
+        let Some(start) = load.lock().unwrap().next_start() else { return };
         raft.client_write(command.clone()).await.expect("this node leads");
-        load.borrow_mut().record(start, 1);
+        load.lock().unwrap().record(start, 1);
     }
 }
