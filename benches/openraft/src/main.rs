@@ -84,8 +84,8 @@ async fn report_leaders(raft: Raft) {
     }
 }
 
-/// The callers must share the run queue of openraft's own tasks. A `LocalSet` has a separate queue and runs only 61 tasks
-/// in a turn, which splits openraft's batches and costs it a third of its throughput with 256 calls in flight.
+/// The callers must share the run queue of openraft's own tasks. In a `LocalSet`, which has a separate queue, they cost
+/// openraft a third of its throughput with 256 calls in flight.
 async fn run_load(raft: &Raft, load: Load) {
     let (in_flight, load) = (load.in_flight, Arc::new(Mutex::new(load)));
     let clients: Vec<_> = (0..in_flight).map(|_| tokio::spawn(run_client(raft.clone(), load.clone()))).collect();
