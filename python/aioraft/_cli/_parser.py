@@ -18,9 +18,22 @@ from ._output import printable
 
 _SECONDS_MAX = 1e6
 
-_DATE_AND_MINUTES: Final = r"\d{4}-?(\d\d-?\d\d|W\d\d(-?\d)?)(\Z|\D\d\d:?\d\d(?![.,]))"
-"""How a time must begin. `fromisoformat` also takes an hour alone: it reads "14-05" as 14:00 in the zone -05:00, and
-before Python 3.14 "14.05" as 14:00:00.05. A date alone matches, so that its error can suggest a whole time."""
+_TIME: Final = re.compile(
+    r"""
+    \d{4}-?(\d\d-?\d\d|W\d\d(-?\d)?)          # the date, which matches alone so that its error can suggest a time
+    (
+        \D\d\d:?\d\d(:?\d\d([.,]\d+)?)?       # hours and minutes, perhaps with seconds
+        (\s*(Z|[+-]\d\d(:?\d\d){0,2}))?       # the zone
+    )?
+    """,
+    re.VERBOSE,
+)
+"""`fromisoformat` alone is too lenient. It reads "14-05" as 14:00 in the zone -05:00. Depending on the Python version,
+it also reads "14.05" as 14:00:00.05, and skips text before the zone, such as "PM"."""
+
+_ZONE_OFFSETS_H: Final = frozenset({*range(-12, 0), -9.5, -4.5, -3.5, -2.5, *(quarters / 4 for quarters in range(57))})
+"""The UTC offsets that are accepted. The negative ones are listed exactly, because a range such as "10:00-10:30" has
+the same form."""
 
 
 def count(text: str) -> int:
@@ -57,16 +70,21 @@ def wall_time_ns(text: str) -> int:
         moment = datetime.datetime.fromisoformat(iso)
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r} is not a date, a time and a zone, such as {example}") from None
-    if not re.match(_DATE_AND_MINUTES, iso):
+    if not _TIME.fullmatch(iso):
         raise argparse.ArgumentTypeError(
-            f"{text!r} lacks hours and minutes before its zone: write them with a colon, as in {example}"
+            f"{text!r} must have only a date, hours and minutes on a 24-hour clock, and a zone, as in {example}"
         )
     if not 1971 <= moment.year < 2500:  # the core counts nanoseconds in 64 bits
         raise argparse.ArgumentTypeError(f"{text!r} is not between the years 1971 and 2499")
-    if moment.utcoffset() is None:
+    offset = moment.utcoffset()
+    if offset is None:
         raise argparse.ArgumentTypeError(
             f"{text!r} has no time zone: write {moment.astimezone().isoformat()} for that of this machine, or "
             f"{moment.isoformat()}Z for UTC"
+        )
+    if offset / datetime.timedelta(hours=1) not in _ZONE_OFFSETS_H:
+        raise argparse.ArgumentTypeError(
+            f"{text!r} does not end with the offset of a time zone: give one time, not a range, as in {example}"
         )
     return (moment - datetime.datetime.fromtimestamp(0, datetime.UTC)) // datetime.timedelta(microseconds=1) * 1000
 
