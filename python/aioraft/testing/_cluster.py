@@ -38,6 +38,8 @@ else:
 
 _CLUSTER_NAME: Final = "aioraft.testing"
 
+_FORMATION_TIMEOUT_S: Final = 10.0
+
 TEST_CONFIG: Final = Config(election_timeout=0.3, heartbeat_interval=0.03, close_timeout=1.0)
 """The default configuration of a `Cluster`, with short timeouts for elections and for closing."""
 
@@ -141,10 +143,11 @@ class Cluster(Generic[R]):
         return self._open
 
     async def __aenter__(self) -> Cluster[R]:
-        """Start all nodes; they listen, and will elect a leader."""
+        """Start all nodes. If the cluster is new, wait until it has formed, so that it can tolerate a fault."""
         if self._nodes:
             raise RaftError("this cluster was opened before: make a new one")
         self._loop = asyncio.get_running_loop()
+        is_new = self._data_dir is None or not any(self._data_dir.glob("node-*/*"))
         try:
             for number in range(1, self._n + 1):
                 self._ports.append(reserved_port())
@@ -154,10 +157,25 @@ class Cluster(Generic[R]):
             self._open = True
             for node in self._nodes.values():
                 await node.start()
+            if is_new and self._n > 1:
+                await self._wait_until_formed()
         except BaseException:
             await self.aclose()
             raise
         return self
+
+    async def _wait_until_formed(self) -> None:
+        """Wait for the steps that need every initial member. A test's first call would wait for them too.
+
+        The members must connect to each other (rule M1), the first leader must log their state machine's version, and
+        each must announce its objects. If that fails, the test's own calls report the reason.
+        """
+        with contextlib.suppress(TimeoutError, FatalError):
+            async with asyncio.timeout(_FORMATION_TIMEOUT_S):
+                for node in self._nodes.values():
+                    core, applier = node._core, node._copy("the formation").applier
+                    while not core.applied or applier.awaits_verdict:
+                        await core.wait_applied(core.applied)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

@@ -11,9 +11,11 @@ import pytest
 
 import aioraft
 from aioraft._core import Faults
+from aioraft.objects import Counter
 from aioraft.testing import TEST_CONFIG, Cluster
 from core_help import DEADLINE
 from machines import Adder
+from warehouses import Stock2
 
 pytestmark = pytest.mark.asyncio
 
@@ -221,3 +223,24 @@ async def test_a_pause_within_a_pause_ends_with_the_outer_one() -> None:
             await asyncio.wait([stuck], timeout=0.1)
             assert not stuck.done()
         assert await stuck == 1
+
+
+FIRST_FAULTS = {
+    "crash": lambda cluster, number: cluster.crash(number),
+    "close": lambda cluster, number: cluster.nodes[number - 1].aclose(),
+    "isolate": lambda cluster, number: cluster.isolate(number),
+    "drop": lambda cluster, number: cluster.drop(1, source=number),
+}
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("has_objects", [False, True])
+@pytest.mark.parametrize("number", [1, 3])
+@pytest.mark.parametrize("fault", FIRST_FAULTS)
+async def test_the_majority_serves_after_a_fault_in_the_first_line(fault, number, has_objects):
+    async with Cluster(3, Stock2, objects={"hits": Counter()} if has_objects else None) as cluster:
+        if (pending := FIRST_FAULTS[fault](cluster, number)) is not None:
+            await pending
+        assert await cluster.nodes[1].propose(b"5", needs=2) == 5
+        if has_objects:
+            assert await Counter.on(cluster.nodes[1], "hits").add() == 1
