@@ -33,7 +33,7 @@ from .._binding._log._log import Log
 from .._binding._runtime import runtime
 from .._binding._runtime._other_loops import post_soon
 from .._binding._runtime._pacing import act_for, ignore_failure
-from .._binding._runtime._tasks import start_task
+from .._binding._runtime._tasks import shielded, start_task
 from .._binding._runtime._tracing import tracing
 from .._binding._usage import WAITING_THREAD
 from .._core import CallQueue
@@ -142,7 +142,7 @@ class Runner:
     async def _open(self) -> None:
         """Connect the client. All threads share one attempt."""
         if not self.is_open:
-            await asyncio.shield(self._attempt())  # if one thread is interrupted, the others still wait
+            await shielded(self._attempt())  # if one thread is interrupted, the others still wait
 
     def _attempt(self) -> asyncio.Task[None]:
         if self._opening is None:
@@ -396,7 +396,7 @@ class _Body:
         if self._exit_info is None or self._task is None:
             return False
         self._exit_info.set_result(exit_info)
-        return await asyncio.shield(self._task)
+        return await shielded(self._task)
 
     def abandon(self, kind: type[BaseException] | None) -> None:
         """Stop waiting, and release the lock. `kind` is the exception that has ended the body."""

@@ -16,7 +16,7 @@ from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._other_loops import post_soon
 from .._runtime._pacing import ignore_failure
-from .._runtime._tasks import start_task
+from .._runtime._tasks import shielded, start_task
 from .._wire._contents import Contents, InGroup, ListedBuild, ListedMember
 from ._groups import NodeGroups
 
@@ -50,7 +50,7 @@ class Inventory:
         """Calls at about the same time share one listing. Raises `NodeClosedError` and `FatalError`."""
         if self.latest is not None and _is_recent(self.latest, 0):
             return self.latest
-        return await asyncio.shield(self._begin())
+        return await shielded(self._begin())
 
     def renew_soon(self) -> None:
         """Have `latest` replaced, unless it is new. Any thread may call this."""

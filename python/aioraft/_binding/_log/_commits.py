@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from ..._core import Core, Entry
 from .._errors import Compacted, NodeClosedError, ReentrantCallError
 from .._runtime._pacing import failure_of, has_succeeded, ignore_failure, paced_call
-from .._runtime._tasks import start_task
+from .._runtime._tasks import start_task, until_done
 from .._wire._entries import epoch_of
 from ._leadership import wait_until_leader_known
 from ._log import Log
@@ -111,7 +111,7 @@ class Commits(AsyncIterator["Entry"]):
         self._is_reading = True
         try:
             if (start := self._start) is not None:
-                await _until_done(start.own_read)
+                await until_done(start.own_read)
                 start.own_read.result()  # raises if it has failed
                 self._start, self._fetched_index, self._position = None, start.position, start.position
             if self._is_ahead:
@@ -134,7 +134,7 @@ class Commits(AsyncIterator["Entry"]):
     async def _check_position(self) -> None:
         """Raise `Compacted` if no node can have given out the position. Waiting for it would skip entries."""
         barrier = self._ask_for_commit_index()
-        await _until_done(barrier)
+        await until_done(barrier)
         commit_index = barrier.result()
         if self._position > commit_index:
             raise Compacted(
@@ -179,7 +179,7 @@ class Commits(AsyncIterator["Entry"]):
                 entries, self._fetched_index = just_applied
                 return entries
         read = self._begin_or_resume_log_read()
-        await _until_done(read.result)
+        await until_done(read.result)
         self._log_read = None
         entries, through = read.result.result()
         applied = read.applied
@@ -190,12 +190,6 @@ class Commits(AsyncIterator["Entry"]):
         # No await from here on, so that each entry is either returned or still after the cursor.
         self._fetched_index = max(self._fetched_index, through)
         return entries
-
-
-async def _until_done(future: asyncio.Future[Any]) -> None:
-    """Wait for a future that outlives a cancelled wait. From Python 3.14 on, `asyncio.shield` would log its failure."""
-    if not future.done():
-        await asyncio.wait([future])
 
 
 def read_index(log: Log, _: object) -> Coroutine[Any, Any, int]:

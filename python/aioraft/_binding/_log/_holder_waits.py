@@ -7,6 +7,7 @@ import dataclasses
 from typing import Final, TypeAlias
 
 from ..._core import Claims, Core
+from .._runtime._tasks import shielded
 
 _LINGER_S: Final = 1.0
 """How long a watch outlasts its last call. So a loop that waits with a short timeout sends nothing, and gets its answer
@@ -42,7 +43,7 @@ class HolderWaits:
             watch.ending.cancel()
         watch.calls += 1
         try:
-            return await asyncio.shield(watch.answer)
+            return await shielded(watch.answer)
         except asyncio.CancelledError:
             watch.calls -= 1
             if not watch.calls:

@@ -10,7 +10,7 @@ from typing import Any, Final, Generic, TypeVar
 from .._errors import NodeClosedError
 from ._pacing import failure_of, wait_uninterrupted
 from ._process import runtime
-from ._tasks import start_task
+from ._tasks import shielded, start_task
 
 T = TypeVar("T")
 
@@ -52,7 +52,7 @@ async def run_on_thread(name: str, function: Callable[[], Coroutine[Any, Any, T]
     loop = runtime.start_loop(name, lambda: post(here, ended.set_result, None))
     call = _Call(loop, function(), on_end=loop.stop)
     try:
-        await asyncio.shield(ended)
+        await shielded(ended)
     except asyncio.CancelledError:
         call.cancel()
         await wait_uninterrupted(ended)

@@ -1,4 +1,4 @@
-"""`start_task`: how aioraft begins its tasks, whichever task factory the application has set."""
+"""Replacements for `asyncio.create_task` and `asyncio.shield` that behave alike with every task factory and Python."""
 
 from __future__ import annotations
 
@@ -34,3 +34,19 @@ def start_task(
 async def _after_one_turn(coroutine: Coroutine[Any, Any, T]) -> T:
     await asyncio.sleep(0)
     return await coroutine
+
+
+async def shielded(future: asyncio.Future[T]) -> T:
+    """Return the result of `future`, which continues if this wait is cancelled. Its owner must retrieve its exception.
+
+    From Python 3.14 on, `asyncio.shield` logs an error if the future fails after a cancelled wait, even if its owner
+    handles that failure. All pending calls fail when a node closes.
+    """
+    await until_done(future)
+    return future.result()
+
+
+async def until_done(future: asyncio.Future[Any]) -> None:
+    """As `shielded`, without taking the result."""
+    if not future.done():
+        await asyncio.wait([future])

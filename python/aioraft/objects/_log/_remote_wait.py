@@ -13,6 +13,7 @@ from typing import Any, TypeAlias
 from ..._binding._codec._values import encoder
 from ..._binding._runtime._other_loops import post_soon
 from ..._binding._runtime._pacing import paced_call
+from ..._binding._runtime._tasks import shielded
 from ..._binding._wire._outcomes import await_query
 from ..._core import Core
 from .._wire._questions import Wait
@@ -50,7 +51,7 @@ class RemoteWait:
                 self._sent = _Sent(self._find_core(), question)
             sent, self._sent = self._sent, None
             try:
-                index, self.answer = await await_query(asyncio.shield(sent.answer))
+                index, self.answer = await await_query(shielded(sent.answer))
             except asyncio.CancelledError:
                 if resumes:
                     self._sent = sent

@@ -12,7 +12,7 @@ from ..._binding._errors import RaftError, ReadTimeoutError, UnreadableValueErro
 from ..._binding._memory import ROW_BYTES
 from ..._binding._runtime import runtime
 from ..._binding._runtime._pacing import Deadline
-from ..._binding._runtime._tasks import start_task
+from ..._binding._runtime._tasks import shielded, start_task
 from ..._binding._runtime._tracing import trace_context
 from ..._binding._wire._status import NO_LEADER
 from ..._core import ReadyItems
@@ -615,7 +615,7 @@ class Queue(QueueState[V]):
         """Return the jobs that `take` leases. If this call is cancelled, they are given back."""
         taking = start_task(take)
         try:
-            return await asyncio.shield(taking)
+            return await shielded(taking)
         except asyncio.CancelledError:
             self._return_later(taking)
             raise

@@ -16,6 +16,8 @@ from typing import Final, NamedTuple, TypeVar
 
 from ..._binding._errors import OutcomeUnknownError
 from ..._binding._log._claims import Claim
+from ..._binding._runtime._pacing import ignore_failure
+from ..._binding._runtime._tasks import shielded
 from ...objects._queues._running_job import HELD_JOB, HeldJob
 from ._machines import Machine, Process
 from ._places import Place, describe_place
@@ -149,7 +151,9 @@ class CallFaults:
 
         process.block(seconds := self._within_day(lease_s + self._random.uniform(1, 4)))
         self._spare(process, seconds)
-        return await asyncio.shield(write())
+        writing = asyncio.ensure_future(write())
+        ignore_failure(writing)
+        return await shielded(writing)
 
     async def _die(self, process: Process) -> None:
         process._end()
