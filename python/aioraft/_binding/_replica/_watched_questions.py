@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
+import functools
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -11,6 +13,7 @@ from .._errors import RaftError
 from .._wire._answers import Answer
 from .._wire._outcomes import digest_of, outcome_of
 from .._wire._pickles import pickle_result
+from ._answer_cache import AnswerCache
 from ._refresh_rounds import Progress, RefreshRounds
 
 _LINGER_S: Final = 1.0
@@ -28,35 +31,59 @@ class Copy(Progress, Protocol):
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None: ...
 
 
+@dataclasses.dataclass
+class _Result:
+    """What one run of `query` has returned."""
+
+    value: object
+    """It may be a part of the state, so it is valid only until the next entry."""
+    outcome: bytes
+
+    @functools.cached_property
+    def pickled(self) -> bytes | None:
+        return pickle_result(self.value, _PICKLE_BYTES_MIN + _PICKLE_BYTES_PER_ENCODED_BYTE * len(self.outcome))
+
+
 class _Watched:
     """One question with its last answer, which all its watchers share."""
 
     def __init__(self, question: bytes) -> None:
         self.question = question
-        self.answer = Answer(-1, b"", b"")
-        self.value: object = None
-        """What `query` has returned. It may be a part of the state, so it is valid only until the next entry."""
-        self.is_pickled = False
+        self.applied_index = -1
+        """The index at which the query has last run."""
+        self._digest = b""
+        self._cache = AnswerCache[_Result]()
         self.waiters: dict[asyncio.Future[None], None] = {}
         self.watchers = 0
         self.expiry: asyncio.TimerHandle | None = None
 
-    def refresh(self, query: Callable[[bytes], object], applied_index: int) -> None:
-        """Run the query, unless it has run at this index. Raises what it raises."""
-        if applied_index == self.answer.applied_index:
-            return
-        self.value = query(self.question)
-        if (outcome := outcome_of(self.value)) == self.answer.outcome:
-            self.answer = self.answer._replace(applied_index=applied_index)
-        else:
-            self.answer, self.is_pickled = Answer(applied_index, outcome, digest_of(outcome)), False
-            self.wake()
+    def news(
+        self, query: Callable[[bytes], object], applied_index: int, seen: bytes, *, wants_pickle: bool
+    ) -> Answer | None:
+        """Return the answer at this index, unless its digest is `seen`. Raises what the query raises."""
+        is_missing = self._digest != seen and self._cache.answer is None
+        if is_missing or applied_index != self.applied_index:
+            self.run(query, applied_index, is_wanted=is_missing)
+        result = self._cache.answer
+        if result is None or self._digest == seen:
+            return None
+        return Answer(applied_index, result.outcome, self._digest, result.pickled if wants_pickle else None)
 
-    def add_pickle(self) -> None:
-        """Call this right after `refresh`."""
-        if not self.is_pickled:
-            max_bytes = _PICKLE_BYTES_MIN + _PICKLE_BYTES_PER_ENCODED_BYTE * len(self.answer.outcome)
-            self.answer, self.is_pickled = self.answer._replace(pickled=pickle_result(self.value, max_bytes)), True
+    def run(self, query: Callable[[bytes], object], applied_index: int, *, is_wanted: bool = False) -> None:
+        """Run the query, and wake the watchers if its answer has changed. Cache it then, or if it `is_wanted`."""
+        value = query(self.question)
+        outcome = outcome_of(value)
+        self.applied_index = applied_index
+        cached = self._cache.answer
+        if cached is not None and cached.outcome == outcome:
+            cached.value = value
+            return
+        digest = digest_of(outcome)
+        if digest != self._digest or is_wanted:
+            self._cache.put(_Result(value, outcome), len(outcome))
+        if digest != self._digest:
+            self._digest = digest
+            self.wake()
 
     def wake(self) -> None:
         for waiter in self.waiters:
@@ -81,11 +108,9 @@ class WatchedQuestions:
             while True:
                 # Not a wait for the index `after`: a client may have that from a cluster that has begun anew since.
                 await self._copy.wait_until_readable(self._copy.running_core().applied >= after, None)
-                watched.refresh(self._query, self._core.applied)
-                if watched.answer.digest != seen:
-                    if wants_pickle:
-                        watched.add_pickle()
-                    return watched.answer
+                answer = watched.news(self._query, self._core.applied, seen, wants_pickle=wants_pickle)
+                if answer is not None:
+                    return answer
                 after = 0
                 await self._wait_for_change(watched)
         finally:
@@ -132,13 +157,13 @@ class WatchedQuestions:
 
     def _outdated(self) -> list[_Watched]:
         awaited = [watched for watched in self._watched.values() if watched.waiters]
-        return [watched for watched in awaited if watched.answer.applied_index != self._core.applied]
+        return [watched for watched in awaited if watched.applied_index != self._core.applied]
 
     def _refresh(self, watched: _Watched) -> None:
-        if not watched.waiters:
+        if not watched.waiters or watched.applied_index == self._core.applied:
             return
         try:
             self._copy.running_core()
-            watched.refresh(self._query, self._core.applied)
+            watched.run(self._query, self._core.applied)
         except Exception:
             watched.wake()  # each watcher runs the query itself, and gets an exception of its own

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
+from ...._binding._replica._answer_cache import AnswerCache
 from ...._binding._replica._refresh_rounds import RefreshRounds
 from ...._binding._wire._outcomes import digest_of
 from ..._classes._replicated import Replicated
@@ -43,12 +44,17 @@ class _Result:
         self.key: _Key = None
         self.changed_at: int | None = None
         """That of its object when the query has last run. None if it must run again."""
-        self.data = self.digest = b""
+        self.digest = b""
+        self.cache = AnswerCache[bytes]()
         self.is_true = False
 
-    def refresh(self, lookup: Lookup) -> None:
-        """Run the query, unless what it reads is unchanged. Raises what the query raises."""
-        if self.changed_at is None or (self.key is None and self.changed_at != self._watched.trail.changed_at):
+    def refresh(self, lookup: Lookup, *, is_wanted: bool = False) -> None:
+        """Run the query if what it reads has changed, or if its result `is_wanted` back in the cache.
+
+        Raises what the query raises.
+        """
+        has_changed = self.key is None and self.changed_at != self._watched.trail.changed_at
+        if is_wanted or has_changed or self.changed_at is None:
             name, query, encoded, type_number = self._asked
             is_local = type_number == OWN
             type_id = lookup.local_type_id(lookup.target(name)) if is_local else parse_type_number(type_number)
@@ -58,9 +64,13 @@ class _Result:
             is_long = type(value) is Listing
             data = value.written_by(signature.write).encoded(copies=3) if is_long else signature.write(value)
             self._watched.file(self, target, _key_of(target, query, arguments))
-            if data != self.data:
-                self.is_true, self.data, self.digest = is_long or signature.is_true(value), data, digest_of(data)
+            digest = self.digest if data == self.cache.answer else digest_of(data)
+            if digest != self.digest:
+                self.is_true, self.digest = is_long or signature.is_true(value), digest
+                self.cache.put(data, len(data))
                 self.waiters.wake()
+            elif is_wanted:
+                self.cache.put(data, len(data))
             self.changed_at = self._watched.trail.changed_at
 
 
@@ -118,12 +128,17 @@ class Results:
         try:
             while True:
                 result.refresh(self._lookup)
-                if result.is_true if seen is None else result.digest != seen:
-                    return result.data
-                await result.waiters.wait()
+                has_news = result.is_true if seen is None else result.digest != seen
+                if not has_news:
+                    await result.waiters.wait()
+                elif result.cache.answer is None:
+                    result.refresh(self._lookup, is_wanted=True)
+                else:
+                    return result.cache.answer
         finally:
             result.watchers -= 1
             if not result.watchers:
+                result.cache.clear()
                 watched.remove(asked)
                 if not watched.results:
                     del self.watched[name]
