@@ -5,6 +5,7 @@ from __future__ import annotations
 import abc
 import functools
 import inspect
+import logging
 import os
 import pathlib
 import typing
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAl
 from .._core import Entry
 from . import _faults
 from ._errors import ConfigError, FatalError, safe_repr
+from ._hooks import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
 
 if TYPE_CHECKING:
     from .._core import Entry
@@ -50,13 +52,16 @@ _PLAIN_METHODS: Final = (
     "apply",
     "apply_batch",
     "query",
-    "scheduled_command",
     "snapshot",
     "restore",
     "durable_applied",
     "make_durable",
 )
 _FOLDER_METHODS: Final = ("open_folder", "close_folder")
+_DEFAULT_METHODS: Final = ("scheduled_command", "comparable_state", "is_fault", *_FOLDER_METHODS)
+"""Programs from before 0.3.0 may use these names for their own purposes: see `_hooks`."""
+
+_log: Final = logging.getLogger("aioraft.node")
 
 _REPLICATED_HINT: Final = (
     "a replicated object, of which a node can have several, by their names: Node(objects={{'its name': {0}()}}), and "
@@ -138,6 +143,11 @@ class StateMachine(abc.ABC, Generic[R]):
             cls.__known_version__ = check_version("version", version)
         if folder is not None:
             cls.__has_folder__ = _check_flag("folder", folder)
+        for name in _DEFAULT_METHODS:
+            # A `DefaultMethod` passes on only reads, and a mixin's property or slot needs the assignments too.
+            inherited = vars(StateMachine)[name].resolve(cls)
+            if inspect.isdatadescriptor(inherited) and not is_overridden(cls, name):
+                setattr(cls, name, inherited)
 
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
@@ -300,6 +310,18 @@ class StateMachine(abc.ABC, Generic[R]):
         raise NotImplementedError(f"{type(self).__name__} has no make_durable()")
 
 
+MachineOrFactory: TypeAlias = StateMachine[R] | Callable[[], StateMachine[R]]
+
+
+def _is_reserved(name: str, machine_class: type[StateMachine[Any]]) -> bool:
+    """With `folder=True`, a class asks for the methods of a database, which `SQLiteStateMachine` also relies on."""
+    return machine_class.__has_folder__ and name in ("is_fault", *_FOLDER_METHODS)
+
+
+for _name in _DEFAULT_METHODS:
+    setattr(StateMachine, _name, DefaultMethod(StateMachine, _name, functools.partial(_is_reserved, _name)))
+
+
 def check_raises(raises: Raises) -> tuple[type[Exception], ...]:
     """Return the declared classes, and have nodes send their attributes to clients. Raises `ConfigError`."""
     kinds = _check_classes("raises", raises)
@@ -343,7 +365,7 @@ def _check_upgrade(machine: StateMachine[Any]) -> None:
         raise ConfigError(
             "state_machine.upgrade must be a method upgrade(self, version), or upgrade(self, version, entry)"
         ) from error
-    if _is_async(upgrade) or inspect.isgeneratorfunction(upgrade):
+    if is_async(upgrade) or inspect.isgeneratorfunction(upgrade):
         raise ConfigError("state_machine.upgrade must be a plain method, without async and yield, as apply is")
     if is_durable(machine) and not _takes_entry(upgrade):
         raise ConfigError(
@@ -382,7 +404,7 @@ def _is_declared_or_known_fault(
 
 def restore_at_once(machine: StateMachine[Any], data: object) -> None:
     """Call `restore`, and also the function that it may return for a thread."""
-    if callable(slow_part := machine.restore(data)):
+    if is_deferred_work(slow_part := machine.restore(data)):
         slow_part()
 
 
@@ -427,7 +449,7 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
             f"state_machine = {safe_repr(machine)}: it must be an instance of a subclass of aioraft.StateMachine"
         )
     for method in _PLAIN_METHODS + (_FOLDER_METHODS if has_folder(machine) else ()):
-        if _is_async(getattr(machine, method)):
+        if is_async(getattr(machine, method)):
             raise ConfigError(
                 f"state_machine.{method} is async: it must be a plain method, since every node runs it at the same "
                 "place in the log; do async work after `propose` returns"
@@ -450,6 +472,18 @@ def check_state_machine(machine: StateMachine[Any]) -> None:
     if inspect.isgeneratorfunction(machine.restore):
         raise ConfigError("state_machine.restore is a generator function, so a call runs nothing: remove its `yield`")
     _check_upgrade(machine)
+    kind = type(machine)
+    if is_overridden(kind, "scheduled_command") and callable(kind.scheduled_command) and not has_schedule(machine):
+        _warn_of_unused_schedule(kind.__qualname__)
+
+
+@functools.cache  # once for each class, and not for each of its groups
+def _warn_of_unused_schedule(class_name: str) -> None:
+    _log.warning(
+        "aioraft does not call %s.scheduled_command, because it is async or takes arguments. If it is meant to "
+        "schedule commands, define it as `def scheduled_command(self)`; otherwise rename it to silence this warning",
+        class_name,
+    )
 
 
 def _check_flag(keyword: str, value: object) -> bool:
@@ -469,6 +503,21 @@ def check_factory(factory: Callable[[], StateMachine[Any]]) -> None:
         raise ConfigError(f"factory = {origin.__name__}: each call makes {_REPLICATED_HINT.format(origin.__name__)}")
 
 
+def instantiate(given: MachineOrFactory[R]) -> StateMachine[R]:
+    """Return the state machine for `Node(state_machine=given)`. Raises `ConfigError`."""
+    if isinstance(given, StateMachine) or not callable(given):  # a state machine may be callable itself
+        instance: StateMachine[R] = typing.cast(Any, given)
+        return instance
+    if is_async(given) or not takes_arguments(given, 0):
+        raise ConfigError(
+            f"state_machine = {safe_repr(given)}: a class or factory must not be async or need arguments: give an "
+            "instance, or use a lambda"
+        )
+    machine = given()
+    check_state_machine(machine)
+    return machine
+
+
 def _is_replicated(kind: type) -> bool:
     """Whether `kind` is a subclass of `Replicated`."""
     return hasattr(kind, "_is_replicated_class")
@@ -479,7 +528,7 @@ def has_batch(machine: StateMachine[Any]) -> bool:
 
 
 def has_schedule(machine: StateMachine[Any]) -> bool:
-    return _overrides(machine, "scheduled_command") and callable(machine.scheduled_command)
+    return find_hook(machine, "scheduled_command") is not None
 
 
 def has_snapshot(machine: StateMachine[Any]) -> bool:
@@ -525,7 +574,3 @@ def _is_position(answer: Any) -> bool:
 
 def _overrides(machine: StateMachine[Any], method: str) -> bool:
     return getattr(type(machine), method) is not getattr(StateMachine, method)
-
-
-def _is_async(method: object) -> bool:
-    return inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method)

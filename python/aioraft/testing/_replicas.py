@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeVar
 
+from .._binding._hooks import find_hook
 from .._binding._replica._applier import begin_test_checks
 from .._binding._replica._schedule import as_scheduled
 from .._binding._replica._snapshots import _as_bytes, _as_iterator
@@ -270,7 +271,12 @@ class SimulatedReplica(StateMachine[R]):
 
 def state_method(machine: StateMachine[Any]) -> str:
     """Return the name of the method by which the states of this class are compared."""
-    return "comparable_state" if _overrides(machine, "comparable_state") else "snapshot"
+    return "snapshot" if find_hook(machine, "comparable_state") is None else "comparable_state"
+
+
+def _comparable_state(machine: StateMachine[Any]) -> bytes | None:
+    hook = find_hook(machine, "comparable_state")
+    return None if hook is None else hook()
 
 
 def can_be_compared(machine: StateMachine[Any]) -> bool:
@@ -279,7 +285,7 @@ def can_be_compared(machine: StateMachine[Any]) -> bool:
 
 def describe_difference(one: StateMachine[Any], other: StateMachine[Any]) -> str | None:
     """Say how two states differ by `comparable_state`. None if they do not, or do not have that method."""
-    ours, theirs = one.comparable_state(), other.comparable_state()
+    ours, theirs = _comparable_state(one), _comparable_state(other)
     if ours is None or theirs is None or ours == theirs:
         return None
     return f"comparable_state() returned\n  {format_difference(ours, theirs)}, and\n  {format_difference(theirs, ours)}"
@@ -287,7 +293,7 @@ def describe_difference(one: StateMachine[Any], other: StateMachine[Any]) -> str
 
 def state_bytes(machine: StateMachine[Any], entry: Entry | None) -> bytes:
     """Return the whole state, in a form that is equal for equal states."""
-    return snapshot_bytes(machine, entry) if (state := machine.comparable_state()) is None else state
+    return snapshot_bytes(machine, entry) if (state := _comparable_state(machine)) is None else state
 
 
 def snapshot_bytes(machine: StateMachine[Any], entry: Entry | None) -> bytes:

@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from .._config import Duration, as_seconds
 from .._errors import ConfigError, describe_type, safe_repr
+from .._hooks import takes_arguments
 from .._runtime import runtime
 from .._runtime._pacing import Body, act_for
 from .._runtime._tasks import start_task
@@ -40,16 +41,6 @@ _log: Final = logging.getLogger("aioraft.tasks")
 
 class HandlerError(ConfigError):
     """No call of this handler can do its work. That ends its loop, and uses up no attempt."""
-
-
-def takes_arguments(function: Any, count: int) -> bool:
-    """Whether `function` can be called with this many arguments."""
-    try:
-        with contextlib.suppress(ValueError):  # some builtin functions have no signature
-            inspect.signature(function, follow_wrapped=False).bind(*range(count))
-    except TypeError:
-        return False
-    return True
 
 
 def refuse_unrun(result: object) -> None:

@@ -37,11 +37,13 @@ from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
 from .._runtime._tasks import start_task
 from .._state_machine import (
+    MachineOrFactory,
     StateMachine,
     claim,
     has_folder,
     has_make_durable,
     has_snapshot,
+    instantiate,
     is_durable,
     read_durable_applied,
 )
@@ -156,9 +158,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
     """
 
     @overload
-    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_OnlyById]) -> None: ...
+    def __init__(self, *, state_machine: MachineOrFactory[R], **settings: Unpack[_OnlyById]) -> None: ...
     @overload
-    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_OnlyByName]) -> None: ...
+    def __init__(self, *, state_machine: MachineOrFactory[R], **settings: Unpack[_OnlyByName]) -> None: ...
     @overload
     def __init__(self: Node[Never], *, state_machine: None = ..., **settings: Unpack[_OnlyById]) -> None: ...
     @overload
@@ -172,7 +174,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
         seeds: Sequence[str] | None = None,
         bootstrap_expect: int | None = None,
         data_dir: str | os.PathLike[str] | None,
-        state_machine: StateMachine[R] | None = None,
+        state_machine: MachineOrFactory[R] | None = None,
         objects: Mapping[str, Any] | None = None,
         listen: str | socket.socket | None = None,
         advertise: str | None = None,
@@ -198,8 +200,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         - `data_dir`: a directory for this node only, created if it is missing. None keeps the log in memory, for tests
           and demos: when the node stops, its data is lost. The other members then refuse its id, because it no longer
           knows its votes and what it has acknowledged.
-        - `state_machine`: a new instance of your `StateMachine`, for this node only. Leave it out if you use only
-          replicated objects, locks, elections and timers.
+        - `state_machine`: a new instance of your `StateMachine`, for this node only; or its class, or a function that
+          returns one, which is called here, once. Leave it out if you use only replicated objects, locks, elections and
+          timers.
         - `objects`: the replicated objects by their names, such as `{"stock": Dict[int]()}`. Give all nodes the same.
         - `listen`: where to accept connections, if not at the node's address in `members`: "host:port" (port 0 lets
           the system choose), or a bound TCP socket, which the node takes over and closes.
@@ -273,22 +276,23 @@ class Node(ReplicaCalls[R], ChangesMembers):
         self._reminders: asyncio.Task[None] | None = None
         self._faults: Faults | None = None
         self._host: Host | None = None
-        self._blueprint = _upper_floor.Blueprint(objects or {}) if state_machine is None else None
-        if objects is None and state_machine is not None:
-            self._state_machine: StateMachine[R] = state_machine
+        machine = None if state_machine is None else instantiate(state_machine)
+        self._blueprint = _upper_floor.Blueprint(objects or {}) if machine is None else None
+        if objects is None and machine is not None:
+            self._state_machine: StateMachine[R] = machine
         else:
-            self._state_machine = _upper_floor.Objects(objects or {}, state_machine)
+            self._state_machine = _upper_floor.Objects(objects or {}, machine)
         self._groups = NodeGroups(self)
         self._inventory = Inventory(self._groups)
-        if state_machine is not None:
-            claim(state_machine)  # last, so that the state machine stays usable after a wrong argument
+        if machine is not None:
+            claim(machine)  # last, so that the state machine stays usable after a wrong argument
         if self._seeds is not None:
             self._seeds.known_version = self._state_machine.__known_version__
         self._begin_log()
 
     @overload
     @classmethod
-    def join(cls, *, state_machine: StateMachine[S], **settings: Unpack[_JoinSettings]) -> Node[S]: ...
+    def join(cls, *, state_machine: MachineOrFactory[S], **settings: Unpack[_JoinSettings]) -> Node[S]: ...
     @overload
     @classmethod
     def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...

@@ -12,6 +12,7 @@ from typing import Any, cast
 from ..._core import Entry
 from .. import _upper_floor
 from .._errors import BuildRefusal
+from .._hooks import is_deferred_work
 from .._log._route import Route
 from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
 from .._wire._entries import APPLICATION, NOTE, OBJECT
@@ -119,7 +120,7 @@ class ComparedMachine(Applier):
             if first and first[0].startswith(OBJECTS_MAGIC):
                 self._restore_without_objects(data)
                 return
-        if callable(slow_part := self._machine.restore(data)):
+        if is_deferred_work(slow_part := self._machine.restore(data)):
             restored = self.restored = asyncio.Event()
             try:
                 yield from restore_in_thread(slow_part)

@@ -14,8 +14,8 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 from unittest import mock
 
-from ..._binding._background._supervisor import takes_arguments
 from ..._binding._errors import RaftError, describe_type
+from ..._binding._hooks import takes_arguments
 from ..._binding._runtime import runtime
 from ._loop import leaves
 from ._machines import Process

@@ -16,11 +16,11 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, TypeAlias, cast
 
-from ..._binding._background._supervisor import takes_arguments
 from ..._binding._cluster._node import Node
 from ..._binding._cluster._state_folder import StateFolder
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import ApplyError, ConfigError, FatalError, RaftError, RemovedError, WrongLoopError
+from ..._binding._hooks import takes_arguments
 from ...objects._evolution._describe._migrations import TypeChanged
 from .._folders import SimulatedFolder
 from ._loop import Loop, leaves

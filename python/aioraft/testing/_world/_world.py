@@ -11,10 +11,10 @@ import tempfile
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any, Final, cast
 
-from ..._binding._background._supervisor import takes_arguments
 from ..._binding._cluster._node import Node
 from ..._binding._config import Duration, as_seconds
 from ..._binding._errors import RemovedError, describe_type
+from ..._binding._hooks import takes_arguments
 from ..._binding._runtime import runtime
 from .._clocks import held_datetime_methods
 from .._simulation import SimulationError, simulation_lock

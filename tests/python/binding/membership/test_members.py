@@ -145,7 +145,7 @@ def test_two_members_cannot_share_an_address(twin: str) -> None:
         ("listen", 7400),
         ("advertise", "127.0.0.1:0"),
         ("config", {"insecure": True}),
-        ("state_machine", Adder),
+        ("state_machine", dict),
         pytest.param("state_machine", object(), id="state_machine-object"),  # its repr differs from run to run
     ],
     ids=safe_repr,
