@@ -24,12 +24,11 @@ import contextlib
 import functools
 import inspect
 import itertools
-import logging
 import signal
 import sys
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable
-from typing import Any, Final, Literal, TypeVar, cast, overload
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterable, Sequence
+from typing import Any, Final, Literal, ParamSpec, TypeAlias, TypeVar, cast, overload
 
 from ._binding._cluster._calls import Calls
 from ._binding._cluster._node import Node
@@ -42,23 +41,16 @@ from ._web._admin import Admin
 from ._web._messages import SLOW_READER_S, Request
 from ._web._origins import member_urls
 from ._web._recorder import Recorder
-from ._web._refusals import RETRY_AFTER_S, refusal_for
-from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, running
-from ._web._tasks import Task, check_tasks, running_tasks
+from ._web._refusals import refusal_for
+from ._web._shutdown import SIGNALS, GracefulShutdown, hand_over, interruptible, start_node
+from ._web._tasks import BackgroundTasks, Task, check_tasks
 
 try:
-    from aiohttp import (
-        ClientConnectorError,
-        ClientError,
-        ClientSession,
-        ClientTimeout,
-        DummyCookieJar,
-        StreamReader,
-        TCPConnector,
-        web,
-    )
+    from aiohttp import web
     from aiohttp.typedefs import Handler
-    from multidict import CIMultiDict, CIMultiDictProxy
+    from yarl import URL
+
+    from ._web._aiohttp_proxy import Forwarder, unavailable
 except ImportError as _missing:
     raise ImportError(
         "aioraft.aiohttp needs aiohttp 3.10.8 or newer, which is not installed: pip install 'aioraft[aiohttp]'"
@@ -68,7 +60,12 @@ __all__ = ["NODE", "admin", "hand_over", "linearizable", "on_leader", "setup"]
 
 
 C = TypeVar("C", bound=Calls[Any] | SyncCalls)
+P = ParamSpec("P")
 
+_AnyHandler: TypeAlias = Callable[P, Awaitable[web.StreamResponse]]
+"""A handler function, a method of a handler class, or a method of a `web.View`."""
+
+_FORWARDER: Final[web.AppKey[Forwarder]] = web.AppKey("aioraft.proxy", Forwarder)
 _LEAVING: Final[web.AppKey[list[GracefulShutdown]]] = web.AppKey("aioraft.leaving", list)
 _ANSWERS_ERRORS: Final[web.AppKey[bool]] = web.AppKey("aioraft.answers_errors", bool)
 
@@ -91,9 +88,9 @@ def setup(
     A node that runs already, such as one of `raft_cluster`, stays its owner's. The application then does not close it,
     does not transfer its leadership, and does not end the process if its disk fails.
 
-    `tasks`: functions without arguments for background work, such as `lambda: jobs.consume(send_mail)`. Each runs in a
-    task that starts after the node, and is cancelled before the node closes. If one returns or raises earlier, that is
-    logged, and `/readyz` answers 503.
+    `tasks`: functions without arguments for background work, such as `lambda: jobs.consume(send_mail)`. They start
+    after the node, all cleanup contexts, and the `on_startup` handlers that were registered before this call. They are
+    cancelled before the node closes. If one returns or raises earlier, that is logged, and `/readyz` answers 503.
 
     `node` may be one of `aioraft.sync`. A task that is not an `async def` is then called on a thread, so it may block.
     A thread cannot be cancelled: a blocking `consume` ends when the node closes.
@@ -112,30 +109,43 @@ def setup(
     `answers_errors=False`, aiohttp answers 500 or 504 without a reason.
     """
     warn_if_milliseconds("linger", linger)
-    background = check_tasks(tasks)
+    background = BackgroundTasks(node, check_tasks(tasks))
     node_key: web.AppKey[C] = cast("web.AppKey[C]", NODE) if key is None else key
     if node_key in app:
         raise ValueError(f"the application has a node under {node_key!r} already: give this one a key of its own")
     app[node_key] = node
     if _FORWARDER not in app:
-        app[_FORWARDER] = _Forwarder()
+        app[_FORWARDER] = Forwarder()
         app[_LEAVING] = []
     if answers_errors and _ANSWERS_ERRORS not in app:
         app[_ANSWERS_ERRORS] = True
         answer_errors(app)
 
+    # aiohttp enters all cleanup contexts before it runs the first `on_startup` handler. A cleanup context that calls
+    # `setup` can no longer add a handler.
+    has_startup_handler = not app.on_startup.frozen
+
+    async def start_tasks(_: web.Application) -> None:
+        background.start()
+
     async def lifetime(app: web.Application) -> AsyncIterator[None]:
+        # After a failed startup, the event loop closes all suspended async generators at once. So `stack` must not
+        # hold another generator, which would be closed twice.
         async with contextlib.AsyncExitStack() as stack:
             # `web.run_app` cancels the start by itself. Other servers, such as gunicorn's worker, do not.
             async with contextlib.nullcontext() if _is_run_by_aiohttp(app) else interruptible():
-                await stack.enter_async_context(running(node))
-            await stack.enter_async_context(running_tasks(node, background))
+                await start_node(node, stack)
+            stack.push_async_callback(background.stop)
+            stack.push_async_callback(app[_FORWARDER].close)
             if _is_run_by_aiohttp(app):
                 _shutdown_handler(app).add(node, as_seconds(linger))
+            if not has_startup_handler:
+                background.start()
             yield
-            await app[_FORWARDER].close()
 
     app.cleanup_ctx.append(lifetime)
+    if has_startup_handler:
+        app.on_startup.append(start_tasks)
     return node_key
 
 
@@ -197,13 +207,13 @@ def admin(
         return await _stream(request, web.StreamResponse(status=answer.status, headers=answer.headers), answer.body)
 
     async def add_slash(request: web.Request) -> web.StreamResponse:
-        raise web.HTTPPermanentRedirect(f"{request.rel_url.raw_path}/")
+        raise web.HTTPPermanentRedirect(URL(f"{request.rel_url.raw_path}/", encoded=True))
 
     async def watch(_: web.Application) -> AsyncIterator[None]:
         Recorder.of(node)
         async with contextlib.AsyncExitStack() as stack:
             if endpoints.own_port is not None:
-                await stack.enter_async_context(endpoints.own_port.serving())
+                await endpoints.own_port.start(stack)
             yield
 
     async def end(_: web.Application) -> None:
@@ -266,12 +276,12 @@ NODE: Final[web.AppKey[Node[Any]]] = web.AppKey("aioraft.node", Node)
 
 
 @overload
-def on_leader(handler: Handler, /) -> Handler: ...
+def on_leader(handler: _AnyHandler[P], /) -> _AnyHandler[P]: ...
 @overload
-def on_leader(*, proxy: bool = ..., key: web.AppKey[Any] = ...) -> Callable[[Handler], Handler]: ...
+def on_leader(*, proxy: bool = ..., key: web.AppKey[Any] = ...) -> Callable[[_AnyHandler[P]], _AnyHandler[P]]: ...
 def on_leader(
-    handler: Handler | None = None, /, *, proxy: bool = False, key: web.AppKey[Any] = NODE
-) -> Handler | Callable[[Handler], Handler]:
+    handler: _AnyHandler[P] | None = None, /, *, proxy: bool = False, key: web.AppKey[Any] = NODE
+) -> _AnyHandler[P] | Callable[[_AnyHandler[P]], _AnyHandler[P]]:
     """Run a handler on the leader only. Other nodes redirect the client to the leader, or forward the request.
 
     ```python
@@ -286,6 +296,9 @@ def on_leader(
     has ended or hangs: it may have carried out the request. Without a leader, or without its address, the answer is
     503, with Retry-After.
 
+    A middleware may read the body with `request.read()`, `text()` or `json()`. If it has consumed the body as a stream,
+    the request cannot be forwarded, and the answer is 500. The handler may be a method, also of a `web.View`.
+
     Calls such as `propose` work on every node without this decorator. Use it for work that is faster on the leader, or
     needs data in the leader's memory. Two nodes may briefly both act as the leader: use `propose` or a lock for work
     that must not be done twice.
@@ -295,26 +308,24 @@ def on_leader(
     return _on_leader(handler, proxy=proxy, key=key)
 
 
-def _on_leader(handler: Handler, *, proxy: bool, key: web.AppKey[Any]) -> Handler:
+def _on_leader(handler: _AnyHandler[P], *, proxy: bool, key: web.AppKey[Any]) -> _AnyHandler[P]:
     @functools.wraps(handler)
-    async def wrapper(request: web.Request) -> web.StreamResponse:
+    async def wrapper(*args: P.args, **kwargs: P.kwargs) -> web.StreamResponse:
+        request = _request_among([*args, *kwargs.values()])
         node: Calls[Any] = unwrapped(request.config_dict[key])._node_or_self()
         with _unavailable_on_error():
             status = node.status()
         if status.role == "leader":
-            return await handler(request)
+            return await handler(*args, **kwargs)
         if status.leader is None:
             raise unavailable("no node leads at the moment")
         url = member_urls(node).get(status.leader)
         if url is None:
             raise unavailable(_why_no_url(node, status))
-        target = url + request.rel_url.raw_path_qs
+        # Without `encoded`, yarl would normalize escapes and dot segments, which breaks signed URLs.
+        target = URL(f"{URL(url)}{request.rel_url.raw_path_qs}", encoded=True)
         if not proxy or request.headers.get("upgrade", "").lower() == "websocket":
             raise web.HTTPTemporaryRedirect(target)
-        if _FORWARDED_HEADER in request.headers:
-            raise unavailable(
-                "the request was forwarded to this node, which is not the leader: an election is under way"
-            )
         return await request.config_dict[_FORWARDER].forward(
             request, target, functools.partial(_is_leader_alive, node, status.leader)
         )
@@ -339,37 +350,43 @@ def _is_leader_alive(node: Calls[Any], leader: int) -> bool:
 
 
 @overload
-def linearizable(handler: Handler, /) -> Handler: ...
+def linearizable(handler: _AnyHandler[P], /) -> _AnyHandler[P]: ...
 @overload
-def linearizable(*, key: web.AppKey[Any]) -> Callable[[Handler], Handler]: ...
+def linearizable(*, key: web.AppKey[Any]) -> Callable[[_AnyHandler[P]], _AnyHandler[P]]: ...
 def linearizable(
-    handler: Handler | None = None, /, *, key: web.AppKey[Any] = NODE
-) -> Handler | Callable[[Handler], Handler]:
+    handler: _AnyHandler[P] | None = None, /, *, key: web.AppKey[Any] = NODE
+) -> _AnyHandler[P] | Callable[[_AnyHandler[P]], _AnyHandler[P]]:
     """Run a handler once this node has applied everything that was committed before the request.
 
     The handler's reads of the state machine before its first await are linearizable. The answer is 503 with Retry-After
     if no majority confirms the read within `Config.read_timeout`. A node of `aioraft.sync` goes on applying on its own
-    thread meanwhile, so read its state machine by `query`.
+    thread meanwhile, so read its state machine by `query`. The handler may be a method, also of a `web.View`.
     """
     if handler is None:
         return functools.partial(_linearizable, key=key)
     return _linearizable(handler, key=key)
 
 
-def _linearizable(handler: Handler, *, key: web.AppKey[Any]) -> Handler:
+def _linearizable(handler: _AnyHandler[P], *, key: web.AppKey[Any]) -> _AnyHandler[P]:
     @functools.wraps(handler)
-    async def wrapper(request: web.Request) -> web.StreamResponse:
+    async def wrapper(*args: P.args, **kwargs: P.kwargs) -> web.StreamResponse:
+        request = _request_among([*args, *kwargs.values()])
         node: Calls[Any] | SyncCalls = request.config_dict[key]
         with _unavailable_on_error():
             await on_loop_of(node, lambda it: it.read_barrier())
-        return await handler(request)
+        return await handler(*args, **kwargs)
 
     return wrapper
 
 
-def unavailable(reason: str) -> web.HTTPServiceUnavailable:
-    """Return the exception for 503 with Retry-After."""
-    return web.HTTPServiceUnavailable(text=reason, headers={"Retry-After": str(RETRY_AFTER_S)})
+def _request_among(arguments: Sequence[Any]) -> web.Request:
+    """Return the request of a handler's call. A method gets it after `self`, and a view has it as an attribute."""
+    for argument in arguments:
+        if isinstance(argument, web.Request):
+            return argument
+        if isinstance(argument, web.View):
+            return argument.request
+    return cast("web.Request", arguments[-1])  # a stand-in, such as a mock
 
 
 @contextlib.contextmanager
@@ -407,146 +424,3 @@ def answer_errors(app: web.Application) -> None:
             return web.Response(status=refused.status, text=refused.text, headers=refused.headers)
 
     app.middlewares.insert(0, answer)
-
-
-# Forwarding requests to the leader
-
-_FORWARDED_HEADER: Final = "Aioraft-Passed-On"
-"""Marks a forwarded request. Otherwise two nodes that each regard the other as leader would forward it in a loop."""
-
-# These headers are about one connection (RFC 9110, 7.6.1), and so are those that "Connection" names.
-_HOP_BY_HOP: Final = frozenset(
-    {
-        "connection",
-        "keep-alive",
-        "proxy-authenticate",
-        "proxy-authorization",
-        "proxy-connection",
-        "te",
-        "trailer",
-        "transfer-encoding",
-        "upgrade",
-    }
-)
-_CONNECT_TIMEOUT_S: Final = 2.0
-_SILENCE_S: Final = 5.0
-"""How long the forwarder waits for data from a former leader that this node is no longer connected to. If that process
-is frozen, its machine keeps the HTTP connection open."""
-_CHECK_INTERVAL_S: Final = 0.5
-
-_log: Final = logging.getLogger("aioraft.web")
-
-
-class _Forwarder:
-    """Forwards the requests of one application to other nodes."""
-
-    def __init__(self) -> None:
-        self._session: ClientSession | None = None
-
-    async def close(self) -> None:
-        if self._session is not None:
-            await self._session.close()
-
-    async def forward(
-        self, request: web.Request, target: str, is_leader_alive: Callable[[], bool]
-    ) -> web.StreamResponse:
-        """Forward a request to `target`, and stream the answer back.
-
-        Gives up once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
-
-        The answer is 503 if the leader certainly did not get the request, and 502 if it may have carried it out.
-        The answer names no addresses: they are only in the log messages.
-        """
-        if self._session is None:
-            self._session = ClientSession(
-                # By default aiohttp allows 100 connections, so that 100 streams would keep all other requests waiting.
-                connector=TCPConnector(limit=0),
-                auto_decompress=False,
-                cookie_jar=DummyCookieJar(),
-                timeout=ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S),
-                skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-            )
-        headers = _end_to_end_headers(request.headers)
-        if _is_decompressed(request):
-            # The body is forwarded without compression, as a handler here would read it.
-            headers.popall("Content-Encoding", None)
-            headers.popall("Content-Length", None)
-        headers[_FORWARDED_HEADER] = "1"
-        response: web.StreamResponse | None = None
-        try:
-            async with (
-                _timeout_if_leader_lost(is_leader_alive) as record_activity,
-                self._session.request(
-                    request.method,
-                    target,
-                    headers=headers,
-                    data=request.content if request.can_read_body else None,
-                    allow_redirects=False,
-                ) as upstream,
-            ):
-                record_activity()
-                response = web.StreamResponse(
-                    status=upstream.status, reason=upstream.reason, headers=_end_to_end_headers(upstream.headers)
-                )
-                await response.prepare(request)
-                async for part in upstream.content.iter_any():
-                    record_activity()
-                    await response.write(part)
-                await response.write_eof()
-                return response
-        except ClientConnectorError as error:
-            _log.warning("a request could not be forwarded to the leader: %s", error)
-            raise unavailable("the leader cannot be reached: try again") from error
-        except (ClientError, TimeoutError) as error:
-            if response is not None and response.prepared:
-                raise  # break the connection, so that the client does not treat a partial answer as complete
-            _log.warning("the leader has not answered a forwarded request: %r", error)
-            raise web.HTTPBadGateway(
-                text="the leader did not answer, but may have carried out the request: check before you repeat it"
-            ) from error
-
-
-@contextlib.asynccontextmanager
-async def _timeout_if_leader_lost(is_leader_alive: Callable[[], bool]) -> AsyncGenerator[Callable[[], None]]:
-    """Raise TimeoutError in the body once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
-
-    Yields a function to call when data has arrived.
-    """
-    loop = asyncio.get_running_loop()
-    last_data_at = loop.time()
-
-    def record_activity() -> None:
-        nonlocal last_data_at
-        last_data_at = loop.time()
-
-    async def watch(limit: asyncio.Timeout) -> None:
-        while is_leader_alive() or loop.time() - last_data_at < _SILENCE_S:  # noqa: ASYNC110 - neither has an event
-            await asyncio.sleep(_CHECK_INTERVAL_S)
-        limit.reschedule(loop.time())
-
-    async with asyncio.timeout(None) as limit:
-        watching = asyncio.create_task(watch(limit))
-        try:
-            yield record_activity
-        finally:
-            watching.cancel()
-
-
-def _is_decompressed(request: web.Request) -> bool:
-    """Whether the web server has decompressed the body, as aiohttp does by default."""
-    if hasattr(StreamReader, "total_compressed_bytes"):
-        return request.body_exists and request.content.total_compressed_bytes is not None
-    # We also support aiohttp before 3.13, where nothing public tells.
-    settings = getattr(getattr(request.protocol, "_manager", None), "_kwargs", {})
-    is_known = getattr(request._message, "compression", None) is not None
-    return is_known and bool(settings.get("auto_decompress", True))
-
-
-def _end_to_end_headers(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
-    """Return the headers that are not about a single connection."""
-    named = {name.strip().lower() for value in headers.getall("Connection", ()) for name in value.split(",")}
-    dropped = _HOP_BY_HOP | named
-    return CIMultiDict((name, value) for name, value in headers.items() if name.lower() not in dropped)
-
-
-_FORWARDER: Final[web.AppKey[_Forwarder]] = web.AppKey("aioraft.proxy", _Forwarder)

@@ -28,8 +28,8 @@ from ._web._dashboard_port import DashboardPort
 from ._web._messages import SLOW_READER_S, Answer, Request
 from ._web._recorder import Recorder
 from ._web._refusals import refusal_for
-from ._web._shutdown import hand_over, handle_signals_first, interruptible, running
-from ._web._tasks import Task, check_tasks, running_tasks
+from ._web._shutdown import hand_over, handle_signals_first, interruptible, start_node
+from ._web._tasks import BackgroundTasks, Task, check_tasks
 
 __all__ = ["admin", "hand_over", "lifespan"]
 
@@ -72,13 +72,13 @@ def lifespan(
     for every `Exception`.
     """
     warn_if_milliseconds("linger", linger)
-    background = check_tasks(tasks)
+    checked_tasks = check_tasks(tasks)
 
     @contextlib.asynccontextmanager
     async def run_node(app: A) -> AsyncGenerator[Any, None]:
         async with contextlib.AsyncExitStack() as stack:
             async with interruptible():
-                await stack.enter_async_context(running(node))
+                await start_node(node, stack)
                 stack.callback(post_to, node, Recorder.of(node).end)
                 handlers = stack.enter_context(contextlib.ExitStack())  # they stay until `own` has ended
                 state = None if own is None else await stack.enter_async_context(own(app))
@@ -86,9 +86,11 @@ def lifespan(
                 _answer_errors(app, set())  # after `own`, which may mount applications
             for own_port in list(_dashboard_ports.values()):
                 if own_port.node is node:
-                    await stack.enter_async_context(own_port.serving())
+                    await own_port.start(stack)
             handlers.callback(handle_signals_first(node, as_seconds(linger)))
-            await stack.enter_async_context(running_tasks(node, background))
+            background = BackgroundTasks(node, checked_tasks)
+            background.start()
+            stack.push_async_callback(background.stop)
             yield state
 
     return run_node

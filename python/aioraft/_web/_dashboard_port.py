@@ -16,7 +16,7 @@ import os
 import socket
 import sys
 import weakref
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
@@ -49,23 +49,15 @@ class DashboardPort:
         self._failures = 0
         self._connections: set[asyncio.Task[None]] = set()
 
-    @contextlib.asynccontextmanager
-    async def serving(self) -> AsyncGenerator[None]:
-        """Listen during the body, whenever the port is free. A port in use must not keep the service from starting."""
+    async def start(self, stack: contextlib.AsyncExitStack) -> None:
+        """Listen until `stack` closes, whenever the port is free. A port in use must not fail the service's start."""
         self._failures = 0
         if not runtime.has_sockets:  # in a simulation
-            yield
             return
-        async with contextlib.AsyncExitStack() as stack:
-            stack.push_async_callback(self._end_connections)
-            waiting: asyncio.Task[None] | None = None
-            if not await self._try_to_listen(stack):
-                waiting = asyncio.create_task(self._wait_for_port(stack))
-            try:
-                yield
-            finally:
-                if waiting is not None and waiting.cancel():
-                    await asyncio.wait([waiting])
+        stack.push_async_callback(self._end_connections)
+        listening = await stack.enter_async_context(contextlib.AsyncExitStack())
+        if not await self._try_to_listen(listening):
+            stack.push_async_callback(_cancel, asyncio.create_task(self._wait_for_port(listening)))
 
     async def _wait_for_port(self, stack: contextlib.AsyncExitStack) -> None:
         while True:
@@ -126,6 +118,11 @@ class DashboardPort:
             task.cancel()
         if self._connections:
             await asyncio.wait(self._connections)
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    if task.cancel():
+        await asyncio.wait([task])
 
 
 def _close_inherited_listeners() -> None:

@@ -19,6 +19,7 @@ from types import FrameType
 from typing import Any, Final
 
 from .._binding._cluster._calls import Calls
+from .._binding._cluster._client import Client
 from .._binding._cluster._node import Node
 from .._binding._config import Duration, as_seconds
 from .._binding._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError
@@ -143,9 +144,8 @@ async def interruptible() -> AsyncGenerator[None]:
                 signal.signal(number, previous)
 
 
-@contextlib.asynccontextmanager
-async def running(node: Calls[Any] | SyncCalls) -> AsyncGenerator[None]:
-    """Run `node` during the body. End the process with status 1 if the node's disk fails or is full.
+async def start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitStack) -> None:
+    """Run `node` until `stack` closes. End the process with status 1 if the node's disk fails or is full.
 
     After such a failure only a new process, which a supervisor starts, can open the data directory again. The same
     holds for a removed node that would join anew, but cannot replace the application's state machine.
@@ -155,24 +155,22 @@ async def running(node: Calls[Any] | SyncCalls) -> AsyncGenerator[None]:
     if _runs_already(node):
         if node not in _have_run:
             _borrowed.add(node)
-        try:
-            yield
-        finally:
-            Recorder.forget_if_ended(node)  # the next application needs streams of events again
+        stack.callback(Recorder.forget_if_ended, node)  # the next application needs streams of events again
         return
     _borrowed.discard(node)
     if node in _have_run and unwrapped(node)._closing:  # tests start an application again and again
         node._renew()
         Recorder.forget(node)
     unwrapped(node)._serve()
-    async with contextlib.AsyncExitStack() as stack:
-        await _start_node(node, stack)
-        _have_run.add(node)
-        disk_watch_task = asyncio.create_task(_exit_if_disk_fails(node))
-        try:
-            yield
-        finally:
-            disk_watch_task.cancel()
+    await _start_when_port_is_free(node, stack)
+    _have_run.add(node)
+    disk_watch = asyncio.create_task(_exit_if_disk_fails(node))
+    stack.callback(disk_watch.cancel)
+    if isinstance(node, Client):
+        # After a failed startup, the server cancels all tasks before `stack` closes. That includes the task that runs a
+        # worker's node, so the worker must expect to lose its connection.
+        core = node._core
+        disk_watch.add_done_callback(lambda _: core.prepare_to_close() if disk_watch.cancelled() else None)
 
 
 def _runs_already(given: Calls[Any] | SyncCalls) -> bool:
@@ -181,7 +179,7 @@ def _runs_already(given: Calls[Any] | SyncCalls) -> bool:
     return node._is_started and (isinstance(node, Node) or not isinstance(given, SyncCalls))
 
 
-async def _start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitStack) -> None:
+async def _start_when_port_is_free(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitStack) -> None:
     """Start `node`. If its port is in use, wait for it: when gunicorn reloads an application, the former process still
     answers its last requests.
     """

@@ -592,7 +592,8 @@ impl<C: Connection> Client<C> {
         self.set_status_obstacle();
         // Thousands of idle groups may have shared the connection.
         let is_harmless = std::mem::take(&mut self.failures.is_redirected) || self.is_idle();
-        if self.close_deadline_ns.is_none() && self.fatal.is_none() && !is_harmless {
+        let is_closing = self.is_close_announced || self.close_deadline_ns.is_some();
+        if !is_closing && self.fatal.is_none() && !is_harmless {
             tracing::warn!(host = id, %address, "the connection to node {id} is lost, looking for another one: {reason}");
         }
         if self.links.next_host.is_some() {

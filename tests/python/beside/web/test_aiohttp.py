@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 import textwrap
@@ -14,6 +15,9 @@ import aioraft
 import aioraft.aiohttp
 from aioraft.testing import TEST_CONFIG
 from machines import Adder
+from processes import DEADLINE_S, reserved_addresses
+from waiting import until
+from web_servers import running
 
 pytestmark = pytest.mark.asyncio
 
@@ -83,3 +87,94 @@ async def test_without_aiohttp_the_import_says_what_to_install() -> None:
 
 async def test_hand_over_does_nothing_on_an_unstarted_node() -> None:
     await aioraft.aiohttp.hand_over(make_node())
+
+
+async def test_tasks_run_between_the_startup_and_the_cleanup_of_what_was_registered_before():
+    app, node, events = web.Application(), make_node(), []
+
+    async def context(_):
+        events.append("context begins")
+        yield
+        events.append(f"context ends, node {node.status().role}")
+
+    async def connect(_):
+        events.append(f"on_startup gets {await node.propose(b'1')}")
+
+    async def disconnect(_):
+        events.append("on_cleanup")
+
+    async def task():
+        events.append("task begins")
+        try:
+            await asyncio.Event().wait()
+        finally:
+            events.append(f"task ends with {await node.propose(b'1')}")
+
+    app.cleanup_ctx.append(context)
+    app.on_startup.append(connect)
+    app.on_cleanup.append(disconnect)
+    aioraft.aiohttp.setup(app, node, tasks=[task])
+    async with TestServer(app):
+        await until(lambda: "task begins" in events, "the task starts")
+    assert events[:3] == ["context begins", "on_startup gets 1", "task begins"]
+    assert events[3:] == ["task ends with 2", "context ends, node closed", "on_cleanup"]
+
+
+async def test_a_cleanup_context_can_call_setup():
+    app, has_begun = web.Application(), asyncio.Event()
+
+    async def task():
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    async def context(app):
+        aioraft.aiohttp.setup(app, make_node(), tasks=[task])
+        yield
+
+    app.cleanup_ctx.append(context)
+    async with running(app):
+        await until(has_begun.is_set, "the task starts")
+
+
+FAILING_SERVICE = """
+import asyncio, sys
+from aiohttp import web
+import aioraft, aioraft.aiohttp, aioraft.sync
+
+class Machine(aioraft.StateMachine):
+    def apply(self, entry): ...
+    def snapshot(self): return b""
+    def restore(self, data): ...
+
+async def work():
+    has_begun.set()
+    await asyncio.Event().wait()
+
+async def connect(app):
+    await has_begun.wait()
+    raise ConnectionError("the database is down")
+
+has_begun, app, node = asyncio.Event(), web.Application(), eval(sys.argv[1])
+aioraft.aiohttp.setup(app, node, tasks=[work])
+app.add_subapp("/raft", aioraft.aiohttp.admin(node, dashboard_port=int(sys.argv[2])))
+app.on_startup.append(connect)
+web.run_app(app, host="127.0.0.1", port=0)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "node",
+    [
+        "aioraft.Node(id=1, members={1: '127.0.0.1:0'}, data_dir='data', state_machine=Machine)",
+        "aioraft.Node.from_env(data_dir='data', state_machine=Machine)",
+        "aioraft.Node.from_env(data_dir='data')",
+        "aioraft.sync.Node.from_env(data_dir='data')",
+    ],
+)
+async def test_a_failed_startup_prints_only_the_error_of_the_application(node, tmp_path):
+    with reserved_addresses(1) as addresses:
+        command = sys.executable, "-c", FAILING_SERVICE, node, addresses[1].rpartition(":")[2]
+        ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE_S)
+    lines = [line for line in ended.stderr.splitlines() if not line.startswith((" ", "aioraft has created a new"))]
+    assert lines == ["Traceback (most recent call last):", "ConnectionError: the database is down"], ended.stderr

@@ -17,7 +17,7 @@ from aiohttp import ClientError, ClientPayloadError, ClientSession, ClientTimeou
 import aioraft
 import aioraft.aiohttp
 import aioraft.asgi
-from aioraft import aiohttp as _proxy
+from aioraft._web import _aiohttp_proxy
 from aioraft.testing import TEST_CONFIG
 from leaders import STEADY
 from machines import Adder
@@ -81,7 +81,7 @@ async def test_a_leader_hands_over_while_requests_are_answered(server: str, kind
 async def test_a_proxied_response_is_aborted_when_the_leader_freezes(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_proxy, "_SILENCE_S", 1.0)
+    monkeypatch.setattr(_aiohttp_proxy, "_SILENCE_S", 1.0)
     async with contextlib.AsyncExitStack() as stack:
         members = stack.enter_context(reserved_addresses(3))
         others = [

@@ -1,0 +1,212 @@
+"""`Forwarder`: the reverse proxy behind `aioraft.aiohttp.on_leader(proxy=True)`. Needs aiohttp."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from typing import Final
+
+from aiohttp import (
+    ClientConnectionError,
+    ClientConnectorError,
+    ClientError,
+    ClientSession,
+    ClientTimeout,
+    DummyCookieJar,
+    StreamReader,
+    TCPConnector,
+    web,
+)
+from multidict import CIMultiDict, CIMultiDictProxy
+from yarl import URL
+
+from ._refusals import RETRY_AFTER_S
+
+_FORWARDED_HEADER: Final = "Aioraft-Passed-On"
+"""Marks a forwarded request. Otherwise two nodes that each regard the other as leader would forward it in a loop."""
+
+# These headers are about one connection (RFC 9110, 7.6.1), and so are those that "Connection" names.
+_HOP_BY_HOP: Final = frozenset(
+    {
+        "connection",
+        "keep-alive",
+        "proxy-authenticate",
+        "proxy-authorization",
+        "proxy-connection",
+        "te",
+        "trailer",
+        "transfer-encoding",
+        "upgrade",
+    }
+)
+_CONNECT_TIMEOUT_S: Final = 2.0
+_SILENCE_S: Final = 5.0
+"""How long the forwarder waits for data from a former leader that this node is no longer connected to. If that process
+is frozen, its machine keeps the HTTP connection open."""
+_CHECK_INTERVAL_S: Final = 0.5
+
+_log: Final = logging.getLogger("aioraft.web")
+
+
+def unavailable(reason: str) -> web.HTTPServiceUnavailable:
+    """Return the exception for 503 with Retry-After."""
+    return web.HTTPServiceUnavailable(text=reason, headers={"Retry-After": str(RETRY_AFTER_S)})
+
+
+class Forwarder:
+    """Forwards the requests of one application to other nodes."""
+
+    def __init__(self) -> None:
+        self._session: ClientSession | None = None
+
+    async def close(self) -> None:
+        """Close the connections. If the application is started again, the next request opens new ones."""
+        session, self._session = self._session, None
+        if session is not None:
+            await session.close()
+
+    async def forward(
+        self, request: web.Request, target: URL, is_leader_alive: Callable[[], bool]
+    ) -> web.StreamResponse:
+        """Forward a request to `target`, and stream the answer back.
+
+        Gives up once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
+
+        The answer is 503 if the leader certainly did not get the request, and 502 if it may have carried it out.
+        The answer names no addresses: they are only in the log messages.
+        """
+        if _FORWARDED_HEADER in request.headers:
+            raise unavailable(
+                "the request was forwarded to this node, which is not the leader: an election is under way"
+            )
+        body = await _whole_body(request)
+        if self._session is None:
+            self._session = ClientSession(
+                # By default aiohttp allows 100 connections, so that 100 streams would keep all other requests waiting.
+                connector=TCPConnector(limit=0),
+                auto_decompress=False,
+                cookie_jar=DummyCookieJar(),
+                timeout=ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S),
+                skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+            )
+        headers = _end_to_end_headers(request.headers)
+        if _is_decompressed(request):
+            # The body is forwarded without compression, as a handler here would read it.
+            headers.popall("Content-Encoding", None)
+            headers.popall("Content-Length", None)
+        headers[_FORWARDED_HEADER] = "1"
+        response: web.StreamResponse | None = None
+        try:
+            async with (
+                _timeout_if_leader_lost(is_leader_alive) as record_activity,
+                self._session.request(
+                    request.method, target, headers=headers, data=body, allow_redirects=False
+                ) as upstream,
+            ):
+                record_activity()
+                response = web.StreamResponse(
+                    status=upstream.status, reason=upstream.reason, headers=_end_to_end_headers(upstream.headers)
+                )
+                await response.prepare(request)
+                async for part in upstream.content.iter_any():
+                    record_activity()
+                    await response.write(part)
+                await response.write_eof()
+                return response
+        except ClientConnectorError as error:
+            _log.warning("a request could not be forwarded to the leader: %s", error)
+            raise unavailable("the leader cannot be reached: try again") from error
+        except (ClientError, TimeoutError) as error:
+            if response is not None and response.prepared:
+                raise  # break the connection, so that the client does not treat a partial answer as complete
+            _log.warning("the leader has not answered a forwarded request: %r", error)
+            raise web.HTTPBadGateway(
+                text="the leader did not answer, but may have carried out the request: check before you repeat it"
+            ) from error
+
+
+class _Body(AsyncIterator[bytes]):
+    """A request body that is sent to the leader at most once.
+
+    aiohttp retries a PUT whose connection breaks. The leader could then commit it twice, or with older releases of
+    aiohttp, commit only the unread rest of its body.
+    """
+
+    def __init__(self, already_read: bytes, rest: StreamReader) -> None:
+        self._already_read, self._rest = already_read, rest
+        self._has_begun = False
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        if self._has_begun:
+            raise ClientConnectionError("the connection broke, and the request body cannot be sent again")
+        return self
+
+    async def __anext__(self) -> bytes:
+        self._has_begun = True
+        part = self._already_read or await self._rest.readany()
+        self._already_read = b""
+        if not part:
+            raise StopAsyncIteration
+        return part
+
+
+async def _whole_body(request: web.Request) -> _Body | None:
+    """Return the body to forward. Raises status 500 if any part of it has been consumed and is no longer available."""
+    if not request.body_exists:
+        return None
+    content = request.content
+    cached = await request.read() if content.at_eof() else b""  # aiohttp caches what `read`, `text` and `json` consume
+    if len(cached) == content._cursor:  # it has no public count of the consumed bytes
+        return _Body(cached, content)
+    _log.error(
+        "on_leader(proxy=True) cannot forward a request, because a middleware has consumed its body through "
+        "request.content, multipart(), or post() of a multipart form: use request.read() there, or redirect instead"
+    )
+    raise web.HTTPInternalServerError(
+        text="the request was not forwarded to the leader, because this server had already consumed its body"
+    )
+
+
+@contextlib.asynccontextmanager
+async def _timeout_if_leader_lost(is_leader_alive: Callable[[], bool]) -> AsyncGenerator[Callable[[], None]]:
+    """Raise TimeoutError in the body once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
+
+    Yields a function to call when data has arrived.
+    """
+    loop = asyncio.get_running_loop()
+    last_data_at = loop.time()
+
+    def record_activity() -> None:
+        nonlocal last_data_at
+        last_data_at = loop.time()
+
+    async def watch(limit: asyncio.Timeout) -> None:
+        while is_leader_alive() or loop.time() - last_data_at < _SILENCE_S:  # noqa: ASYNC110 - neither has an event
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+        limit.reschedule(loop.time())
+
+    async with asyncio.timeout(None) as limit:
+        watching = asyncio.create_task(watch(limit))
+        try:
+            yield record_activity
+        finally:
+            watching.cancel()
+
+
+def _is_decompressed(request: web.Request) -> bool:
+    """Whether the web server has decompressed the body, as aiohttp does by default."""
+    if hasattr(StreamReader, "total_compressed_bytes"):
+        return request.body_exists and request.content.total_compressed_bytes is not None
+    # We also support aiohttp before 3.13, where nothing public tells.
+    settings = getattr(getattr(request.protocol, "_manager", None), "_kwargs", {})
+    is_known = getattr(request._message, "compression", None) is not None
+    return is_known and bool(settings.get("auto_decompress", True))
+
+
+def _end_to_end_headers(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
+    """Return the headers that are not about a single connection."""
+    named = {name.strip().lower() for value in headers.getall("Connection", ()) for name in value.split(",")}
+    dropped = _HOP_BY_HOP | named
+    return CIMultiDict((name, value) for name, value in headers.items() if name.lower() not in dropped)
