@@ -17,6 +17,7 @@ RaftError                          `.outcome` says what became of the proposal, 
  │    ├── AppliedWithoutResultError     applied exactly once, but its result is not known here
  │    ├── KeyReusedError           its idempotency key belongs to another call, which was applied
  │    └── ApplyError               applied; `apply` raised, and that exception is the `__cause__`
+ │         └── UnreadableResultError    `apply` succeeded, but its result is lost        (also UnreadableValueError)
  ├── ReadTimeoutError              a barrier, or a wait for a leader, passed its deadline         (also TimeoutError)
  ├── UnreadableValueError          a stored value does not fit this build's type                     (also TypeError)
  ├── SnapshotError                 this `snapshot` failed, or there can be none; the node continues
@@ -79,6 +80,7 @@ __all__ = [
     "TransferError",
     "TransferTimeoutError",
     "UnknownFieldError",
+    "UnreadableResultError",
     "UnreadableValueError",
     "UpgradeError",
     "UsageWarning",
@@ -361,6 +363,9 @@ class ApplyError(ProposalError):
     """`apply` raised an exception for this entry, which is the `__cause__`.
 
     The entry counts as applied: the state machine has seen it and will not see it again.
+
+    Its subclass `UnreadableResultError` is about a command that has succeeded. So treat an `ApplyError` as a rejection
+    only if its `__cause__` is one of your own exceptions.
     """
 
     outcome: Outcome | None = Outcome.APPLIED
@@ -373,6 +378,32 @@ class ApplyError(ProposalError):
     def index(self) -> int:
         """The log index of the entry."""
         return int(self.args[1])
+
+
+class UnreadableResultError(ApplyError, UnreadableValueError):
+    """`apply` has succeeded, but its result cannot be serialized for a worker or client, or is too long.
+
+    The command has taken effect, so do not retry it. The `__cause__` says what is wrong with the result.
+    """
+
+    def __init__(self, message: str, index: int) -> None:
+        """`index` is the log index of the entry."""
+        RaftError.__init__(self, message, index)
+
+    @classmethod
+    def _caused_by(cls, cause: Exception, index: int) -> UnreadableResultError:
+        message = f"the command at index {index} has succeeded, so do not retry it, but its result cannot be delivered"
+        return cls(f"{message}: {cause}", index)
+
+    @property
+    def key(self) -> Any:
+        """Always None."""
+        return None
+
+    @property
+    def field(self) -> str:
+        """Always empty."""
+        return ""
 
 
 class ReadTimeoutError(RaftError, TimeoutError):

@@ -39,6 +39,7 @@ import_exceptions! {
     aioraft._binding._errors => OutcomeUnknownError,
     aioraft._binding._errors => AppliedWithoutResultError,
     aioraft._binding._errors => ApplyError,
+    aioraft._binding._errors => UnreadableResultError,
     aioraft._binding._errors => ReadTimeoutError,
     aioraft._binding._errors => SnapshotError,
     aioraft._binding._errors => SnapshotTimeoutError,

@@ -19,7 +19,7 @@ use super::capture::Capture;
 use super::chunks::Restoring;
 use super::core::Core;
 use super::entry::Entry;
-use super::errors::{refuses_build, ApplyError};
+use super::errors::{refuses_build, ApplyError, UnreadableResultError};
 use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::replay::Replay;
@@ -579,6 +579,10 @@ pub fn optional_attribute<'py>(object: &Bound<'py, PyAny>, name: &str) -> PyResu
 
 /// The exception of a proposal for which `apply` raised.
 pub fn apply_error(py: Python<'_>, index: u64, cause: PyErr) -> PyErr {
+    // A client's result decoder raises this for a command that has succeeded.
+    if cause.is_instance_of::<UnreadableResultError>(py) {
+        return cause;
+    }
     let message =
         format!("apply raised {} for the entry at index {index}; the entry counts as applied", describe(py, &cause));
     let error = ApplyError::new_err((message, index));

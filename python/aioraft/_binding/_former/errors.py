@@ -6,6 +6,7 @@ the text of an error.
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from ..._moved_modules import former_name
@@ -13,6 +14,10 @@ from .._errors import MemoryLimitError, NotCommittedError, RaftError
 
 NEVER_FITS: Final = "; it would not fit into an empty store either"
 IN_PAGES: Final = "read less at once, as scan() does, or raise the limit"
+
+_UNSENDABLE_RESULT: Final = re.compile(
+    r"the result (is a .+, which cannot be sent to a client: |has \d+ bytes.*, and a client is sent \d+ at most)"
+)
 
 _MODULES: Final = {
     "aioraft": "aioraft._errors",
@@ -40,6 +45,11 @@ def from_node(error: NotCommittedError) -> NotCommittedError:
 def says_never_fits(error: MemoryLimitError) -> bool:
     """With a further argument, released clients would no longer recognise the class. Reads count too."""
     return NEVER_FITS in str(error) or IN_PAGES in str(error)
+
+
+def says_result_unsendable(error: Exception) -> bool:
+    """Whether a node has sent this error in place of a result: see `of_result` and `too_long` in `_outcomes`."""
+    return type(error) in (TypeError, ValueError) and _UNSENDABLE_RESULT.match(str(error)) is not None
 
 
 def says_id_retired(refusal: RaftError) -> bool:

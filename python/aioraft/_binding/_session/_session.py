@@ -10,8 +10,8 @@ from typing import Any, Final, Protocol
 from ..._core import Core, Entry
 from .._codec._values import decoder_of
 from .._config import Config
-from .._errors import ApplyError, NotCommittedError, RaftError, name_nodes
-from .._former.errors import from_node
+from .._errors import ApplyError, NotCommittedError, RaftError, UnreadableResultError, name_nodes
+from .._former.errors import from_node, says_result_unsendable
 from .._log._backend import Backend
 from .._log._log import Log
 from .._log._route import Route
@@ -198,10 +198,15 @@ class ResultDecoder:
     """Replaces the state machine in a client's core: decodes the results and answers that the connected node sends."""
 
     def apply(self, entry: Entry) -> Any:
-        if entry.kind == APPLICATION:
+        if entry.kind != APPLICATION:
+            return entry.index, _outcomes.unwrap_result(entry.data)  # the back end knows the type, and decodes it
+        try:
             return _outcomes.decode(entry.data)
-        return entry.index, _outcomes.unwrap_result(entry.data)  # the back end knows the type, and decodes it
+        except Exception as error:
+            if _outcomes.is_result(entry.data) or says_result_unsendable(error):
+                raise UnreadableResultError._caused_by(error, entry.index) from error
+            raise
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
         """Whether the core need not log `error`, whose caller was cancelled."""
-        return is_declared(error)
+        return is_declared(error) or isinstance(error, UnreadableResultError)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from .._codec._hints import msgspec
-from .._errors import ApplyError, safe_repr
+from .._errors import ApplyError, UnreadableResultError, safe_repr
 from ._outcomes import is_result, of_error, of_result
 from ._pickles import new_copy, pickle_result
 
@@ -37,7 +37,7 @@ class FirstCall(NamedTuple):
             return new_copy(self.pickled, outcome)
         except Exception as cause:
             if self.is_accepted:  # a result that can be encoded, but not decoded
-                raise ApplyError(f"the result cannot be read: {safe_repr(cause)}", self.entry_index) from cause
+                raise UnreadableResultError._caused_by(cause, self.entry_index) from cause
             raise ApplyError(
                 f"apply raised {safe_repr(cause)} for the entry at index {self.entry_index}, which had this call's key",
                 self.entry_index,

@@ -11,6 +11,7 @@ import contextlib
 import functools
 import hashlib
 import json
+import sys
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -254,7 +255,20 @@ def _encoder() -> Callable[[object], bytes]:
 
 def _lower(value: object) -> object:
     """Return what to encode for a value of a class that msgspec does not know."""
-    return raw()(value.data) if type(value) is Encoded else lower_untyped(value)
+    if type(value) is Encoded:
+        return raw()(value.data)
+    if isinstance(value, getattr(sys.modules.get("sqlite3"), "Row", ())):  # a program with rows has imported sqlite3
+        return _row_as_dict(value)
+    return lower_untyped(value)
+
+
+def _row_as_dict(row: Any) -> dict[str, object]:
+    names: list[str] = row.keys()
+    columns = dict(zip(names, row, strict=True))
+    if len(columns) < len(names):
+        duplicate = next(name for name in names if names.count(name) > 1)
+        raise TypeError(f"a row has several columns named {duplicate!r}: rename them with AS")
+    return columns
 
 
 @functools.cache

@@ -34,6 +34,7 @@ SAMPLES = [
     aioraft.OutcomeUnknownError("m"),
     aioraft.AppliedWithoutResultError("m", 7),
     aioraft.ApplyError("m", 7),
+    aioraft.UnreadableResultError("m", 7),
     aioraft.ReadTimeoutError("m"),
     aioraft.SnapshotError("m"),
     aioraft.SnapshotTimeoutError("m"),
