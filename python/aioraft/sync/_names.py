@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, Never, Self, TypeVar, T
 
 from .. import objects
 from .._binding._cluster import _calls, _client, _groups, _node, _workers
-from .._binding._cluster._calls import ProposeOptions, QueryOptions
+from .._binding._cluster._calls import BatchOptions, ProposeOptions, QueryOptions
 from .._binding._cluster._changes import ChangesMembers
 from .._binding._cluster._node import _ById, _ByName, _JoinSettings
 from .._binding._cluster._start import founder_count
@@ -31,7 +31,7 @@ from .._binding._log import _commits, _leadership
 from .._binding._log._claims import DEFAULT_TTL, Claim
 from .._binding._log._fences import Holding, TermClaim
 from .._binding._runtime._reaching import SyncObject
-from .._binding._state_machine import StateMachine
+from .._binding._state_machine import MachineOrFactory, StateMachine
 from .._binding._wire._entries import Data
 from .._core import Entry
 from ..coordination import Grant, Shard
@@ -283,32 +283,63 @@ class Calls(ReachedProxy, Generic[R]):
             self,
             items: Iterable[Data],
             *,
-            timeout: Timeout = ...,
-            needs: int | None = ...,
+            result: None = ...,
             return_exceptions: Literal[False] = ...,
+            **options: Unpack[BatchOptions],
         ) -> list[R]: ...
         @overload
         def propose_many(
             self,
             items: Iterable[Data],
             *,
-            timeout: Timeout = ...,
-            needs: int | None = ...,
+            result: None = ...,
             return_exceptions: Literal[True],
+            **options: Unpack[BatchOptions],
         ) -> list[R | RaftError]: ...
         @overload
         def propose_many(
-            self, items: Iterable[Data], *, timeout: Timeout = ..., needs: int | None = ..., return_exceptions: bool
+            self, items: Iterable[Data], *, result: None = ..., return_exceptions: bool, **options: Unpack[BatchOptions]
         ) -> list[R] | list[R | RaftError]: ...
+        @overload
+        def propose_many(
+            self,
+            items: Iterable[Data],
+            *,
+            result: type[T],
+            return_exceptions: Literal[False] = ...,
+            **options: Unpack[BatchOptions],
+        ) -> list[T]: ...
+        @overload
+        def propose_many(
+            self,
+            items: Iterable[Data],
+            *,
+            result: type[T],
+            return_exceptions: Literal[True],
+            **options: Unpack[BatchOptions],
+        ) -> list[T | RaftError]: ...
+        @overload
+        def propose_many(
+            self, items: Iterable[Data], *, result: type[T], return_exceptions: bool, **options: Unpack[BatchOptions]
+        ) -> list[T] | list[T | RaftError]: ...
+        @overload
+        def propose_many(
+            self,
+            items: Iterable[Data],
+            *,
+            result: object,
+            return_exceptions: bool = ...,
+            **options: Unpack[BatchOptions],
+        ) -> list[Any]: ...
         def propose_many(self, items: Any, **options: Any) -> Any: ...
 
         @overload
-        def watch(self, question: Data, *, result: None = ...) -> Steps[Any]: ...
+        def watch(self, question: Data, *, result: None = ..., needs: int | None = ...) -> Steps[Any]: ...
         @overload
-        def watch(self, question: Data, *, result: type[T]) -> Steps[T]: ...
+        def watch(self, question: Data, *, result: type[T], needs: int | None = ...) -> Steps[T]: ...
         @overload
-        def watch(self, question: Data, *, result: object) -> Steps[Any]: ...
-        def watch(self, question: Data, *, result: Any = ...) -> Any: ...
+        def watch(self, question: Data, *, result: object, needs: int | None = ...) -> Steps[Any]: ...
+        def watch(self, question: Data, *, result: Any = ..., needs: int | None = ...) -> Any: ...
     else:
         propose = proposing(_Calls.propose)
         query = wrapped(_Calls.query)
@@ -405,6 +436,9 @@ class Calls(ReachedProxy, Generic[R]):
 
 class Client(Calls[Any]):
     """As `aioraft.Client`, for any number of threads. Made by `connect`."""
+
+    if not TYPE_CHECKING:  # type checkers would accept any attribute
+        __getattr__ = _client.missing_attribute
 
     def __init__(
         self,
@@ -654,9 +688,9 @@ class Node(_ReplicaCalls[R]):
     """
 
     @overload
-    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_ById]) -> None: ...
+    def __init__(self, *, state_machine: MachineOrFactory[R], **settings: Unpack[_ById]) -> None: ...
     @overload
-    def __init__(self, *, state_machine: StateMachine[R], **settings: Unpack[_ByName]) -> None: ...
+    def __init__(self, *, state_machine: MachineOrFactory[R], **settings: Unpack[_ByName]) -> None: ...
     @overload
     def __init__(self: Node[Never], *, state_machine: None = ..., **settings: Unpack[_ById]) -> None: ...
     @overload
@@ -670,7 +704,7 @@ class Node(_ReplicaCalls[R]):
 
     @overload
     @classmethod
-    def join(cls, *, state_machine: StateMachine[T], **settings: Unpack[_JoinSettings]) -> Node[T]: ...
+    def join(cls, *, state_machine: MachineOrFactory[T], **settings: Unpack[_JoinSettings]) -> Node[T]: ...
     @overload
     @classmethod
     def join(cls, *, state_machine: None = ..., **settings: Unpack[_JoinSettings]) -> Node[Never]: ...

@@ -67,7 +67,7 @@ impl Waiter {
 
     /// See [`SentProposal::wants_copy`].
     pub fn wants_copy(&self) -> bool {
-        matches!(self, Self::Call(_, Call::Proposal(sent)) if sent.wants_copy)
+        matches!(self, Self::Call(_, Call::Proposal(sent)) | Self::Item { sent, .. } if sent.wants_copy)
     }
 }
 

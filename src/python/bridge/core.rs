@@ -428,21 +428,31 @@ impl Core {
     }
 
     /// Propose each of `items`, in no particular order and not atomically. The future resolves with a list of the
-    /// result or exception of each item, in order. All else is as for `propose`. If this raises, no item is proposed.
+    /// result or exception of each item, in order. If this raises, no item is proposed. All else is as for
+    /// `propose_in_task`.
     #[pyo3(signature = (
-        items, timeout: "float | None", kind: "int" = 1
+        items, timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None,
+        term: "int | None" = None, copy: "bool" = false
     ))]
     fn propose_many<'py>(
         &self,
-        py: Python<'py>,
         items: Items<'_, 'py>,
         timeout: Option<f64>,
         kind: u8,
+        fence: Option<payload::Fence>,
+        term: Option<u64>,
+        copy: bool,
     ) -> PyResult<FutureOf<'py, Vec<Py<PyAny>>>> {
+        let (py, wants_copy) = (items.0.py(), copy && !self.identity.is_client);
         self.check_call(py)?;
         let prefix = Prefix::Kind(payload::parse_kind(kind)?);
         let copies = items.0.try_iter()?.map(|item| self.copy_command(py, &item?, prefix));
-        let commands = copies.collect::<PyResult<Vec<_>>>()?;
+        let mut commands = copies.collect::<PyResult<Vec<_>>>()?;
+        if let Some(fence) = fence {
+            for command in &mut commands {
+                *command = payload::add_fence(command, fence)?;
+            }
+        }
         let (begun_ns, deadline_ns) = now_and_deadline(timeout)?;
         let port = self.running_port(py)?;
         if commands.is_empty() {
@@ -461,13 +471,18 @@ impl Core {
             remaining: commands.len(),
         });
         let proposals = commands.into_iter().enumerate().map(|(position, command)| {
-            let sent = SentProposal { bytes: command.payload().len(), begun_ns, wants_copy: false };
+            let sent = SentProposal { bytes: command.payload().len(), begun_ns, wants_copy };
             let token = state.calls.add_proposal(Waiter::Item { list, position, sent }, sent.bytes);
             Proposal { token, command, deadline_ns }
         });
         let proposals: Vec<_> = proposals.collect();
         drop(state);
-        port.inbox.propose_many(proposals);
+        match term {
+            None => port.inbox.propose_many(proposals),
+            Some(term) => {
+                port.inbox.request_many(proposals.into_iter().map(|proposal| Request::ProposeInTerm { proposal, term }))
+            }
+        }
         Ok(future.into())
     }
 

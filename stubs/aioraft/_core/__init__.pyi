@@ -564,10 +564,11 @@ class Core:
         `LockLostError`. With `copy`, a node passes the result through `aioraft._binding._wire._outcomes.copy_result`
         before it applies another entry.
         """
-    def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1) -> Future[list[Any]]:
+    def propose_many(self, /, items: Iterable[bytes | bytearray | memoryview], timeout: "float | None", kind: "int" = 1, fence: "tuple[int, int, int] | None" = None, term: "int | None" = None, copy: "bool" = False) -> Future[list[Any]]:
         """
         Propose each of `items`, in no particular order and not atomically. The future resolves with a list of the
-        result or exception of each item, in order. All else is as for `propose`. If this raises, no item is proposed.
+        result or exception of each item, in order. If this raises, no item is proposed. All else is as for
+        `propose_in_task`.
         """
     def query(self, /, question: "bytes", kind: "int", stale: "bool", timeout: "float | None") -> Future[Any]:
         """

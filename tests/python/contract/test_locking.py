@@ -35,6 +35,15 @@ async def test_a_lock_has_one_holder_and_fences_its_writes(way):
     assert await hits.value() == await home.query(b"total") == 1
 
 
+@every_way("hits", needs="Node.propose_many")
+async def test_a_lock_fences_each_item_of_a_batch(way):
+    async with way.home.lock("printer", TTL_S) as grant:
+        assert await way.home.propose_many([b"1", b"2"], holding=grant) == [1, 3]
+    with pytest.raises(aioraft.LockLostError):
+        await way.home.propose_many([b"1", b"2"], holding=grant)
+    assert await way.home.query(b"total") == 3
+
+
 @every_way("hits", needs="Node.semaphore")
 async def test_a_semaphore_and_a_presence_have_several_holders(way):
     home, other = way.home, await way.other()

@@ -9,7 +9,7 @@ import aioraft
 from declared import FarTooMuch, Jammed, Receipt
 from every_way import every_way
 from expectations import matches
-from lacking import DIFFERENCES
+from lacking import DIFFERENCES, refusal
 from ways import Cluster
 
 
@@ -33,6 +33,18 @@ async def test_a_proposal_returns_what_apply_returns_or_raises(way):
     receipt = Receipt(decimal.Decimal(35))
     assert matches(await home.propose(b"receipt", result=Receipt), receipt, {})
     assert matches(await home.query(b"receipt", result=Receipt), receipt, {})
+    assert matches(await anext(home.watch(b"receipt", result=Receipt, needs=1)), receipt, {})
+    with pytest.raises(aioraft.ConfigError, match="needs"):
+        home.watch(b"total", needs=0)
+
+    typed, unfit, failed = await home.propose_many([b"receipt", b"0", b"jam"], result=Receipt, return_exceptions=True)
+    assert matches(typed, receipt, {})
+    assert (type(unfit), unfit.outcome, unfit.values) == (
+        aioraft.UnreadableValueError,
+        aioraft.Outcome.APPLIED,
+        {None: 35},
+    )
+    assert type(failed) is aioraft.ApplyError
 
 
 @every_way("hits", needs="Node.propose")
@@ -42,8 +54,8 @@ async def test_a_declared_refusal_arrives_as_itself(way):
     [of_item] = await way.home.propose_many([b"too much"], return_exceptions=True)
     with pytest.raises(FarTooMuch) as of_query:
         await way.home.query(b"too much")
-    for refusal in of_proposal.value.__cause__, of_item.__cause__, of_query.value:
-        assert (type(refusal), str(refusal), refusal.limit) == (FarTooMuch, "the limit is 100", decimal.Decimal(100))
+    for cause in of_proposal.value.__cause__, of_item.__cause__, of_query.value:
+        assert (type(cause), str(cause), cause.limit) == (FarTooMuch, "the limit is 100", decimal.Decimal(100))
 
 
 @every_way("hits", needs="Node.propose")
@@ -117,3 +129,11 @@ async def test_commits_begin_now_or_after_a_position(way):
     assert (await anext(commits)).data == b"5"
     await way.stop()
     assert [entry async for entry in commits] == []
+
+
+@every_way("hits", needs="Node.propose")
+async def test_a_worker_or_client_says_what_to_use_in_place_of_a_node_s_attributes(way):
+    for name, advice in ("state_machine", "query"), ("lead", "election"), ("leading", "election"), ("unknown", "'$"):
+        if name == "unknown" or refusal(way.labels, f"Node.{name}") is AttributeError:
+            with pytest.raises(AttributeError, match=f"{name}.*{advice}"):
+                getattr(way.home, name)

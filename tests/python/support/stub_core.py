@@ -80,7 +80,7 @@ class StubCore:
         future.set_result(len(self.proposed))
         return future
 
-    def propose_many(self, items: list[bytes], timeout: float | None) -> asyncio.Future[list[Any]]:
+    def propose_many(self, items: list[bytes], timeout: float | None, *_: object) -> asyncio.Future[list[Any]]:
         future: asyncio.Future[list[Any]] = asyncio.get_running_loop().create_future()
         results: list[Any] = []
         for item in items:

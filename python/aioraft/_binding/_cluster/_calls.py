@@ -35,7 +35,7 @@ from .._log._fences import Holding
 from .._log._leadership import Leadership, LeadershipChanges, Leading, Term, lead, wait_until_leader_known
 from .._log._room import as_items
 from .._log._route import Route, before_sending
-from .._log._typed_results import result_reader
+from .._log._typed_results import read_or_error, result_reader
 from .._log._watch import AnswerWatch
 from .._replica._replica import Replica
 from .._runtime import runtime
@@ -56,11 +56,14 @@ _OUTAGE_ELECTIONS: Final = 4
 """An election begins within two election timeouts, and a split vote may need a second one."""
 
 
-class ProposeOptions(TypedDict, total=False):
+class BatchOptions(TypedDict, total=False):
     timeout: Timeout
     holding: Holding | None
-    key: str | None
     needs: int | None
+
+
+class ProposeOptions(BatchOptions, total=False):
+    key: str | None
 
 
 class QueryOptions(TypedDict, total=False):
@@ -334,6 +337,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
           session has expired. It may be applied.
         - `ApplyError`: `apply` raised the exception in `__cause__`. The proposal counts as applied.
         - `UnreadableValueError`: applied, but its result does not fit `result`. `values[None]` has it as it came.
+        - `UnreadableResultError` (both of these): applied, but its result cannot be serialized for a worker or client.
         - `AppliedWithoutResultError`: applied, but this node learned of it from a snapshot; or `key` was used before.
         - `LockLostError`: not applied, because `holding` had ended.
         - `NodeClosedError`, `FatalError`: see their `outcome`.
@@ -363,49 +367,84 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         self,
         items: Iterable[Data],
         *,
-        timeout: Timeout = ...,
-        needs: int | None = ...,
+        result: None = ...,
         return_exceptions: Literal[False] = ...,
+        **options: Unpack[BatchOptions],
     ) -> list[R]: ...
     @overload
     async def propose_many(
         self,
         items: Iterable[Data],
         *,
-        timeout: Timeout = ...,
-        needs: int | None = ...,
+        result: None = ...,
         return_exceptions: Literal[True],
+        **options: Unpack[BatchOptions],
     ) -> list[R | RaftError]: ...
     @overload
     async def propose_many(
-        self, items: Iterable[Data], *, timeout: Timeout = ..., needs: int | None = ..., return_exceptions: bool
+        self, items: Iterable[Data], *, result: None = ..., return_exceptions: bool, **options: Unpack[BatchOptions]
     ) -> list[R] | list[R | RaftError]: ...
+    @overload
+    async def propose_many(
+        self,
+        items: Iterable[Data],
+        *,
+        result: type[V],
+        return_exceptions: Literal[False] = ...,
+        **options: Unpack[BatchOptions],
+    ) -> list[V]: ...
+    @overload
+    async def propose_many(
+        self,
+        items: Iterable[Data],
+        *,
+        result: type[V],
+        return_exceptions: Literal[True],
+        **options: Unpack[BatchOptions],
+    ) -> list[V | RaftError]: ...
+    @overload
+    async def propose_many(
+        self, items: Iterable[Data], *, result: type[V], return_exceptions: bool, **options: Unpack[BatchOptions]
+    ) -> list[V] | list[V | RaftError]: ...
+    @overload
+    async def propose_many(
+        self, items: Iterable[Data], *, result: object, return_exceptions: bool = ..., **options: Unpack[BatchOptions]
+    ) -> list[Any]: ...
     async def propose_many(
         self,
         items: Iterable[Data],
         *,
         timeout: Timeout = DEFAULT_TIMEOUT,
         return_exceptions: bool = False,
+        holding: Holding | None = None,
+        result: object = None,
         needs: int | None = None,
-    ) -> list[R] | list[R | RaftError]:
+    ) -> list[Any]:
         """Propose each of `items`, and return the results in the same order. Faster than a `propose` for each.
 
         Each item is a separate proposal: the items are applied in any order, and each may fail by itself. With
         `return_exceptions` the list holds the exceptions of failed items. Otherwise the exception of the first failed
         item is raised when all have ended; the others may have been applied. An error of the whole call (an item that
-        is too long or not bytes, no room in time, a closed node) is raised at once, with nothing proposed.
+        is too long or not bytes, no room in time, a closed node, a `holding` that is known to have ended) is raised at
+        once, with nothing proposed.
+
+        `holding` fences each item: if the lock or term ends during the call, the items after that point in the log fail
+        with `LockLostError`. `result` is the type of each item's result.
 
         `timeout` applies to all items together; `needs`, errors and cancellation are as with `propose`.
         """
         seconds = resolve_timeout(timeout, self._config.propose_timeout)
+        read = result_reader(result, is_applied=True)
         with tracing.tracer.call("propose_many"):
             commands: list[Data] = as_items(items)
             if needs is not None and commands:
                 commands[:] = map(bytes, commands)  # their owner may reuse them while the call waits
                 seconds = await self._wait_to_propose(needs, seconds)
-            results = await self._log.propose_many(commands, seconds)
+            results = await self._log.propose_many(commands, seconds, holding, result is not None)
+        if result is not None:
+            results = [read_or_error(read, outcome) for outcome in results]
         if not return_exceptions:
-            failed = [result for result in results if isinstance(result, RaftError)]
+            failed = [outcome for outcome in results if isinstance(outcome, RaftError)]
             if failed:
                 failed[0].add_note(f"{len(failed)} of {len(results)} items failed; return_exceptions=True shows each")
                 raise failed[0]
@@ -540,13 +579,13 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
             return await log.read(ask, timeout)
 
     @overload
-    def watch(self, question: Data, *, result: None = ...) -> AsyncIterator[Any]: ...
+    def watch(self, question: Data, *, result: None = ..., needs: int | None = ...) -> AsyncIterator[Any]: ...
     @overload
-    def watch(self, question: Data, *, result: type[V]) -> AsyncIterator[V]: ...
+    def watch(self, question: Data, *, result: type[V], needs: int | None = ...) -> AsyncIterator[V]: ...
     @overload
-    def watch(self, question: Data, *, result: object) -> AsyncIterator[Any]: ...
+    def watch(self, question: Data, *, result: object, needs: int | None = ...) -> AsyncIterator[Any]: ...
     @paced_iterator
-    def watch(self, question: Data, *, result: object = None) -> AsyncIterator[Any]:
+    def watch(self, question: Data, *, result: object = None, needs: int | None = None) -> AsyncIterator[Any]:
         """Iterate over the answers of `query` to this question: first the present one, then each that differs.
 
         ```python
@@ -558,13 +597,16 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         newest answer, and never an older one than before, also after a failover. All watchers of a question share one
         run of `query` after each batch of entries, and each gets a copy of its own. `result`: as for `propose`.
 
+        `needs`: as for `propose`. The first answer waits for that version. If the upgrade fails, the iteration raises
+        `UpgradeError`, and its next step tries again.
+
         Answers are compared in encoded form, so msgspec must be able to encode them. A wait has no deadline, and may be
         cancelled. The iteration raises what `query` raises, and can go on afterwards. It ends when the node is closed.
 
-        Raises TypeError if `question` is not bytes, `ConfigError` if `result` is no type, and `NodeClosedError` or
-        `FatalError` at once if the node is not running.
+        Raises TypeError if `question` is not bytes, `ConfigError` for a wrong `result` or `needs`, and
+        `NodeClosedError` or `FatalError` at once if the node is not running.
         """
-        return AnswerWatch[Any](self._running_log(), _copy_of("watch", question), result)
+        return AnswerWatch[Any](self._running_log(), _copy_of("watch", question), result, needs)
 
     async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
         """Wait until this node has applied everything committed before this call; return the read index.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from ... import _core
 from .. import _upper_floor
@@ -24,6 +24,24 @@ S = TypeVar("S")
 
 _UNIX_PREFIX: Final = "unix:"
 _ADDRESS_HINT: Final = "it must be 'host:port' or 'unix:/path/of.sock', or several of them"
+
+_USE_AN_ELECTION: Final = "to run work in one process at a time, use election(name) or lock(name)"
+_NODE_ONLY: Final = {
+    "lead": _USE_AN_ELECTION,
+    "leading": _USE_AN_ELECTION,
+    "state_machine": "read the state with query() or watch()",
+}
+"""What to use instead of the attributes that need a replica in this process."""
+
+
+def missing_attribute(client: object, name: str) -> Any:
+    """The `__getattr__` of clients and workers. Unlike a property, it shadows no attribute of a subclass's mixin."""
+    if name not in _NODE_ONLY:
+        return object.__getattribute__(client, name)  # raises the usual error
+    raise AttributeError(
+        f"{type(client).__name__!r} object has no attribute {name!r}, because the node may run in another process: "
+        f"{_NODE_ONLY[name]}"
+    )
 
 
 def connect(
@@ -74,10 +92,13 @@ class Client(Calls[Any]):
     The client gets the results of `apply` and `query` as builtin types, such as lists instead of tuples. They are
     encoded by msgspec.
 
-    A result can be 127 MiB long. For a longer one, a query raises ValueError, and a proposal raises an `ApplyError`
-    whose cause is that ValueError. The arguments of a query can be 4 MiB longer than the node's
+    A result can be 127 MiB long. For a longer one, a query raises ValueError, and a proposal raises an
+    `UnreadableResultError` whose cause is that ValueError. The arguments of a query can be 4 MiB longer than the node's
     `Config.max_entry_bytes`: longer ones raise `ProposalTooLargeError`.
     """
+
+    if not TYPE_CHECKING:  # type checkers would accept any attribute
+        __getattr__ = missing_attribute
 
     def __init__(
         self,

@@ -200,18 +200,29 @@ class Log:
             error.__cause__ = backend.cause_of(error, version)
         error._group = self.id.group
 
-    async def propose_many(self, items: list[Data], seconds: float | None) -> list[Any]:
+    async def propose_many(
+        self, items: list[Data], seconds: float | None, holding: Holding | None, wants_copy: bool
+    ) -> list[Any]:
         """Return a result or an exception for each item. If this raises, nothing was proposed."""
-        most = self.config.max_entry_bytes
         if STARTING and items and self.held_writes.must_wait(self, first := Plain(items[0], None)):
             items = [*map(bytes, items)]
             seconds = await self.held_writes.wait(self, first, Deadline(seconds))
-        results = await self.read(
-            lambda left: propose_slices(self.current().started_core(), items, left, most), seconds
-        )
+        results = await self.read(lambda left: self._propose_slices(items, left, holding, wants_copy), seconds)
         return (
             [it.for_caller() if isinstance(it, CopyMovedError) else it for it in results] if self.can_move else results
         )
+
+    def _propose_slices(
+        self, items: list[Data], seconds: float | None, holding: Holding | None, wants_copy: bool
+    ) -> Awaitable[list[Any]]:
+        route = self.nearest if holding is not None and is_term(holding) else self.current()  # as in `send`
+        core = route.started_core()
+
+        def send(part: list[Data], left_s: float | None) -> asyncio.Future[list[Any]]:
+            fence, term = (None, None) if holding is None else fence_of(holding, self.id, core)
+            return core.propose_many(part, left_s, APPLICATION, fence, term, wants_copy)
+
+        return propose_slices(core, send, items, seconds, self.config.max_entry_bytes)
 
     def propose_from_thread(
         self, data: Data, run: Callable[[float | None, Callable[[Any], bool] | None], T], clock: Callable[[], float]

@@ -6,17 +6,28 @@ There is *room* for a proposal while the node is below `Config.max_pending_propo
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import Any, TypeAlias
 
 from ..._core import Core
-from .._errors import FatalError, NodeClosedError, ProposalTimeoutError, ProposalTooLargeError, RaftError, describe_type
+from .._errors import (
+    FatalError,
+    LockLostError,
+    NodeClosedError,
+    ProposalTimeoutError,
+    ProposalTooLargeError,
+    RaftError,
+    describe_type,
+)
 from .._runtime._pacing import Deadline
 from .._wire._entries import Data
 
 # A long list is proposed in slices, so that the limits on pending proposals also hold within one call.
 _SLICE_ITEMS = 1024
 _SLICE_BYTES = 1024 * 1024
+
+SendSlice: TypeAlias = Callable[[list[Data], float | None], asyncio.Future[list[Any]]]
+"""Proposes some items with a timeout in seconds. If it raises, it has proposed none of them."""
 
 
 def as_items(items: Iterable[Data]) -> list[Data]:
@@ -49,8 +60,10 @@ async def wait_for_room(core: Core, deadline: Deadline) -> None:
         ) from error
 
 
-async def propose_slices(core: Core, items: list[Data], timeout: float | None, max_entry_bytes: int) -> list[Any]:
-    """Propose `items`, and wait for room where necessary; return a result or exception for each."""
+async def propose_slices(
+    core: Core, send: SendSlice, items: list[Data], timeout: float | None, max_entry_bytes: int
+) -> list[Any]:
+    """Propose `items` by `send`, and wait for room in `core` where necessary; return a result or exception for each."""
     slices = _split_into_slices(items, max_entry_bytes)
     deadline = Deadline(timeout)
     sent: list[asyncio.Future[list[Any]]] = []
@@ -63,8 +76,8 @@ async def propose_slices(core: Core, items: list[Data], timeout: float | None, m
             try:
                 if core.full:
                     await wait_for_room(core, deadline)
-                sent.append(core.propose_many(part, deadline.seconds()))
-            except (ProposalTimeoutError, NodeClosedError, FatalError) as error:
+                sent.append(send(part, deadline.seconds()))
+            except (ProposalTimeoutError, LockLostError, NodeClosedError, FatalError) as error:
                 if not sent:
                     raise
                 unsent += [error] * len(part)

@@ -13,7 +13,7 @@ from typing import Any
 
 from .._codec._lowering import unchanged
 from .._codec._values import check_encodable, decoder
-from .._errors import ConfigError, Outcome, UnreadableValueError, safe_repr
+from .._errors import ConfigError, Outcome, RaftError, UnreadableValueError, safe_repr
 from .._wire._outcomes import CopiedResult, copy_result
 
 
@@ -39,6 +39,16 @@ def result_reader(hint: Any, *, is_applied: bool) -> Callable[[object], Any]:
             raise error from cause
 
     return read
+
+
+def read_or_error(read: Callable[[object], Any], outcome: object) -> Any:
+    """Return the typed result of one item of `propose_many`, or its error."""
+    if isinstance(outcome, RaftError):
+        return outcome
+    try:
+        return read(outcome)
+    except UnreadableValueError as error:
+        return error
 
 
 @functools.lru_cache(1024)

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import AsyncIterator, Awaitable
 from typing import Any, TypeVar
 
 from .._errors import NodeClosedError, UnreadableValueError
 from .._runtime._pacing import paced_calls
+from .._state_machine import check_version
 from .._wire._answers import Answer
 from .._wire._outcomes import CopiedResult, decode, is_result, unwrap_result
 from .._wire._pickles import new_copy
@@ -22,11 +24,12 @@ T = TypeVar("T")
 class AnswerWatch(AsyncIterator[T]):
     """Made by `Calls.watch`. A class, because a cancelled wait would end a generator."""
 
-    def __init__(self, log: Log, question: bytes, result: object) -> None:
-        """Raises `ConfigError` if `result` is no type."""
+    def __init__(self, log: Log, question: bytes, result: object, needs: int | None) -> None:
+        """Raises `ConfigError` if `result` is not a type, or `needs` is not a version."""
         self._log = log
         self._question = question
         self._read_typed = None if result is None else result_reader(result, is_applied=False)
+        self._needs = None if needs is None else check_version("needs", needs)
         self._seen = b""
         """The digest of the last answer."""
         self._seen_index: int | None = None
@@ -35,6 +38,8 @@ class AnswerWatch(AsyncIterator[T]):
     async def __anext__(self) -> T:
         try:
             if self._seen_index is None:
+                if self._needs is not None:  # before the read, so that its index includes the upgrade
+                    await self._log.wait(functools.partial(self._log.wait_for_version, self._needs, None))
                 self._seen_index = await read_index(self._log, None)
             answer = await self._log.wait(lambda: self._log.on_route(self._ask))
         except NodeClosedError:

@@ -102,12 +102,14 @@ class Calls:
     def _propose(self, real: _Method, log: Log, data: Data, timeout: Timeout, *rest: object) -> Awaitable[Any]:
         return self._write(self._step("propose", _caller()), lambda: real(log, data, timeout, *rest), log, timeout)
 
-    def _propose_many(self, real: _Method, log: Log, items: list[Data], seconds: float | None) -> Awaitable[Any]:
+    def _propose_many(
+        self, real: _Method, log: Log, items: list[Data], seconds: float | None, *rest: object
+    ) -> Awaitable[Any]:
         step = self._step("propose_many", _caller())
 
         async def propose() -> Any:
             try:
-                return await self._write(step, lambda: real(log, items, seconds), log, seconds)
+                return await self._write(step, lambda: real(log, items, seconds, *rest), log, seconds)
             except OutcomeUnknownError as error:  # each item has its own outcome
                 return [error] * len(items)
 

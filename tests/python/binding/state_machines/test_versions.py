@@ -282,3 +282,28 @@ def test_an_entry_keeps_its_version_and_that_of_a_subclass_is_inherited():
     entry = aioraft.Entry(1, 1, b"", version=3)
     assert pickle.loads(pickle.dumps(entry)) == entry != aioraft.Entry(1, 1, b"")
     assert type("Branch", (Stock2,), {}).__known_version__ == 2
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("way", WAYS)
+async def test_a_watch_that_needs_a_version_is_answered_in_it(way, tmp_path):
+    async with two_callers(way, Stock3, tmp_path) as (_, caller):
+        assert await anext(caller.watch(b"upgrades", needs=3)) == [2, 3]
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_client", [False, True])
+async def test_a_watch_waits_for_the_deployment_and_continues_after_a_failed_upgrade(is_client, tmp_path):
+    async with Deployment(3, Stock, tmp_path) as cluster, cluster.connect() as client:
+        await client.propose(b"-1")
+        await cluster.deploy(Stock2, 1, 2)
+        watch = (client if is_client else cluster.nodes[0]).watch(b"upgrades", needs=2)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(watch), 30)
+        at_closing_node = asyncio.ensure_future(anext(cluster.nodes[1].watch(b"", needs=2), "ended"))
+        await cluster.deploy(Stock2, 2, 3)
+        assert await at_closing_node == "ended"
+        with pytest.raises(aioraft.UpgradeError):
+            await anext(watch)
+        await client.propose(b"1")
+        assert await anext(watch) == [2]
