@@ -89,6 +89,7 @@ def check_group_state(state: object) -> None:
         raise ConfigError(
             f"`make` returned {safe_repr(state)}, which is in use already: it must make a new state each time"
         )
+    state._schema().check(state)
 
 
 def objects_of_group(name: str, state: object) -> Mapping[str, Replicated] | None:

@@ -19,7 +19,7 @@ from typing import Any, Final, cast
 
 from aioraft._binding._cluster._client import Client, connect
 from aioraft._binding._cluster._groups import ClientGroups, Group
-from aioraft._binding._cluster._groups._group import STATE
+from aioraft._binding._cluster._groups._states import STATE
 from aioraft._binding._codec._values import encoder
 from aioraft._binding._config import is_whole
 from aioraft._binding._errors import (

@@ -610,5 +610,6 @@ def _check_state_machine(machine: StateMachine[Any]) -> None:
     if _overrides(machine, "durable_applied"):
         raise ConfigError(
             f"state_machine = {safe_repr(machine)} is durable by itself, and objects are not: what it has applied "
-            "would not be applied to them after a restart"
+            "would not be applied to them after a restart. Put the objects into a group, which has its own log: "
+            "node.groups('queues', Queue[str])"
         )

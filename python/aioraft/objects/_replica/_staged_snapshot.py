@@ -48,7 +48,8 @@ class StagedSnapshot:
         """By `id(object)`, since an object can have several names."""
         self.ledger = SavedLedger()
         self.is_gate_open, self.salt = False, b""
-        self.head = todays_head({"nodes": {}})
+        self.head = todays_head({"nodes": {}, "catalog": {"is_new": True, "stamps": {}}})
+        """Until one is read, that of a log which has never had objects, and so needs no `aioraft switch`."""
         self.has_objects = False
         """False if the snapshot is from a node without objects. Its `head` names no entry then."""
         self.machine: Iterator[bytes] | None = None

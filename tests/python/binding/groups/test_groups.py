@@ -179,21 +179,26 @@ def impossible() -> Any:
         (impossible, r"`make` raised LookupError\('no plan for it'\): see the cause"),
         (dict, r"`make` returned {}: it must return an instance"),
         (lambda: Room, r"`make` returned <class .*Room'>: it must return an instance"),
-        (Durable, r"the state .* remove durable_applied\(\)"),
+        (Durable, r"the state .* without durable_applied\(\)"),
     ],
     ids=["raises", "no state", "a class", "durable"],
 )
+@pytest.mark.parametrize("exists", [False, True])
 async def test_open_reports_why_the_factory_gave_no_usable_state(
-    raft_cluster: RaftCluster, caplog: pytest.LogCaptureFixture, make: Callable[[], Any], why: str
+    raft_cluster: RaftCluster, caplog: pytest.LogCaptureFixture, make: Callable[[], Any], why: str, exists: bool
 ) -> None:
-    async with raft_cluster(1, Adder) as cluster:
-        [node] = cluster.nodes
-        rooms, wrong = node.groups("rooms", Room), node.groups("wrong", make)
+    async with raft_cluster(2, Adder, groups={"rooms": Room}) as cluster:
+        node, other = cluster.nodes
+        rooms, wrong = cluster.groups(1, "rooms"), node.groups("wrong", lambda: make())
+        if exists:
+            await other.groups("wrong", Room).open("one")
+            await node.read_barrier()
+        what = "has no state on this node" if exists else "cannot be opened"
         for _ in range(2):
-            with pytest.raises(aioraft.ConfigError, match=rf"wrong 'one' has no state on this node: {why}") as caught:
+            with pytest.raises(aioraft.ConfigError, match=rf"wrong 'one' {what}: {why}") as caught:
                 await wrong.open("one")
         assert isinstance(caught.value.__cause__, LookupError if make is impossible else aioraft.ConfigError)
-        assert [record.levelname for record in caplog.records if record.name == "aioraft.groups"] == ["ERROR"]
+        assert [record.levelname for record in caplog.records if record.name == "aioraft.groups"] == ["ERROR"] * exists
         assert "one" not in wrong
         assert await (await rooms.open("lobby")).state.say("hello") == 1
         await wrong.remove("one")

@@ -395,6 +395,7 @@ async def test_a_cancelled_aclose_still_closes_the_node_or_client(raft_cluster: 
         user: Any = client if who == "client" else cluster.nodes[0]
         groups = [node.groups("rooms", Room, replicas=1) for node in cluster.nodes]
         rooms = client.groups("rooms", Room) if who == "client" else groups[0]
+        await cluster.wait_agreement()  # by then the drivers know the kind
         for name in NAMES:
             await rooms.open(name)
         closing = asyncio.create_task(user.aclose())

@@ -13,7 +13,7 @@ from aioraft.objects._tables import _scan
 from aioraft.objects._topics import _audience, _feed, _topic
 from aioraft.testing import Cluster
 from deployments import Deployment, side_by_side
-from machines import Kept
+from former_logs import founded_before_the_registry
 from processes import DEADLINE_S
 from records import BOLT, Item
 from rooms import has_copy
@@ -373,6 +373,7 @@ async def test_wrong_calls_are_refused():
         await topic.publish(1)
         await topic.clear()
         await is_refused(topic.subscribe(after=origin))
-    async with Cluster(1, Kept, groups={"rooms": Topic[int]}) as cluster:
-        with pytest.raises(aioraft.ConfigError, match="aioraft switch"):
-            await (await cluster.groups(1, "rooms").open("a")).state.publish(1)
+    with founded_before_the_registry():
+        async with Cluster(1, groups={"rooms": Topic[int]}) as cluster:
+            with pytest.raises(aioraft.ConfigError, match="aioraft switch"):
+                await (await cluster.groups(1, "rooms").open("a")).state.publish(1)

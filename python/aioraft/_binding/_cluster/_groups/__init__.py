@@ -4,6 +4,7 @@ called its copy.
 | module | what |
 |---|---|
 | `_group` | `Group`, the public class |
+| `_states` | makes and checks the state of each group |
 | `_remote` | a group through a session on a node that has a copy |
 | `_handle` | what a node's application holds: its log changes between a copy and a session |
 | `_arrival` | the copies that a node's readiness includes |

@@ -1,27 +1,18 @@
-"""`Group`: the methods of one group, and the checks of its state."""
+"""`Group`: the methods of one group."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from types import TracebackType
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
-from ... import _upper_floor
-from ..._errors import (
-    ConfigError,
-    safe_repr,
-)
 from ..._log._log import Log
 from ..._replica._replica import Replica
-from ..._state_machine import StateMachine, _overrides, claim, is_claimed
 from ..._wire._members import MemberInfo
 from ..._wire._metrics import LockMetrics
 from .._calls import Calls, ReplicaCalls
+from ._states import STATE
 
 S = TypeVar("S")
-
-STATE: Final = "state"
-"""If a group's state is a replicated object, that object has this name in the group."""
 
 
 class Group(ReplicaCalls[Any], Generic[S]):
@@ -98,36 +89,6 @@ class Group(ReplicaCalls[Any], Generic[S]):
     @property
     def _display_name(self) -> str:
         return self._log.nearest.name
-
-
-def make_state(make: Callable[[], S]) -> S:
-    """Call the application's `make`, and return the new state. Raises `ConfigError` if `make` raises."""
-    try:
-        return make()
-    except Exception as error:
-        raise ConfigError(f"`make` raised {safe_repr(error)}: see the cause") from error
-
-
-def check_state(state: Any) -> None:
-    """Raise `ConfigError` unless `make` has returned the state of a new group."""
-    if not isinstance(state, StateMachine):
-        _upper_floor.check_group_state(state)
-    elif is_claimed(machine := cast(Any, state)):
-        raise ConfigError(
-            f"`make` returned {safe_repr(machine)}, which is in use already: it must make a new state each time"
-        )
-
-
-def machine_of(state: Any) -> StateMachine[Any]:
-    """Return the state machine for a group's state. A replicated object is wrapped in `Objects`."""
-    check_state(state)
-    if not isinstance(state, StateMachine):
-        return _upper_floor.Objects({STATE: state})
-    machine: StateMachine[Any] = cast(Any, state)
-    if _overrides(machine, "durable_applied"):
-        raise ConfigError("the state of a group cannot be durable by itself: remove durable_applied()")
-    claim(machine)
-    return machine
 
 
 def display_name(kind: str, name: str) -> str:

@@ -15,6 +15,7 @@ from ..._runtime._pacing import paced_calls
 from .._calls import Calls
 from ._group import Group
 from ._remote import Connections
+from ._states import StateFactory
 from ._table import check_group_id, outcome_timeout, remove_group
 
 S = TypeVar("S")
@@ -29,12 +30,13 @@ class ClientGroups(Generic[S]):
         self._client = client
         self._kind = check_text("kind", kind)
         self._make = make
+        self._states = StateFactory(make)
         self._begin(addresses)
 
     def _begin(self, addresses: list[str]) -> None:
         """Begin without connections, also when the client is started again."""
         self._addresses = addresses
-        self._connections = Connections(self._client, self._client._log.route.session_ttl, self._kind, self._make)
+        self._connections = Connections(self._client, self._client._log.route.session_ttl, self._kind, self._states)
 
     async def open(self, name: str, *, timeout: Timeout = DEFAULT_TIMEOUT) -> Group[S]:
         """Return the group called `name`. If there is none, create it.
@@ -51,6 +53,7 @@ class ClientGroups(Generic[S]):
                 core = self._client._log.running_core()
                 if (group := self._connections.get_open(name)) is not None:
                     return group
+                self._states.check(self._kind, name)
                 await self._client._wait_for_kind(self._kind)
                 with contextlib.suppress(AppliedWithoutResultError):
                     group_id = check_group_id(await _core.Groups(core).create(self._kind, name))

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import functools
 import logging
-import typing
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Generic, TypeVar
 
@@ -25,10 +24,11 @@ from ..._wire._metrics import GroupMetrics
 from ..._wire._status import ORDERS, GroupInfo, GroupOrder, group_info_from_core
 from .._calls import Calls
 from ._arrival import Arrival
-from ._group import Group, display_name, machine_of, make_state
+from ._group import Group, display_name
 from ._handle import Handle
 from ._ready_builds import KindOfBuild, ReadyBuilds
 from ._remote import Connections, RemoteGroup, close_all
+from ._states import StateFactory, machine_of
 from ._table import check_group_id, outcome_timeout, remove_group
 
 S = TypeVar("S")
@@ -60,7 +60,8 @@ class Groups(Generic[S]):
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
 
         Raises:
-        - `ConfigError`: the name is not valid, there are too many groups (10,000), or `make` has raised.
+        - `ConfigError`: the name is not valid, there are too many groups (10,000), or `make` has raised or returned
+          a state that a group cannot have, such as a `SQLiteStateMachine`.
         - `OutcomeUnknownError` (also a TimeoutError): the deadline passed; the group may be created. Call `open` again.
         - `NotCommittedError`: this would be the cluster's first group, and a member runs a release without groups.
         - `FatalError`: the node has stopped, or the replay of its copy gives another state than it had.
@@ -125,7 +126,7 @@ class Kind(Generic[S]):
     """A node's copies, sessions and handles for the groups of one kind."""
 
     def __init__(self, node_groups: NodeGroups, name: str, make: Callable[[], S], replicas: int) -> None:
-        self.name, self._make, self.replicas = name, make, replicas
+        self.name, self._states, self.replicas = name, StateFactory(make), replicas
         self.groups = Groups(self)
         self.begin(node_groups)
 
@@ -133,7 +134,7 @@ class Kind(Generic[S]):
         """Begin without copies and connections, also when the node starts again or joins anew."""
         self.node_groups = node_groups
         self.routes = node_groups.routes
-        self.connections = Connections(node_groups.node, _SESSION_TTL_S, self.name, self._make)
+        self.connections = Connections(node_groups.node, _SESSION_TTL_S, self.name, self._states)
         self.copies: dict[str, Replica] = {}
         self._single_objects: set[str] = set()
         """The copies whose state is one replicated object."""
@@ -143,6 +144,16 @@ class Kind(Generic[S]):
         node may start with thousands of groups."""
         self.failed: dict[str, Exception] = {}
         self._has_stated_version = False
+
+    def allow_clients(self) -> None:
+        """Let clients create groups of this kind, if it can have any. A client checks only the class that it was given.
+
+        This raises no error, because the application needs its `Groups` to remove a group that exists already.
+        """
+        if obstacle := self._states.known_obstacle:
+            _log.warning("no group of the kind %r can be opened: %s", self.name, obstacle)
+        else:
+            self.node_groups.allow(self.name, self.replicas)
 
     async def open(self, name: str, seconds: float | None) -> Handle[S]:
         again = f"{self.name} {name!r} may still be created: call open() again"
@@ -158,6 +169,7 @@ class Kind(Generic[S]):
                 if (error := self.failed.get(name)) is not None:
                     cause = error.__cause__ or error
                     raise ConfigError(f"{self.name} {name!r} has no state on this node: {error}") from cause
+                self._states.check(self.name, name)
                 with contextlib.suppress(AppliedWithoutResultError):
                     check_group_id(await core.create(self.name, name, self.replicas))
 
@@ -234,7 +246,7 @@ class Kind(Generic[S]):
         if group_id is None:
             return
         try:
-            state: Any = make_state(self._make)
+            state: Any = self._states.make()
             self._state_version(state)
             self.copies[name] = self.node_groups.start(machine_of(state), group_id, self.name, name)
             if not isinstance(state, StateMachine):
@@ -260,10 +272,9 @@ class Kind(Generic[S]):
         """A group's version rises only once all members know it, also those without a copy."""
         if self._has_stated_version:
             return
-        made_class = typing.get_origin(self._make) or self._make
         # If `make` raises, this member counts for version 1. It logs the error once it gets a copy.
         with contextlib.suppress(ConfigError, NodeClosedError, FatalError):
-            self._state_version(made_class if isinstance(made_class, type) else make_state(self._make))
+            self._state_version(self._states.made_class or self._states.make())
         self._has_stated_version = True
 
     def forget(self, name: str) -> None:
@@ -304,8 +315,8 @@ class NodeGroups:
         if first.known_version > 1:
             self._core.state_build("", first.known_version, upgrade_digest(type(first.state_machine)))
         self._core.follow(self._on_group_changed, self._on_rebuilt)
-        for kind, of_kind in self.kinds.items():
-            self._core.offer(kind, of_kind.replicas)
+        for of_kind in self.kinds.values():
+            of_kind.allow_clients()
 
     @property
     def core(self) -> _core.Groups:
@@ -340,7 +351,8 @@ class NodeGroups:
         if not (isinstance(make, type) and StateMachine in make.__mro__):
             _upper_floor.load()  # now, and not when the first group arrives: its state may be an object
         of_kind = Kind(self, kind, make, replicas or 0)
-        self.allow(kind, of_kind.replicas)
+        if self._core is not None:
+            of_kind.allow_clients()
         self.kinds[kind] = of_kind  # only now: a worker on another thread may be waiting for it
         known = self.routes.of_kind(kind)
         self._make_states([of_kind.add_copy(group_id, name) for group_id, name, has_copy in known if has_copy])

@@ -21,7 +21,8 @@ from ..._session._session import Session
 from ..._state_machine import StateMachine
 from ..._wire._questions import WhyStopped
 from .._calls import Calls
-from ._group import STATE, Group, check_state, display_name, make_state
+from ._group import Group, display_name
+from ._states import STATE, StateFactory
 
 S = TypeVar("S")
 
@@ -132,12 +133,12 @@ class RemoteGroup(Group[S]):
 class Connections(Generic[S]):
     """The connections of a node or client to the remote groups of one kind."""
 
-    def __init__(self, home: Calls[Any], session_ttl: float, kind: str, make: Callable[[], S]) -> None:
+    def __init__(self, home: Calls[Any], session_ttl: float, kind: str, states: StateFactory[S]) -> None:
         """The connections use the thread and credentials of `home`, a node or client."""
         self._home = home
         self._ttl = session_ttl
         self._kind = kind
-        self._make = make
+        self._states = states
         self._open: dict[str, RemoteGroup[S]] = {}
         self._opening: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._sweep_at = _SWEEP_THRESHOLD_MIN
@@ -194,9 +195,7 @@ class Connections(Generic[S]):
         return group
 
     def _new(self, name: str, group_id: int) -> RemoteGroup[S]:
-        state = make_state(self._make)
-        check_state(state)
-        return RemoteGroup(self._home, self._ttl, self._kind, name, group_id, state, self.forget)
+        return RemoteGroup(self._home, self._ttl, self._kind, name, group_id, self._states.make(), self.forget)
 
     def _add(self, group: RemoteGroup[S]) -> None:
         """Also forget ended connections, such as to removed groups, each time the number of connections has doubled."""

@@ -30,8 +30,9 @@ class NodeRegistries:
     def __init__(self) -> None:
         self.is_any_in_use = False
         """Whether the registry of any log is in use. The way back has ended then, so all logs may use theirs."""
-        self.permission_by_origin: Callable[[], Permission] = lambda: Permission.NEEDS_SWITCH
-        """What the first group's log says about the releases that have written it. That log's `Rollout` sets this."""
+        self.permission_by_origin: Callable[[], Permission] = lambda: Permission.GRANTED
+        """What the first group's log says about the releases that have written it. That log's `Rollout` sets this.
+        A log with only a state machine has no `Rollout`, and no objects that such a release could have written."""
         self.group_histories: dict[ShapeHistory, None] = {}
         """The histories of the objects in all groups, as an ordered set."""
         self.refused_skips: set[SkippedMigration] = set()

@@ -1,0 +1,84 @@
+"""`StateFactory`: calls the application's `make` for the groups of one kind, and checks what it returns."""
+
+from __future__ import annotations
+
+import typing
+from collections.abc import Callable
+from typing import Any, Final, Generic, TypeVar, cast
+
+from ... import _upper_floor
+from ..._errors import ConfigError, safe_repr
+from ..._state_machine import StateMachine, check_state_machine, claim, is_claimed
+
+S = TypeVar("S")
+
+STATE: Final = "state"
+"""If a group's state is a replicated object, that object has this name in the group."""
+
+
+class StateFactory(Generic[S]):
+    def __init__(self, make: Callable[[], S]) -> None:
+        self._make = make
+        origin: object = typing.get_origin(make) or make
+        self.made_class = origin if isinstance(origin, type) else None
+        """None if `make` is a function."""
+        self._spare: S | None = None
+        """The state that `check` has made. The next group gets it, so that `make` is not called once too often."""
+
+    @property
+    def known_obstacle(self) -> str | None:
+        """Why there can be no groups of this kind, if the class shows that. It may be too early to call `make`."""
+        return None if self.made_class is None else _why_no_group(self.made_class)
+
+    def check(self, kind: str, name: str) -> None:
+        """Raise `ConfigError` unless `make` works. Call this before a group is created.
+
+        A group for which no node can make a state takes no snapshots, and so would fail every backup of the cluster.
+        """
+        try:
+            self._spare = self.make()
+        except ConfigError as error:
+            raise ConfigError(f"{kind} {name!r} cannot be opened: {error}") from error.__cause__ or error
+
+    def make(self) -> S:
+        """Return the state of a new group. Raises `ConfigError`."""
+        state, self._spare = self._spare, None
+        if state is None:
+            try:
+                state = self._make()
+            except Exception as error:
+                raise ConfigError(f"`make` raised {safe_repr(error)}: see the cause") from error
+        _check_state(state)
+        return state
+
+
+def _why_no_group(state_class: Any) -> str | None:
+    if StateMachine not in state_class.__mro__ or state_class.durable_applied is StateMachine[Any].durable_applied:
+        return None
+    return (
+        f"the state of a group cannot be durable by itself, as {state_class.__name__} is: make it the node's "
+        "state_machine, or give groups a state in memory, without durable_applied()"
+    )
+
+
+def _check_state(state: object) -> None:
+    if not isinstance(state, StateMachine):
+        _upper_floor.check_group_state(state)
+        return
+    machine: StateMachine[Any] = cast(Any, state)
+    if is_claimed(machine):
+        raise ConfigError(
+            f"`make` returned {safe_repr(machine)}, which is in use already: it must make a new state each time"
+        )
+    if obstacle := _why_no_group(type(machine)):
+        raise ConfigError(obstacle)
+    check_state_machine(machine)
+
+
+def machine_of(state: object) -> StateMachine[Any]:
+    """Return the state machine for a group's new state. A replicated object is wrapped in `Objects`."""
+    if not isinstance(state, StateMachine):
+        return _upper_floor.Objects({STATE: state})
+    machine: StateMachine[Any] = cast(Any, state)
+    claim(machine)
+    return machine
