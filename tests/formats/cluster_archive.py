@@ -147,10 +147,12 @@ async def fill(folder: pathlib.Path, stored_format: int) -> dict[str, Any]:
     return {"format": stored_format, "state": state, "token": grant.token}
 
 
-def main(stored_format: int, name_in_archives: str) -> None:
-    def without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
-        return member.replace(uid=0, gid=0, uname="", gname="", deep=False)
+def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    """Leave out what identifies the writing machine: the files' owner, and the file with its path and network cards."""
+    return None if member.name.endswith("/LOCATION") else member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
+
+def main(stored_format: int, name_in_archives: str) -> None:
     archive = pathlib.Path(__file__).with_name(f"cluster-{name_in_archives}.tar.gz")
     with tempfile.TemporaryDirectory() as name:
         home = pathlib.Path(name)
@@ -158,7 +160,7 @@ def main(stored_format: int, name_in_archives: str) -> None:
         (home / "expected.json").write_text(json.dumps(expected, indent=2) + "\n")
         with tarfile.open(archive, "x:gz", format=tarfile.GNU_FORMAT) as tar:
             for content in ("data", "expected.json"):
-                tar.add(home / content, content, filter=without_owner)
+                tar.add(home / content, content, filter=anonymous)
 
 
 if __name__ == "__main__":

@@ -21,3 +21,5 @@ _PRINT_VERSION = "import aioraft; print(aioraft.__version__, end='')"
 FORMER_VERSION = subprocess.check_output([sys.executable, "-c", _PRINT_VERSION], env=environment_of(FORMER), text=True)
 IS_TOO_OLD = FORMER_FORMAT < 7
 """Whether `FORMER` names a release whose nodes this one refuses. Only `test_older_releases.py` is for those."""
+HAS_VERSIONS = FORMER_VERSION not in ("0.1.0", "0.2.0")
+"""Whether `FORMER` has what 0.3.0 has added: state machine versions, SQLite, and the outcomes of retried keys."""

@@ -22,7 +22,7 @@ class Scripted:
     async def start(self, names, release, build="first"):
         await self.launch(names, release, build)
         for name in names:
-            await self(name, "await hits.add(0)")
+            await self(name, "await calls.ready()" if build.startswith("database") else "await hits.add(0)")
 
     async def launch(self, names, release, build="first"):
         """Start processes, without waiting until they serve."""

@@ -26,6 +26,8 @@ FIELDS = {
     "retaining": {"count": (int, ...)},
     "state machine": {"count": (int, ...)},
     "second version": {"count": (int, ...)},
+    "database": {"count": (int, ...)},
+    "database 2": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
@@ -106,6 +108,38 @@ if BUILD == "second version":
         def apply(self, entry):
             self.total = self.total * 2 if entry.data == b"double" else self.total + int(entry.data)
             return self.total
+
+
+if BUILD.startswith("database"):
+    from aioraft.sqlite import SQLiteStateMachine
+
+    objects = {}
+    MIGRATIONS = {2: "ALTER TABLE term ADD note"} if BUILD == "database 2" else {}
+
+    class Sum(SQLiteStateMachine):
+        schema = {1: "CREATE TABLE term (value)"} | MIGRATIONS
+
+        def apply(self, entry):
+            if entry.data == b"cursor":
+                return self.db.cursor()
+            self.db.execute("INSERT INTO term (value) VALUES (?)", [int(entry.data)])
+            return self.query(b"")
+
+        def query(self, question):
+            return self.db.execute("SELECT sum(value) FROM term").fetchone()[0]
+
+
+async def fenced_batch(calls, commands):
+    async with calls.lock("batch") as grant:
+        return await calls.propose_many(commands, holding=grant, result=int)
+
+
+async def submit_once_switched(queue):
+    while True:
+        try:
+            return await queue.submit(Order(count=2))
+        except aioraft.ConfigError:
+            await asyncio.sleep(0.05)
 
 
 async def refusal(call):
@@ -214,9 +248,9 @@ async def main(addresses, number=None, data_dir=None, address=None):
     elif int(number) in members:
         make = aioraft.Node.from_env if BUILD.endswith("from_env") else aioraft.Node
         config = {"config": aioraft.Config(log_retention=3600, snapshot_trail=0)} if BUILD == "retaining" else {}
-        machine = Sum() if BUILD in ("state machine", "second version") else None
+        machine = Sum() if BUILD in ("state machine", "second version", "database", "database 2") else None
         calls = make(
-            id=int(number), members=members, data_dir=data_dir, objects=objects, state_machine=machine, **config
+            id=int(number), members=members, data_dir=data_dir, objects=objects or None, state_machine=machine, **config
         )
     else:
         calls = aioraft.Node.join(

@@ -7,7 +7,7 @@ from asyncio.subprocess import PIPE
 
 import pytest
 
-from releases import FORMER, FORMER_VERSION, THIS, environment_of
+from releases import FORMER, FORMER_VERSION, HAS_VERSIONS, THIS, environment_of
 from scripted import NODES
 
 pytestmark = pytest.mark.asyncio
@@ -46,7 +46,7 @@ async def test_a1_one_upgraded_node_serves_a_moment_and_goes_back(run):
         assert await run(3, "await keys.increment('a'), calls.status().difference") == [3 + (release == THIS), None]
 
 
-async def test_a4_a_history_that_the_former_release_has_deleted_counts_as_lost(run):
+async def test_a4_a_history_counts_as_lost_if_the_former_release_has_deleted_it(run):
     await run.start(NODES, THIS)
     await run.start([1], THIS, "retaining")  # the only one
     await run(1, "await (shop := await shops.open('a')).state.put('a', Order(count=3)), await shop.snapshot()")
@@ -54,4 +54,5 @@ async def test_a4_a_history_that_the_former_release_has_deleted_counts_as_lost(r
     assert await run(1, "await reach_of(calls)") == 0
     await run.start([1], FORMER, "first")
     await run.start([1], THIS, "retaining")
-    assert await run(1, "await reach_of(calls)") > 0
+    is_lost = await run(1, "await reach_of(calls)") > 0
+    assert is_lost != HAS_VERSIONS  # from 0.3.0 on, a directory remembers its retention

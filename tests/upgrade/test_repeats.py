@@ -2,12 +2,13 @@
 
 import pytest
 
-from releases import FORMER, THIS
+from releases import FORMER, HAS_VERSIONS, THIS
 from scripted import NODES
 
 pytestmark = pytest.mark.asyncio
 
 BUILD = "state machine"
+KNOWN = ["accepted: True", "accepted: False"]
 
 
 async def test_a_repeat_learns_what_its_own_node_knows_and_a_term_needs_nothing_from_the_others(run):
@@ -18,12 +19,12 @@ async def test_a_repeat_learns_what_its_own_node_knows_and_a_term_needs_nothing_
     await run.start([*NODES, "former"], FORMER, BUILD)
     await run.start(["client"], THIS, BUILD)
     assert await propose_both("former", "ann") == [5, "refused"]
-    assert await propose_both("client", "ann") == ["accepted: None"] * 2
+    assert await propose_both("client", "ann") == (KNOWN if HAS_VERSIONS else ["accepted: None"] * 2)
 
     await run.start([1], THIS, BUILD)
     assert await propose_both(2, "bob") == [10, "refused"]
-    assert await propose_both(1, "bob") == ["accepted: True", "accepted: False"]
-    assert await propose_both("former", "bob") == ["accepted: not offered"] * 2
+    assert await propose_both(1, "bob") == KNOWN
+    assert await propose_both("former", "bob") == (KNOWN if HAS_VERSIONS else ["accepted: not offered"] * 2)
 
     if (leader := await run(1, "(await calls.wait_for_leader()).leader")) != 1:
         await run(leader, "await calls.transfer_leader(1)")

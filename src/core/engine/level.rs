@@ -24,7 +24,7 @@ pub const EPOCHS: Level = 3;
 pub const PLACING: Level = 4;
 /// Adds commands with a fence, and transactions.
 pub const FENCES: Level = 5;
-/// The level of the release before this one, 0.2.0, which is also that of 0.1.0. A peer or a host with a lower level is
+/// The level of 0.1.0 and 0.2.0, the oldest releases that run beside this one. A peer or a host with a lower level is
 /// refused in the handshake, so no entry up to this level needs a check of the members.
 pub const OLDEST_PEER: Level = 7;
 /// Adds the rise of a state machine's version. Levels 6 and 7 are needed only by a [gate entry](of_gate_entry).

@@ -22,6 +22,7 @@ import merges_archive
 import moment_archive
 import results_archive
 import retries_archive
+import sqlite_archive
 import topics_archive
 import typed_archive
 import versions_archive
@@ -76,6 +77,23 @@ async def test_a_state_machine_keeps_the_version_to_which_it_has_risen(name: str
         assert await versions_archive.describe(node) == expected["state"]
         await node.propose(b"now")
         assert (await node.query(b""))[-2:] == ["third in version 3", "now in version 3"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "members"), [("data", 3), ("backup", 1)])
+@pytest.mark.asyncio
+async def test_a_sqlite_cluster_keeps_its_rows_its_schema_and_its_groups(name, members, tmp_path):
+    folder, expected = unpacked(make_archive.HERE / "sqlite-8-0.3.0.tar.gz", tmp_path)
+    if name == "backup":
+        folder = tmp_path / "restored"
+        assert _cli.main(["restore", str(tmp_path / name), str(folder / "1"), "--id", "1"]) == 0
+    with reserved_addresses(members) as addresses:
+        async with sqlite_archive.running(folder, addresses) as (nodes, jobs):
+            assert [await node.query(b"") for node in nodes] == [expected["rows"]] * members
+            assert await nodes[-1].propose(sqlite_archive.insert("now")) == 1
+            with pytest.raises(aioraft.ApplyError, match="UNIQUE"):
+                await nodes[-1].propose(sqlite_archive.insert("twice"))
+            assert (await jobs.get()).item == "welcome"
 
 
 @pytest.mark.asyncio
