@@ -322,8 +322,7 @@ def _on_leader(handler: _AnyHandler[P], *, proxy: bool, key: web.AppKey[Any]) ->
         url = member_urls(node).get(status.leader)
         if url is None:
             raise unavailable(_why_no_url(node, status))
-        # Without `encoded`, yarl would normalize escapes and dot segments, which breaks signed URLs.
-        target = URL(f"{URL(url)}{request.rel_url.raw_path_qs}", encoded=True)
+        target = _same_target_at(URL(url), request)
         if not proxy or request.headers.get("upgrade", "").lower() == "websocket":
             raise web.HTTPTemporaryRedirect(target)
         return await request.config_dict[_FORWARDER].forward(
@@ -331,6 +330,17 @@ def _on_leader(handler: _AnyHandler[P], *, proxy: bool, key: web.AppKey[Any]) ->
         )
 
     return wrapper
+
+
+def _same_target_at(base: URL, request: web.Request) -> URL:
+    """Return the URL of `request` on another server, with the very same path and query string.
+
+    Both are passed as an encoded path. Otherwise yarl would normalize escapes, dot segments and an empty query, which
+    breaks signed URLs.
+    """
+    is_absolute = not request.raw_path.startswith("/")
+    target = request.rel_url.raw_path_qs if is_absolute else request.raw_path
+    return base.with_path(base.raw_path.rstrip("/") + target, encoded=True)
 
 
 def _why_no_url(node: Calls[Any], status: Status) -> str:

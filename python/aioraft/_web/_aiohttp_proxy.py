@@ -209,4 +209,8 @@ def _end_to_end_headers(headers: CIMultiDictProxy[str]) -> CIMultiDict[str]:
     """Return the headers that are not about a single connection."""
     named = {name.strip().lower() for value in headers.getall("Connection", ()) for name in value.split(",")}
     dropped = _HOP_BY_HOP | named
-    return CIMultiDict((name, value) for name, value in headers.items() if name.lower() not in dropped)
+    # If a repeated header is spelled in two ways, aiohttp's client keeps only the last value.
+    spellings = {name.lower(): name for name in headers}
+    return CIMultiDict(
+        (spellings[name.lower()], value) for name, value in headers.items() if name.lower() not in dropped
+    )

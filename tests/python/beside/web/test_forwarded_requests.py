@@ -37,6 +37,7 @@ class Recorder:
 
     async def record(self, request):
         self.begun += 1
+        self.headers = request.headers
         try:
             self.received.append((request.raw_path, await request.read()))
         finally:
@@ -111,6 +112,17 @@ async def test_a_body_is_not_sent_again_after_the_connection_to_the_leader_break
     async with two_servers() as (http, _, follower, recorder):
         response = await http.put(follower, data=b"once", chunked=True, headers={"X-Read": steps, "X-Hang-Up": "1"})
         assert (response.status, recorder.received) == (502, [("/", b"once")])
+
+
+async def test_an_empty_query_an_absolute_target_and_repeated_headers_are_forwarded():
+    async with two_servers() as (_, _, follower, recorder):
+        reader, writer = await asyncio.open_connection("127.0.0.1", URL(follower).port)
+        with contextlib.closing(writer):
+            for target in "/a?", f"{follower}/%41?b":
+                writer.write(f"PUT {target} HTTP/1.1\r\nHost: shop\r\nX-Tag: 1\r\nx-tag: 2\r\n\r\n".encode())
+                await reader.readuntil(b"\r\n\r\n")
+        assert recorder.received == [("/a?", b""), ("/%41?b", b"")]
+        assert recorder.headers.getall("X-Tag") == ["1", "2"]
 
 
 async def test_an_aborted_upload_does_not_look_complete_to_the_leader():
