@@ -167,10 +167,18 @@ async def start_node(node: Calls[Any] | SyncCalls, stack: contextlib.AsyncExitSt
     disk_watch = asyncio.create_task(_exit_if_disk_fails(node))
     stack.callback(disk_watch.cancel)
     if isinstance(node, Client):
-        # After a failed startup, the server cancels all tasks before `stack` closes. That includes the task that runs a
-        # worker's node, so the worker must expect to lose its connection.
-        core = node._core
-        disk_watch.add_done_callback(lambda _: core.prepare_to_close() if disk_watch.cancelled() else None)
+        on_teardown = functools.partial(_expect_disconnects, node)
+        disk_watch.add_done_callback(on_teardown)
+        stack.callback(disk_watch.remove_done_callback, on_teardown)
+
+
+def _expect_disconnects(client: Client, disk_watch: asyncio.Task[None]) -> None:
+    """After a failed startup, the server cancels all tasks without closing the client first. That includes the task
+    that runs a worker's node, so the loss of its connections deserves no warning.
+    """
+    if disk_watch.cancelled():
+        for route in client._routes():
+            route.started_core().prepare_to_close()
 
 
 def _runs_already(given: Calls[Any] | SyncCalls) -> bool:

@@ -544,7 +544,7 @@ impl<C: Connection> Client<C> {
         // A redirect needs no warning, unless all addresses have now failed in turn.
         if std::mem::take(&mut self.failures.is_redirected) && !is_round_over {
             tracing::debug!(%address, "the node at {address} redirects this client: {reason}");
-        } else if self.is_idle() || self.roamer.roams() && !needs_host {
+        } else if self.is_idle() || self.is_close_announced || self.roamer.roams() && !needs_host {
             tracing::debug!(%address, "cannot reach a node of the cluster at {address}, still trying: {reason}");
         } else if self.failures.log_limiter.may_log((address.to_string(), reason), now) {
             match needs_host {

@@ -139,7 +139,7 @@ async def test_a_cleanup_context_can_call_setup():
 FAILING_SERVICE = """
 import asyncio, sys
 from aiohttp import web
-import aioraft, aioraft.aiohttp, aioraft.sync
+import aioraft, aioraft.aiohttp, aioraft.objects, aioraft.sync
 
 class Machine(aioraft.StateMachine):
     def apply(self, entry): ...
@@ -147,8 +147,13 @@ class Machine(aioraft.StateMachine):
     def restore(self, data): ...
 
 async def work():
+    if isinstance(node, aioraft.Worker):
+        await (await node.groups("hits", aioraft.objects.Counter).open("one")).state.add()
     has_begun.set()
-    await asyncio.Event().wait()
+    try:
+        await asyncio.Event().wait()
+    finally:
+        await asyncio.sleep(0.3)  # a slow cleanup, during which a worker has no node
 
 async def connect(app):
     await has_begun.wait()
