@@ -2,16 +2,18 @@
 
 from unittest import mock
 
-from aioraft.objects._evolution._rollout._node_registries import Permission
+from aioraft.objects._evolution._rollout._node_registries import NodeRegistries, Permission
 from aioraft.objects._evolution._rollout._registrar import Registrar
-from aioraft.objects._evolution._rollout._rollout import Rollout
 from aioraft.objects._site import ObjectSite
 
 
 def founded_before_the_registry(*, is_so=True):
     """Inside this context, the objects of a new cluster stay outside of the registry until `aioraft switch`."""
-    permission = Permission.NEEDS_SWITCH if is_so else Permission.GRANTED
-    return mock.patch.object(Rollout, "_permission_by_origin", return_value=permission)
+
+    def permission(registries):
+        return Permission.NEEDS_SWITCH if is_so and not registries.is_any_in_use else Permission.GRANTED
+
+    return mock.patch.object(NodeRegistries, "permission", permission)
 
 
 def keep_gates_closed(monkeypatch, is_held=lambda: True, *, member=9):

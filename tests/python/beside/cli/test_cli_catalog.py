@@ -26,6 +26,12 @@ def typed(capsys):
     return Typed(capsys)
 
 
+@pytest.fixture
+def founded_before():
+    with founded_before_the_registry():
+        yield
+
+
 async def until_unswitched(typed, node, logs):
     async with asyncio.timeout(DEADLINE_S):
         while json.loads(await typed("status", "--json", "--node", node.address))["unswitched_logs"] != logs:
@@ -34,7 +40,7 @@ async def until_unswitched(typed, node, logs):
 
 
 @pytest.mark.slow
-async def test_status_tells_of_the_switch_until_every_group_has_it(typed):
+async def test_status_tells_of_the_switch_until_every_group_has_it(typed, founded_before):
     async with Cluster(1, Stock, groups={"shops": Dict[First], "plain": Stock}) as cluster:
         node, shops = await cluster.leader(), cluster.groups(1, "shops")
         await cluster.groups(1, "plain").open("a")
@@ -92,7 +98,7 @@ async def test_a_new_cluster_never_reports_a_switch():
 
 
 @pytest.mark.slow
-async def test_a_group_whose_copies_differ_is_switched_after_its_repair(typed, tmp_path):
+async def test_a_group_whose_copies_differ_is_switched_after_its_repair(typed, tmp_path, founded_before):
     async with Cluster(2, Stock, groups={"jobs": Queue[int]}, data_dir=tmp_path) as cluster:
         at = "--node", (await cluster.leader()).address
         for name in "ab":

@@ -110,6 +110,8 @@ async def test_a_new_command_waits_for_a_member_of_an_older_release_that_is_down
         return await ask(poll, *arguments)
 
     monkeypatch.setattr("aioraft.objects._site.ObjectSite.nodes_below", lambda node, level: [3])
+    # These commands are older than the registry, so every member knows them for a registered object.
+    monkeypatch.setattr("aioraft.objects._evolution._rollout._registrar.Registrar.may_register", lambda *_: False)
     async with raft_cluster(3, Adder) as cluster, cluster.connect() as client:
         groups_of(cluster.nodes, "counts", Dict[int])
         await cluster.crash(3)
