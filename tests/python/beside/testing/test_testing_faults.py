@@ -12,6 +12,7 @@ import pytest
 import aioraft
 from aioraft._core import Faults
 from aioraft.objects import Counter
+from aioraft.objects._evolution._rollout._announcer import Announcer
 from aioraft.testing import TEST_CONFIG, Cluster
 from core_help import DEADLINE
 from machines import Adder
@@ -237,7 +238,13 @@ FIRST_FAULTS = {
 @pytest.mark.parametrize("has_objects", [False, True])
 @pytest.mark.parametrize("number", [1, 3])
 @pytest.mark.parametrize("fault", FIRST_FAULTS)
-async def test_the_majority_serves_after_a_fault_in_the_first_line(fault, number, has_objects):
+async def test_the_majority_serves_after_a_fault_in_the_first_line(fault, number, has_objects, monkeypatch):
+    announce = Announcer.announce_when_led
+
+    def announce_late(announcer):  # as on a busy machine
+        asyncio.get_running_loop().call_later(0.1, announce, announcer)
+
+    monkeypatch.setattr(Announcer, "announce_when_led", announce_late)
     async with Cluster(3, Stock2, objects={"hits": Counter()} if has_objects else None) as cluster:
         if (pending := FIRST_FAULTS[fault](cluster, number)) is not None:
             await pending
