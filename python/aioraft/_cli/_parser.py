@@ -32,8 +32,8 @@ _TIME: Final = re.compile(
 it also reads "14.05" as 14:00:00.05, and skips text before the zone, such as "PM"."""
 
 _ZONE_OFFSETS_H: Final = frozenset({*range(-12, 0), -9.5, -4.5, -3.5, -2.5, *(quarters / 4 for quarters in range(57))})
-"""The UTC offsets that are accepted. The negative ones are listed exactly, because a range such as "10:00-10:30" has
-the same form."""
+"""The UTC offsets that are accepted: each quarter of an hour up to +14:00, but only the negative ones of real zones,
+because a range such as "10:00-10:30" has the same form."""
 
 
 def count(text: str) -> int:
