@@ -438,7 +438,9 @@ class Client(Calls[Any]):
     """As `aioraft.Client`, for any number of threads. Made by `connect`."""
 
     if not TYPE_CHECKING:  # type checkers would accept any attribute
-        __getattr__ = _client.missing_attribute
+
+        def __getattr__(self, name: str) -> Any:
+            return _client.missing_attribute(Client, self, name)
 
     def __init__(
         self,

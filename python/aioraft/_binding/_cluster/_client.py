@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from ... import _core
 from .. import _upper_floor
@@ -34,8 +34,10 @@ _NODE_ONLY: Final = {
 """What to use instead of the attributes that need a replica in this process."""
 
 
-def missing_attribute(client: object, name: str) -> Any:
-    """The `__getattr__` of clients and workers. Unlike a property, it shadows no attribute of a subclass's mixin."""
+def missing_attribute(base: type[Any], client: Any, name: str) -> Any:
+    """The `__getattr__` of the client class `base`. A mixin's attributes, and its own `__getattr__`, come first."""
+    if (of_mixin := getattr(cast("object", super(base, client)), "__getattr__", None)) is not None:
+        return of_mixin(name)
     if name not in _NODE_ONLY:
         return object.__getattribute__(client, name)  # raises the usual error
     raise AttributeError(
@@ -98,7 +100,9 @@ class Client(Calls[Any]):
     """
 
     if not TYPE_CHECKING:  # type checkers would accept any attribute
-        __getattr__ = missing_attribute
+
+        def __getattr__(self, name: str) -> Any:
+            return missing_attribute(Client, self, name)
 
     def __init__(
         self,

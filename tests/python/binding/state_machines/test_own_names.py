@@ -6,6 +6,7 @@ import functools
 import pytest
 
 import aioraft
+import aioraft.sync
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster, Simulation
 from warehouses import Stock
@@ -149,3 +150,15 @@ async def test_a_node_takes_a_class_or_a_factory(objects):
     for wrong in lambda: None, lambda: Stock, lambda name: Stock(), WithAsyncMethods().scheduled_command, 5:
         with pytest.raises(aioraft.ConfigError, match="state_machine"):
             make_node(wrong, objects=objects)
+
+
+@pytest.mark.parametrize("base", [aioraft.Client, aioraft.sync.Client])
+def test_a_client_does_not_shadow_the_getattr_of_a_mixin(base):
+    class Shortcuts:
+        def __getattr__(self, name):
+            if name in ("lead", "orders"):
+                return name.upper()
+            raise AttributeError(name)
+
+    client = type("Shop", (base, Shortcuts), {})("127.0.0.1:7400")  # it is never started
+    assert (client.lead, client.orders) == ("LEAD", "ORDERS")
