@@ -31,9 +31,12 @@ QUIET_FLAGS = ["--disable-background-networking", "--disable-component-update", 
 class Cluster:
     """Three node processes, each with a dashboard."""
 
-    def __init__(self, folder: pathlib.Path, members: dict[int, str], urls: dict[int, str]) -> None:
+    def __init__(
+        self, program: pathlib.Path, folder: pathlib.Path, members: dict[int, str], urls: dict[int, str]
+    ) -> None:
         self.members = members
         self.urls = urls
+        self._program = program
         self._arguments = [json.dumps(members), json.dumps(urls), str(folder)]
         self._processes = {number: self._start(number) for number in members}
 
@@ -76,7 +79,7 @@ class Cluster:
             process.wait(DEADLINE_S)
 
     def _start(self, number: int, *build: str) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, str(PROGRAM), str(number), *self._arguments, *build])
+        return subprocess.Popen([sys.executable, str(self._program), str(number), *self._arguments, *build])
 
 
 @pytest.fixture
@@ -86,11 +89,17 @@ def hosts() -> dict[int, str]:
 
 
 @pytest.fixture
-def cluster(tmp_path: pathlib.Path, hosts: dict[int, str]) -> Iterator[Cluster]:
+def program() -> pathlib.Path:
+    """The program that each node runs. A test may override this fixture."""
+    return PROGRAM
+
+
+@pytest.fixture
+def cluster(program: pathlib.Path, tmp_path: pathlib.Path, hosts: dict[int, str]) -> Iterator[Cluster]:
     with reserved_addresses(6) as addresses:
         members = {number: addresses[number] for number in (1, 2, 3)}
         urls = {number: f"http://{host}:{addresses[number + 3].rpartition(':')[2]}" for number, host in hosts.items()}
-        running = Cluster(tmp_path, members, urls)
+        running = Cluster(program, tmp_path, members, urls)
         try:
             running.leader()
             yield running

@@ -18,6 +18,7 @@ _SCRIPTS: Final = (
     "format",
     "groups",
     "locks",
+    "machine",
     "names",
     "plot",
     "rows",

@@ -13,7 +13,7 @@ from .._binding._cluster._node import Node
 from .._binding._cluster._workers._roaming import AwayError
 from .._binding._errors import RaftError, ReadTimeoutError
 from .._binding._log._claims import LockHolder, holder_from_core
-from .._binding._wire._status import Status, describe_disconnected_peers, impairments_of, why_no_leader
+from .._binding._wire._status import PeerStatus, Status, describe_disconnected_peers, impairments_of, why_no_leader
 
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
 # when it has to say why the node is not ready.
@@ -35,6 +35,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         (obstacle and f"no node serves this client: {obstacle}")
         or _why_unavailable(status)
         or ("hung disk" in impairments_of(status).values() and status.voters_trouble)
+        or _describe_stalls(status)
         or (status.difference and f"the copies of the state differ: {status.difference}")
         or (troubles and f"node {status.id} is not connected to {troubles}")
         or status.memory_trouble
@@ -53,6 +54,13 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         "voters_working": status.voters_working,
         "failures_tolerated": status.failures_tolerated,
     }
+
+
+def _describe_stalls(status: Status) -> str:
+    """Say what each stalled member is running. Unlike `Status.voters_trouble`, this includes learners."""
+    members: list[Status | PeerStatus] = [status, *status.peers]
+    stalled = [member for member in members if member.impairment == "stalled" and member.stall]
+    return "; ".join(f"the application of node {member.id} is stalled in {member.stall}" for member in stalled)
 
 
 async def lock_holders(node: Calls[Any]) -> list[dict[str, Any]]:

@@ -2,7 +2,7 @@
 
 import { choose } from "./choices.js";
 import { Contents } from "./contents.js";
-import { clock, count, duration, latency, moment, perSecond } from "./format.js";
+import { bytes, clock, count, duration, latency, moment, perSecond } from "./format.js";
 import { Groups } from "./groups.js";
 import { Locks } from "./locks.js";
 import { isClient } from "./names.js";
@@ -48,7 +48,7 @@ function show() {
   text(verdict.querySelector(".headline"), shown.verdict.headline);
   text(verdict.querySelector(".detail"), shown.verdict.detail);
   text(byId("changes"), shown.changes && `Under way: ${shown.changes}`);
-  for (const table of [showNodes, showMembers, showLeaderships, showLocks]) table(shown);
+  for (const table of [showNodes, showMachine, showMembers, showLeaderships, showLocks]) table(shown);
   groups.show(shown.groups, shown.names, shown.hasFailedGroups);
   contents.show(shown);
 
@@ -76,6 +76,21 @@ function showNodes({ nodes, names }) {
     count(node.commit),
     count(node.term),
   ]), "This process is a client of the cluster, and knows no node yet.");
+}
+
+function showMachine({ machine, names }) {
+  const panel = byId("machine");
+  panel.hidden = !machine.exists;
+  text(panel.querySelector(".total"), `version ${machine.version} is in effect`);
+  text(byId("schedule"), machine.scheduleTrouble ?? "");
+  const newestVersion = machine.knownVersions.at(-1);
+  fill(panel.querySelector("table"), machine.rows.map(({ id, knownVersion, status }) => [
+    nodeCell(id, names),
+    { text: count(knownVersion), className: knownVersion < newestVersion ? "warning" : "" },
+    bytes(status?.folder_bytes),
+    count(status?.undeclared_exceptions),
+    { text: status?.last_exception ?? "–", className: status?.has_recent_exception ? "warning" : "" },
+  ]));
 }
 
 function showMembers({ members, names }) {

@@ -4,18 +4,26 @@ import { count, duration, moment } from "./format.js";
 import { hasEnded, now_s } from "./streams.js";
 
 // Why a connected member could not carry the cluster, by its `aioraft.Impairment`.
-export const IMPAIRMENTS = {
+const IMPAIRMENTS = {
   "hung disk": "a write to its disk hangs",
+  stalled: "its application is stalled",
   refused: "its build is refused in a group",
   "catching up": "it is still catching up",
   starting: "its application is still starting",
   "cut off": "it has no connection to another voter",
 };
 
-// The impairment of a connected member, as it knows it itself, or else the node that reports on the cluster; or undefined.
+const SEVERE_IMPAIRMENTS = ["hung disk", "stalled"];
+
+// Returns {reason, text, isSevere} for a connected member that is impaired; otherwise null. The member's own report comes
+// first. A stalled member cannot send one, so its impairment comes from the node that reports on the cluster.
 export function impairmentOf(id, { streams, reporter }) {
   const known = [streams.live(id)?.node, reporter.node.peers.find((peer) => peer.id === id)];
-  return known.map((member) => member?.impairment).find((impairment) => impairment in IMPAIRMENTS);
+  const impaired = known.find((member) => member?.impairment in IMPAIRMENTS);
+  if (!impaired) return null;
+  const { impairment: reason, stall } = impaired;
+  const running = reason === "stalled" && stall ? ` in ${stall}` : "";
+  return { reason, text: IMPAIRMENTS[reason] + running, isSevere: SEVERE_IMPAIRMENTS.includes(reason) };
 }
 
 // Returns {kind, headline, detail}; `kind` is "well", "late" or "bad".
@@ -36,7 +44,12 @@ function withoutLiveNodes({ streams }) {
     return { kind: "bad", headline: "No node has started", detail: `A process answers, but its node is still starting. ${last}` };
   }
   const since = Math.max(...all.map(({ downSince }) => downSince));
-  return { kind: "bad", headline: "No node answers", detail: `Since ${ago(since)}. ${last} This page tries again every second.` };
+  return {
+    kind: "bad",
+    headline: "No node answers",
+    detail: `Since ${ago(since)}. ${last} This page tries again every second. `
+      + 'If the processes are running, "aioraft status" shows whether they are stalled.',
+  };
 }
 
 function ownNodeDownText({ streams: { own }, names }) {
@@ -47,7 +60,7 @@ function ownNodeDownText({ streams: { own }, names }) {
 }
 
 // A client knows who leads, and which node serves it.
-function forClient({ newest: { node }, leader, history, names }, ownDown) {
+function forClient({ newest: { node }, leader, history, names, machine }, ownDown) {
   const failedJobs = node.failed_jobs;
   const host = node.peers.find(({ connected }) => connected);
   const served = host ? ` ${capitaliseLabel(names.full(host.id))} serves this client.` : "";
@@ -60,12 +73,13 @@ function forClient({ newest: { node }, leader, history, names }, ownDown) {
     };
   }
   const ofGroups = groupsHeadline(node.group_health);
+  const ofMachine = machineTrouble(machine, names);
   return {
-    kind: node.difference || ofGroups ? "bad" : ownDown || node.memory_trouble || failedJobs ? "late" : "well",
+    kind: node.difference || ofGroups ? "bad" : ownDown || node.memory_trouble || failedJobs || ofMachine.detail ? "late" : "well",
     headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}${ofGroups}`
-      + jobsHeadline(failedJobs),
+      + ofMachine.headline + jobsHeadline(failedJobs),
     detail: `${leaderText({ leader, history, names }, node.term)}${sentence(node.difference)}${sentence(node.memory_trouble)}`
-      + `${sentence(node.group_health?.trouble)}${jobsText(failedJobs)}${served}${note}${ownDown}`,
+      + `${sentence(node.group_health?.trouble)}${ofMachine.detail}${jobsText(failedJobs)}${served}${note}${ownDown}`,
   };
 }
 
@@ -121,7 +135,10 @@ function withLeader(cluster, members, ownDown) {
   const shortage = members.map(({ id }) => streams.live(id)?.node.memory_trouble).find(Boolean);
   const failedJobs = Math.max(...cluster.live.map(({ node }) => node.failed_jobs ?? 0));
   const impaired = voters.filter((id) => !lacking.includes(id) && impairmentOf(id, cluster));
-  const hasHungDisk = impaired.some((id) => impairmentOf(id, cluster) === "hung disk");
+  const stalled = members.map(({ id }) => id).filter((id) => impairmentOf(id, cluster)?.reason === "stalled");
+  const stalledLearners = stalled.filter((id) => !voters.includes(id));
+  const isSevere = [...impaired, ...stalled].some((id) => impairmentOf(id, cluster).isSevere);
+  const ofMachine = machineTrouble(cluster.machine, names);
   const reached = voters.filter((id) => !lacking.includes(id) && !impaired.includes(id)).length;
   // The leader may run an older release, which does not report on groups.
   const groups = [cluster.reporter, ...cluster.live].find(({ node }) => node.leader === leader && node.group_health)?.node.group_health;
@@ -136,22 +153,51 @@ function withLeader(cluster, members, ownDown) {
       ? ` ${capitaliseLabel(names.all(leaderless))} ${leaderless.length > 1 ? "know" : "knows"} of no leader.`
       : "",
     unreachable.length ? ` ${capitaliseLabel(names.all(unreachable))} cannot be reached.` : "",
-    ...impaired.map((id) => ` ${capitaliseLabel(names.full(id))} does not count: ${IMPAIRMENTS[impairmentOf(id, cluster)]}.`),
+    ...impaired.map((id) => ` ${capitaliseLabel(names.full(id))} does not count: ${impairmentOf(id, cluster).text}.`),
+    ...stalledLearners.map((id) => ` ${capitaliseLabel(names.full(id))} is a learner, and ${impairmentOf(id, cluster).text}.`),
+    ofMachine.detail,
     jobsText(failedJobs),
     ownDown,
   ].join("");
   const voting = `${reached} of ${voters.length} voters`;
   const headline = differing ? `${voting}, and their copies differ${ofGroups}`
+    : stalled.length ? `${voting}${stalledHeadline(stalled, names)}${ofGroups}`
     : ofGroups ? `${voting}${ofGroups}`
     : shortage && reached === voters.length ? `${voting}, and memory is short`
     : reached === voters.length ? `${troubles ? "" : "Healthy: "}${voting}`
     : spare ? `${voting}: ${spare} more may fail`
     : `${voting}: one more failure stops ${reached > quorum ? "some groups" : "writes"}`;
   return {
-    kind: differing || ofGroups || hasHungDisk ? "bad" : troubles ? "late" : "well",
-    headline: headline + jobsHeadline(failedJobs),
+    kind: differing || ofGroups || isSevere ? "bad" : troubles ? "late" : "well",
+    headline: headline + ofMachine.headline + jobsHeadline(failedJobs),
     detail: `${leaderText(cluster, newest.node.term)} Failures tolerated: ${spare}.${troubles}`,
   };
+}
+
+function stalledHeadline(ids, names) {
+  return ids.length > 1 ? `, and ${ids.length} members are stalled` : `, and ${names.short(ids[0])} is stalled`;
+}
+
+// Returns the end of the headline for the state machine's most urgent problem, and a detail sentence for each problem.
+// Both are "" if there is none.
+function machineTrouble({ scheduleTrouble, recentException, knownVersions, rows }, names) {
+  const problems = [];
+  if (scheduleTrouble) problems.push({ headline: ", and the schedule is failing", detail: sentence(scheduleTrouble) });
+  if (recentException) {
+    problems.push({
+      headline: ", and a command has failed",
+      detail: ` A command raised an undeclared exception in the last 5 minutes: ${recentException}.`,
+    });
+  }
+  if (knownVersions.length > 1) {
+    const membersWith = (version) => rows.filter((row) => row.knownVersion === version).map(({ id }) => id);
+    const builds = knownVersions.map((version) => `${version} on ${names.all(membersWith(version))}`);
+    problems.push({
+      headline: ", and a deployment is incomplete",
+      detail: ` The builds know different state machine versions: ${builds.join("; ")}.`,
+    });
+  }
+  return { headline: problems[0]?.headline ?? "", detail: problems.map(({ detail }) => detail).join("") };
 }
 
 // The end of the headline if groups have failed or have no leader; otherwise "".

@@ -1,9 +1,10 @@
 // Combines the states of all nodes: one sentence about the cluster, then who leads, and the state of each node.
 
 import { count } from "./format.js";
+import { machineOf } from "./machine.js";
 import { isClient, Names } from "./names.js";
 import { hasEnded } from "./streams.js";
-import { IMPAIRMENTS, impairmentOf, verdict } from "./verdict.js";
+import { impairmentOf, verdict } from "./verdict.js";
 
 const DEFAULT_CLUSTER_NAME = "default"; // the name of a cluster by default
 const LAG_OF_A_BUSY_NODE = 5000; // entries; at tens of thousands of proposals a second, this many are in flight
@@ -23,7 +24,8 @@ export function view(streams) {
   const history = leaderships(known, streams);
   const members = membersOf(reporter);
   const names = new Names(members);
-  const cluster = { streams, live, newest, leader, lead, reporter, history, names };
+  const machine = machineOf({ streams, live, reporter }, members);
+  const cluster = { streams, live, newest, leader, lead, reporter, history, names, machine };
   return {
     name: newest.node.cluster === DEFAULT_CLUSTER_NAME ? "aioraft" : newest.node.cluster,
     version: newest.node.version,
@@ -32,6 +34,7 @@ export function view(streams) {
     changes: changes(cluster, members),
     nodes: members.map((member) => nodeOf(member, cluster)),
     members,
+    machine,
     leaderships: history,
     locks: reporter.locks,
     clients: isClient(reporter.node.id) ? {} : (reporter.clients ?? {}), // a client knows of no others
@@ -82,7 +85,7 @@ function nodeOf(member, cluster) {
   const peer = reporter.peers.find(({ id }) => id === member.id);
   const unsent = peer?.connected && peer.matched != null ? Math.max(0, reporter.last_index - peer.matched) : null;
   const impairment = impairmentOf(member.id, cluster);
-  const impaired = impairment && [impairment === "hung disk" ? "bad" : "late", IMPAIRMENTS[impairment]];
+  const impaired = impairment && [impairment.isSevere ? "bad" : "late", impairment.text];
   if (own) {
     // Entries that its disk lacks, as the leader knows, and entries that its application has not applied.
     const lag = (unsent ?? 0) + Math.max(0, own.commit - own.python_applied);
@@ -91,7 +94,7 @@ function nodeOf(member, cluster) {
     const health = own.role === "stopped" ? ["bad", "has stopped: see its log"]
       : own.role === "closed" ? ["bad", "is closed"]
       : own.role === "forming" ? ["late", "waits for the other founders"]
-      : own.leader == null && impairment !== "hung disk" ? ["bad", "knows of no leader"]
+      : own.leader == null && !impairment?.isSevere ? ["bad", "knows of no leader"]
       : impaired ? impaired
       : lag > LAG_OF_A_BUSY_NODE ? ["late", "catching up"]
       : disconnected.length ? ["late", `no connection to ${names.all(disconnected)}`]

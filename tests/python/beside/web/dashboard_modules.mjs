@@ -130,6 +130,50 @@ test("a connected voter that could not carry the cluster is named, and does not 
   assert.deepEqual([shown("catching up").kind, shown("starting").kind, shown(null).kind], ["late", "late", "well"]);
 });
 
+test("the peers of a stalled leader, follower or learner say what it is running", () => {
+  for (const [stalled, votes, voters] of [[1, true, 3], [3, true, 3], [3, false, 2]]) {
+    sources = [];
+    const status = node(stalled === 1 ? 2 : 1);
+    Object.assign(status.peers.find(({ id }) => id === stalled), { votes, impairment: "stalled", stall: "entry 42" });
+    const streams = open(status);
+    const { kind, headline, detail } = view(streams).verdict;
+    assert.deepEqual([kind, headline], ["bad", `2 of ${voters} voters, and node ${stalled} is stalled`]);
+    assert.match(detail, /stalled in entry 42/);
+    assert.deepEqual(states(streams)[stalled], ["bad", "its application is stalled in entry 42"]);
+  }
+});
+
+const MACHINE = { folder_bytes: 9, undeclared_exceptions: 1, last_exception: "KeyError at entry 12", has_recent_exception: false, schedule_trouble: null };
+
+test("a node and a client warn of problems with the state machine, but not of an old exception", () => {
+  for (const status of [node(1), client(1)]) {
+    const shown = (changes, versionOfNode3 = 1) => {
+      sources = [];
+      const peers = status.peers.map((peer) => ({ ...peer, known_version: peer.id === 3 ? versionOfNode3 : 1 }));
+      return view(open({ ...status, peers, known_version: 1, machine: { ...MACHINE, ...changes } }));
+    };
+    assert.equal(shown({}).verdict.kind, "well");
+    assert.equal(shown({}, null).verdict.kind, "well");
+    assert.deepEqual(shown({}).machine.rows.map((row) => row.status?.folder_bytes), [9, undefined, undefined]);
+    for (const [{ verdict }, detail] of [
+      [shown({}, 2), /1 on nodes 1 and 2; 2 on node 3/],
+      [shown({ has_recent_exception: true }), /KeyError at entry 12/],
+      [shown({ schedule_trouble: "it raised TypeError" }), /TypeError/],
+    ]) {
+      assert.equal(verdict.kind, "late");
+      assert.doesNotMatch(verdict.headline, /Healthy/);
+      assert.match(verdict.detail, detail);
+    }
+  }
+});
+
+test("the state machine is shown if any node reports one, even if the leader's release does not", () => {
+  assert.equal(view(open(node(1), { ...node(2), machine: null })).machine.exists, false);
+  sources = [];
+  const { machine, verdict } = view(open(node(1), { ...node(2), machine: MACHINE, machine_version: 2, known_version: 2 }));
+  assert.deepEqual([machine.exists, machine.version, verdict.kind], [true, 2, "well"]);
+});
+
 test("the verdict is that of the weakest group", () => {
   const well = { leaderless: 0, failed: 0, failures_tolerated: 1, commits_per_s: 0, trouble: null };
   const shown = (status, health) => {
