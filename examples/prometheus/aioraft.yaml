@@ -15,11 +15,30 @@ groups:
         for: 1m
         annotations: {summary: "No node is connected to this member: it is down, cut off, or hangs. Start it again, or replace it."}
       - alert: RaftMemberDoesNotCount
-        expr: max by (cluster, member, reason) (aioraft_member_impaired{reason!="disconnected"}) == 1
+        expr: max by (cluster, member, reason) (aioraft_member_impaired{reason!~"disconnected|stalled"}) == 1
         for: 5m
         annotations: {summary: "This member is connected, but could not carry the cluster. Stop no other one: `aioraft status` says why."}
-      - alert: RaftNodeStandsStill
-        expr: aioraft_commit_index > aioraft_applied_index and changes(aioraft_applied_index[1m]) == 0
+      - alert: RaftMemberIsStalled
+        expr: max by (cluster, member) (aioraft_member_impaired{reason="stalled"}) == 1
+        for: 30s
+        annotations: {summary: "Its application makes no progress. `aioraft status` says what it is running: docs/operations/recovery.md#a-command-hangs."}
+      - alert: RaftNoNodeAnswers # a command that hangs blocks every node's event loop, and /metrics with it
+        expr: >
+          group by (cluster) (last_over_time(aioraft_up{node!~"client.*"}[1d]))
+          unless on (cluster) aioraft_up{node!~"client.*"}
+        for: 1m
+        annotations: {summary: "All nodes are down, unreachable or stalled. Run `aioraft status`, which stalled nodes still answer: docs/operations/recovery.md#a-command-hangs."}
+      - alert: RaftScheduleFails
+        expr: max by (cluster) (aioraft_machine_schedule_failing) == 1
+        for: 1m
+        annotations: {summary: "Scheduled commands are late or do not run. `aioraft status` says why, and the leader's log has the details."}
+      - alert: RaftCommandsFail # not the counter: that also grows when a restarted node replays old entries
+        expr: max by (cluster) (aioraft_machine_has_recent_exception) == 1
+        annotations: {summary: "apply raised an undeclared exception, which `aioraft status` names. Fix the bug, or declare an expected one with raises=."}
+      - alert: RaftNodeStandsStill # unless: RaftMemberIsStalled reports that node already
+        expr: >
+          aioraft_commit_index > aioraft_applied_index and changes(aioraft_applied_index[1m]) == 0
+          unless on (cluster, node) label_replace(max without (node) (aioraft_member_impaired{reason="stalled"}), "node", "$1", "member", "(.*)")
         for: 1m
         annotations: {summary: "Its event loop is blocked, or apply does not return: the node votes, but answers no calls."}
       - alert: RaftStateDiffers
@@ -55,7 +74,9 @@ groups:
         expr: increase(aioraft_leader_changes_total[1h]) > 10
         annotations: {summary: "More than restarts explain: check disks, network, and the CPU that the nodes get."}
       - alert: RaftApplicationIsBehind
-        expr: aioraft_queue_length{queue="unapplied"} > 10000
+        expr: >
+          aioraft_queue_length{queue="unapplied"} > 10000
+          unless on (cluster, node) label_replace(max without (node) (aioraft_member_impaired{reason="stalled"}), "node", "$1", "member", "(.*)")
         for: 5m
         annotations: {summary: "apply is too slow, or the event loop is blocked."}
       - alert: RaftOutcomesAreUnknown

@@ -23,7 +23,7 @@ from ._binding._cluster._workers import Worker
 from ._binding._errors import RaftError
 from ._binding._runtime._reaching import SyncCalls, unwrapped
 from ._binding._wire._metrics import Histogram, Metrics
-from ._binding._wire._status import GroupHealth, MemoryStatus, Status, history_share, impairments_of
+from ._binding._wire._status import GroupHealth, MachineStatus, MemoryStatus, Status, history_share, impairments_of
 from ._prometheus_series import SERIES, samples_of
 
 try:
@@ -204,6 +204,27 @@ def _groups_gauge(name: str, text: str, value: Callable[[GroupHealth], float]) -
     )
 
 
+def _own_machine(status: Status) -> MachineStatus | None:
+    """A client's status describes its host's state machine, which the host exports itself."""
+    return None if status.role == "client" else status.machine
+
+
+def _machine_family(
+    kind: type[CounterMetricFamily] | type[GaugeMetricFamily],
+    name: str,
+    text: str,
+    value: Callable[[MachineStatus], float | None],
+) -> _ScalarFamily:
+    """A metric that only nodes with a state machine have, and only while its value is known."""
+
+    def samples(status: Status, _: Metrics) -> list[Sample]:
+        machine = _own_machine(status)
+        found = None if machine is None else value(machine)
+        return [] if found is None else [("", found)]
+
+    return _ScalarFamily(kind, name, text, None, samples)
+
+
 def _gauges(name: str, text: str, label: str, samples: Callable[[Status, Metrics], Iterable[Sample]]) -> _ScalarFamily:
     return _ScalarFamily(GaugeMetricFamily, name, text, label, samples)
 
@@ -245,6 +266,15 @@ def _voters(status: Status, _: Metrics) -> list[Sample]:
     return [("connected", connected), ("missing", status.voters - connected)]
 
 
+def _known_versions(status: Status, _: Metrics) -> Iterator[Sample]:
+    if _own_machine(status) is None:
+        return
+    yield str(status.id), status.known_version
+    for peer in status.peers:
+        if peer.known_version is not None:
+            yield str(peer.id), peer.known_version
+
+
 _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
     _gauge("aioraft_up", "1 while this node runs.", lambda status, _: status.role not in ("closed", "stopped")),
     _gauge("aioraft_is_leader", "1 while this node leads.", lambda status, _: status.role == "leader"),
@@ -262,7 +292,7 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
     ),
     _ImpairmentFamily(
         "aioraft_member_impaired",
-        "1 for a member that does not count, by its aioraft.Impairment, such as disconnected or hung disk.",
+        "1 for a member that does not count, by its aioraft.Impairment, such as disconnected, hung disk or stalled.",
     ),
     _node_gauge(
         "aioraft_certificates_expire_timestamp_seconds",
@@ -292,6 +322,41 @@ _FAMILIES: Final[list[_ScalarFamily | _HistogramFamily | _ImpairmentFamily]] = [
         "aioraft_state_differs",
         "1 while another node is known to have a different state.",
         lambda status, _: status.difference is not None,
+    ),
+    _node_gauge(
+        "aioraft_machine_version",
+        "The version of the state machine that is in effect.",
+        lambda status, _: None if status.machine is None else status.machine_version,
+    ),
+    _gauges(
+        "aioraft_machine_known_version",
+        "The newest state machine version that a member's build knows, for this node and its connected peers.",
+        "member",
+        _known_versions,
+    ),
+    _machine_family(
+        GaugeMetricFamily,
+        "aioraft_machine_folder_bytes",
+        "Size of the state machine's folder; absent if it has none.",
+        lambda machine: machine.folder_bytes,
+    ),
+    _machine_family(
+        CounterMetricFamily,
+        "aioraft_machine_undeclared_exceptions",
+        "Commands that raised an undeclared exception on this node, including replayed entries and groups.",
+        lambda machine: machine.undeclared_exceptions,
+    ),
+    _machine_family(
+        GaugeMetricFamily,
+        "aioraft_machine_has_recent_exception",
+        "1 while the last command that raised an undeclared exception is less than 5 minutes old.",
+        lambda machine: machine.has_recent_exception,
+    ),
+    _machine_family(
+        GaugeMetricFamily,
+        "aioraft_machine_schedule_failing",
+        "1 while scheduled_command is failing on this node or a connected member.",
+        lambda machine: machine.schedule_trouble is not None,
     ),
     _gauge("aioraft_term", "The current term.", lambda status, _: status.term),
     _gauge("aioraft_commit_index", "The highest index known to be committed.", lambda status, _: status.commit),

@@ -8,6 +8,7 @@ import os
 import pathlib
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -115,6 +116,10 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             "RaftTimerHasStopped",
             "RaftNodeIsLost",
             "RaftNodeStandsStill",
+            "RaftMemberIsStalled",
+            "RaftNoNodeAnswers",
+            "RaftScheduleFails",
+            "RaftCommandsFail",
             "RaftStateDiffers",
             "RaftGroupHasFailed",
             "RaftGroupHasNoLeader",
@@ -131,6 +136,11 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
             not_yet_fired.remove(name)
             assert not not_yet_fired & prometheus.firing().keys()
 
+        inject(nodes[1], "fail a command")
+        expect_alert("RaftCommandsFail", cluster="alerts")
+        for node in nodes.values():
+            inject(node, "break the schedule")
+        expect_alert("RaftScheduleFails", cluster="alerts")
         inject(nodes[1], "fail a job")
         expect_alert("RaftJobsHaveFailed", object="bills")
         inject(nodes[1], "stop the worker")
@@ -153,6 +163,8 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         expect_alert("RaftCertificateExpires", node="2")
         inject(nodes[2], "stand still")
         expect_alert("RaftNodeStandsStill", node="2")
+        expect_alert("RaftMemberIsStalled", member="2")
+        assert not {"RaftNodeStandsStill", "RaftMemberDoesNotCount"} & prometheus.firing().keys()
         nodes[2].kill()
         nodes[2].wait()
         not_yet_fired.remove("RaftGroupHasNoLeader")  # both fire at once
@@ -163,4 +175,7 @@ def test_each_alert_fires_for_its_fault(tmp_path: pathlib.Path, addresses: list[
         Disks(tmp_path).fail("data-3", "hang 0 0 *")
         prometheus.wait("the hang", lambda: prometheus.firing().get("RaftMemberDoesNotCount", {}).get("member") == "3")
         assert prometheus.firing()["RaftMemberDoesNotCount"]["reason"] == "hung disk"
+        for number in 1, 3:
+            nodes[number].send_signal(signal.SIGSTOP)  # scrapes time out, as with a blocked event loop
+        expect_alert("RaftNoNodeAnswers", cluster="alerts")
         assert not not_yet_fired

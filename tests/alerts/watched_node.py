@@ -35,6 +35,7 @@ class Faulty(aioraft.StateMachine[int]):
     """Adds numbers. Changing `factor` makes it diverge from the other replicas."""
 
     factor = 1
+    is_schedule_broken = False
 
     def __init__(self) -> None:
         self.total = 0
@@ -42,6 +43,10 @@ class Faulty(aioraft.StateMachine[int]):
     def apply(self, entry: aioraft.Entry) -> int:
         self.total += self.factor * int(entry.data)
         return self.total
+
+    def scheduled_command(self) -> None:
+        if self.is_schedule_broken:
+            raise RuntimeError("a bug")
 
     def state_digest(self) -> bytes:
         return self.snapshot()
@@ -97,6 +102,11 @@ async def main() -> None:
                 case "fail a job":
                     await bills.put("unpaid")
                     await bills.give_back((await bills.get()).lease)
+                case "fail a command":
+                    with contextlib.suppress(aioraft.ApplyError):
+                        await node.propose(b"no number", timeout=30)
+                case "break the schedule":
+                    machine.is_schedule_broken = True
                 case "stop the worker":
                     worker.cancel()
                 case "stop the timer":
