@@ -298,6 +298,8 @@ pub enum Mutant {
     CompactOnlyFirstGroup,
     /// A leader whose disk hangs goes on leading (rule H1).
     HungLeaderStays,
+    /// A leader whose application is stalled goes on leading (rule H4).
+    StalledLeaderStays,
     /// The election timeout runs while votes are being written (rule H2).
     ImpatientElections,
     /// Every connected voter counts towards the failures that the cluster tolerates (rule H3).
@@ -315,7 +317,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 142] = [
+    pub const ALL: [Self; 143] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -452,6 +454,7 @@ impl Mutant {
         Self::NoLogBudget,
         Self::CompactOnlyFirstGroup,
         Self::HungLeaderStays,
+        Self::StalledLeaderStays,
         Self::ImpatientElections,
         Self::CountEveryConnection,
         Self::RetainWithoutSkipped,

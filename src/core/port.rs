@@ -9,6 +9,7 @@ pub mod capture;
 pub mod measures;
 pub mod results;
 
+mod activity;
 mod counters;
 mod messages;
 mod status;
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+pub use self::activity::{Activity, ActivitySample, Work};
 pub(crate) use self::counters::message_with_counters;
 pub use self::counters::{EngineCounters, LogCounters};
 pub use self::messages::{
@@ -325,6 +327,8 @@ pub struct Port {
     pub completions: Arc<Completions>,
     /// The application's cursor.
     pub cursor: Arc<Cursor>,
+    /// What the application is running.
+    pub activity: Activity,
     /// The results of clients' commands.
     pub results: Arc<Results>,
     /// The node's status, which the driver refreshes.
@@ -343,6 +347,7 @@ impl Port {
             inbox: Arc::new(Inbox::new(driver)),
             completions: Arc::new(Completions::new(application)),
             cursor: Arc::new(Cursor::at(applied)),
+            activity: Activity::default(),
             results: Arc::default(),
             status: Arc::new(Mutex::new(status)),
             woken_groups: Arc::default(),
@@ -357,6 +362,7 @@ impl Port {
             inbox: Arc::new(Inbox::new(Box::new(driver))),
             completions: Arc::new(self.completions.of_group(application)),
             cursor: Arc::new(Cursor::at(0)),
+            activity: self.activity.of_group(group),
             results: Arc::default(),
             status: Arc::new(Mutex::new(Status { id: node, role: "follower", ..Default::default() })),
             woken_groups: Arc::default(),

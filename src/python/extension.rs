@@ -10,6 +10,7 @@ pub mod _core {
     use crate::{
         bridge::{
             admin::AdminClient,
+            batch_progress::TrackedEntries,
             call_queue::CallQueue,
             caller::{
                 lease_check_pause, lease_initial_margin, lease_length, lease_renewal_due, plan_shards, ClaimNumbers,

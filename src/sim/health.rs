@@ -1,6 +1,7 @@
 //! Machines that half work: disks that hang for good or are all slow, a node that takes long to catch up, a build that
 //! is going to be refused, and a cut link. Once such a fault has lasted for a while, an operator trusts the status of some
 //! node, and stops as many sound machines as it tolerates. `checkers::progress` checks that commands commit all the same.
+//! In other runs, applications stall, and `checkers::stalls` checks who leads.
 
 use std::time::Duration;
 
@@ -35,6 +36,9 @@ pub const SLOW_SNAPSHOTS_ARRIVE: Time = FAULTS_BEGIN + 17 * SECOND;
 
 /// The time of a write on a disk that hangs for good.
 pub const FOR_GOOD: Time = 1000 * SECOND;
+
+/// How long a stalled application is blocked. The blocks of other runs are shorter.
+pub const STALL_LASTS: Time = 20 * SECOND;
 
 impl Plan {
     /// Makes this a run without faults, in which commands must keep committing.
@@ -98,6 +102,27 @@ impl Plan {
             }
         }
         self.faults.push(scheduled(shown_at, Fault::StopTolerated { asked: rng.usize(0..self.nodes) }));
+    }
+
+    /// Makes this a run in which applications stall: mostly that of the leader, and any number of the others.
+    pub(super) fn draw_stalls(&mut self, rng: &mut Rng) {
+        self.draw_steady_load(rng);
+        // All callers may be on stalled machines.
+        self.commit_within = None;
+        let leader = (rng.u32(0..4) > 0).then_some(Target::LeaderOr(0));
+        let others = (rng.usize(0..=self.nodes)..self.nodes).map(Target::Machine);
+        for target in others.chain(leader) {
+            self.add_at_beginning(Fault::BlockApplication { target, lasts: STALL_LASTS });
+        }
+    }
+
+    /// The machines whose applications [`Self::draw_stalls`] stalls.
+    pub fn stalled_applications(&self) -> Vec<Target> {
+        let targets = self.faults.iter().filter_map(|scheduled| match scheduled.fault {
+            Fault::BlockApplication { target, lasts: STALL_LASTS } if scheduled.at == FAULTS_BEGIN => Some(target),
+            _ => None,
+        });
+        targets.collect()
     }
 
     fn add_at_beginning(&mut self, fault: Fault) {

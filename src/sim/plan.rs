@@ -360,7 +360,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 41;
+pub const EDITION: u32 = 42;
 
 impl Plan {
     /// The plan of `seed`.
@@ -602,6 +602,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(41, 0xb2, 100) {
             plan = plain(5);
             plan.draw_twins(&mut rng);
+        } else if let Some(mut rng) = rare(42, 0xb3, 60) {
+            plan = plain(*pick(&mut rng, &[3, 3, 5]));
+            plan.draw_stalls(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -1376,6 +1379,7 @@ mod tests {
         assert_eq!(drawn(39), 0xa4509f14bd3690f3);
         assert_eq!(drawn(40), drawn(39));
         assert_eq!(drawn(41), 0x78d4b3093b8ebabe);
-        assert_eq!(EDITION, 41, "a new edition needs a line of its own here");
+        assert_eq!(drawn(42), 0xe7e8199012119909);
+        assert_eq!(EDITION, 42, "a new edition needs a line of its own here");
     }
 }

@@ -285,6 +285,20 @@ fn h1_h2_h3_commands_commit_beside_machines_that_half_work() {
 }
 
 #[test]
+fn h4_a_stalled_leader_hands_over_if_another_application_runs() {
+    let with_stalls = || (1..).map(Plan::new).filter(|plan| !plan.stalled_applications().is_empty());
+    on_all_processors(with_stalls().take(rounds(12, 100)), |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    });
+    set_mutant(Some(Mutant::StalledLeaderStays));
+    let found =
+        with_stalls().take_while(|plan| plan.seed <= SEEDS_PER_MUTANT).find_map(|plan| run(&plan, false).violation);
+    set_mutant(None);
+    assert_eq!(found.map(|violation| violation.checker), Some("a stalled leader hands over"));
+}
+
+#[test]
 fn m9_members_notice_that_they_have_admitted_different_twins() {
     let with_twins = || (1..).map(Plan::new).filter(Plan::has_twins);
     on_all_processors(with_twins().take(rounds(6, 60)), |plan| {

@@ -186,7 +186,8 @@ class StateMachine(abc.ABC, Generic[R]):
 
         `time` is on the clock of `Entry.timestamp`, such as the timestamp of an earlier entry plus 60 seconds. When it
         has come, the leader proposes `command`, which `apply` gets like any other. A third item names the version that
-        the command needs, for which it then waits as a call with `needs=` does.
+        the command needs, for which it then waits as a call with `needs=` does. Only one scheduled command is in flight
+        at a time, so let it handle everything that is due.
 
         The leader calls this after each batch of entries, so keep it quick, and change nothing. The command is never
         early. But it may come twice, or after the schedule has changed: let `apply` check `entry.timestamp`. If `apply`

@@ -1,6 +1,6 @@
 """A replicated state in a SQLite file: `SQLiteStateMachine`. docs/guide/sqlite.md builds a service on it.
 
-It uses only the public methods of `StateMachine`, and Python's `sqlite3`.
+It overrides only public methods of `StateMachine`, and uses Python's `sqlite3`.
 """
 
 # | module | what |

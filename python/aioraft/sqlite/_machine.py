@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from typing import Any, ClassVar, Final, TypeVar, final
 
 from .. import ConfigError, Entry, FatalError, StateMachine
+from .._core import TrackedEntries
 from ._connections import Reader, Writer, connect
 from ._copies import Copies, content_of, replace_content
 from ._statements import drops_table, normalised
@@ -194,10 +195,12 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         try:
             with self.__transaction():
                 self.__writer.has_changed_schema = False
-                for entry in entries:
+                tracked = TrackedEntries(entries)
+                for entry in tracked:
                     outcomes.append(self.__apply_one(entry))
                     # For the rest of this transaction, a ROLLBACK TO would abort the statements that are running.
                     if self.__writer.has_changed_schema:
+                        tracked.stop()
                         break
             return outcomes
         except _BatchUndone as undone:

@@ -313,7 +313,8 @@ class Cluster(Generic[R]):
         """Let the application of node `number` hang inside the `with`, as if its event loop were blocked.
 
         The node applies nothing and its calls do not end, but consensus continues. If the node leads, it remains
-        leader, and `Cluster.leader` waits until the `with` ends.
+        leader until it counts as stalled, after ten election timeouts and at least ten seconds. `Cluster.leader` waits
+        until then, or until the `with` ends.
         """
         self._faults.hang(self._check_id(number), True)
         self._paused.append(number)

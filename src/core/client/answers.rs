@@ -18,6 +18,7 @@ use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailu
 use crate::messages::wire::printable;
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
+use crate::node::impairments::Impairment;
 use crate::port::{AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Fatal, Leadership, PeerStatus, Token};
 
 /// The reason with which a call fails if its answer cannot be decoded.
@@ -327,6 +328,7 @@ impl<C: Connection> Client<C> {
     fn handle_status(&mut self, host: &mut Host, answer: &[u8]) {
         let Ok(status) = Status::decode(answer) else { return };
         host.knows_no_leader &= status.leader == 0;
+        host.running_query = status.running_query;
         self.check_application(host, &status);
         self.check_leader(host, &status);
         host.unsettled_at = (status.leader == 0 || host.health.stuck_at.is_some()).then_some(self.now);
@@ -335,7 +337,7 @@ impl<C: Connection> Client<C> {
 
     /// Looks for another host if this host's application hangs while calls wait for it: it applies no committed entry,
     /// and answers no query. Heartbeats do not time out then, because the host's driver still answers them. The host
-    /// may even be the leader.
+    /// may even be the leader. A host that is running this client's own query does not count as hung (rule H5).
     fn check_application(&mut self, host: &mut Host, status: &Status) {
         let (now, applied_index) = (self.now, status.application_applied);
         let has_work = std::mem::take(&mut host.health.is_checking)
@@ -346,6 +348,10 @@ impl<C: Connection> Client<C> {
             (host.health.stuck_at, host.health.is_hung) = (has_work.then_some((applied_index, now)), false);
             return;
         };
+        if self.is_running_query_at(host) {
+            host.health.is_hung = false;
+            return;
+        }
         let is_waiting = self.proposals.len() > 0 || !self.calls.is_empty() || self.session.is_following;
         let is_overdue = now.saturating_sub(since) >= self.hosts.hang_timeout(host.hang_timeout, now);
         if is_overdue && is_waiting && !host.health.is_hung {
@@ -381,24 +387,27 @@ impl<C: Connection> Client<C> {
 
     fn refresh_status(&mut self, host: NodeId, from: Status) {
         let log_counters = from.log_counters();
-        let peer = |id, address, known_version| PeerStatus {
+        let peer = |id, address, known_version, stall: Option<String>| PeerStatus {
             id,
             address,
             connected: id == host,
             known_version,
+            impairment: stall.is_some().then_some(Impairment::Stalled),
+            stall,
             ..PeerStatus::default()
         };
         let others = from
             .peers
             .into_iter()
-            .map(|ListedPeer { id, address, known_version, .. }| peer(id, address, known_version));
+            .map(|ListedPeer { id, address, known_version, stall, .. }| peer(id, address, known_version, stall));
         let known_version = from.known_version.max(versions::FIRST);
-        let mut peers: Vec<_> = others.chain([peer(host, from.address, Some(known_version))]).collect();
+        let mut peers: Vec<_> = others.chain([peer(host, from.address, Some(known_version), from.stall)]).collect();
         peers.sort_by_key(|peer| peer.id);
         let status = self.status.edit();
         status.term = from.term;
         status.leader = Some(from.leader).filter(|leader| *leader != 0);
         status.difference = from.difference;
+        status.machine = from.machine.map(Box::new);
         status.failed_jobs = from.failed_jobs;
         status.group_health = from.group_health;
         (status.memory, status.memory_trouble) = (from.memory, from.memory_trouble);

@@ -7,6 +7,7 @@ use super::in_flight::{InFlight, QUERY_BYTES_MIN, REQUEST_BYTES_MIN};
 use super::sessionless::SESSIONLESS;
 use crate::engine::command::CommandKind;
 use crate::engine::send_budget::RequestTimes;
+use crate::messages::admin::RunningQuery;
 use crate::messages::client::answers::WANTS_VERSIONS;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::port::{ClaimId, Token, WatchUntil};
@@ -20,7 +21,7 @@ pub enum Question {
     WatchHolders { name: String, seen: Vec<u64> },
     Query { kind: CommandKind, is_stale: bool, payload: Vec<u8> },
     LocalQuery { is_stale: bool, payload: Vec<u8> },
-    Wait { payload: Vec<u8> },
+    Wait { payload: Vec<u8>, watched: Option<u32> },
     Locks { most: u64, name: String },
 }
 
@@ -37,7 +38,7 @@ impl Question {
             Self::LocalQuery { is_stale, payload } => {
                 ClientRead::Query { kind: CommandKind::Object, is_stale: *is_stale, payload }
             }
-            Self::Wait { payload } => ClientRead::Wait { payload },
+            Self::Wait { payload, .. } => ClientRead::Wait { payload },
             Self::Locks { most, name } => ClientRead::Locks { most: *most, name },
         }
     }
@@ -242,6 +243,17 @@ impl Calls {
         let is_due =
             |question: &Question| matches!(question, Question::Query { is_stale, .. } if *is_stale || has_leader);
         self.pending.values().any(|call| call.is_sent && is_due(&call.question))
+    }
+
+    /// Whether a pending call waits for this query of the host.
+    pub fn awaits(&self, running: RunningQuery) -> bool {
+        match running {
+            RunningQuery::Call(number) => self.pending.contains_key(&(number & !SESSIONLESS)),
+            RunningQuery::Watch(checksum) => self.pending.values().any(|call| match call.question {
+                Question::Wait { watched, .. } => watched == Some(checksum),
+                _ => false,
+            }),
+        }
     }
 
     /// Whether a query is pending that the application has made before this time.

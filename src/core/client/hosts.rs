@@ -175,8 +175,8 @@ impl Hosts {
         self.avoided = Some((host, now + AVOID_DURATION));
     }
 
-    /// After how long an application counts as hung: `first`, doubled for each that has hung lately. A slow query would
-    /// otherwise go from node to node, block each, and never be answered.
+    /// After how long an application counts as hung: `first`, doubled for each that has hung lately. Hosts of 0.3.0 do
+    /// not report a running query (rule H5), so a slow one would otherwise block each of them, and never be answered.
     pub fn hang_timeout(&self, first: Duration, now: Duration) -> Duration {
         first * (1 << self.recent_hangs(now))
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::sessionless::Sessionless;
 use crate::engine::membership::RECOVERY_SHIFT;
 use crate::engine::{epoch, NodeId};
+use crate::messages::admin::RunningQuery;
 use crate::messages::client::ClientRequest;
 use crate::messages::Address;
 use crate::messages::Hello;
@@ -148,6 +149,10 @@ pub struct Host {
     /// When the host's last status became outdated, or showed work or no leader. `None` while neither is the case.
     pub unsettled_at: Option<Duration>,
     pub health: HostHealth,
+    /// The query that the host was running at its last status.
+    pub running_query: Option<RunningQuery>,
+    /// For the next host: whether its answers stay unread until the present host has answered its queries (rule H5).
+    pub is_postponed: bool,
     /// The requested session, or 0 for a new one.
     pub session: u64,
     /// The longest payload that the host accepts in a proposal.
@@ -256,6 +261,8 @@ impl<C: Connection> Link<C> {
             is_waking: false,
             unsettled_at: Some(now),
             health: HostHealth::default(),
+            running_query: None,
+            is_postponed: false,
             session: 0,
             payload_bytes_max: 0,
             floor: 0,

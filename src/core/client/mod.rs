@@ -12,6 +12,7 @@
 //! | `answers` | handles the host's answers |
 //! | `rest` | ends the session of an unused group, and opens the next one |
 //! | `roaming` | a worker uses other members while its own node cannot serve it |
+//! | `running_queries` | stays at the host that is running one of this client's queries |
 //! | `leaderless` | holds proposals back while the host knows no leader |
 //! | `sessionless` | stale queries while there is no session |
 //! | `deliveries` | the results and other completions for the application |
@@ -30,6 +31,7 @@ mod link;
 mod proposals;
 mod rest;
 mod roaming;
+mod running_queries;
 mod session;
 mod sessionless;
 mod settings;

@@ -1,6 +1,7 @@
 //! The rounds of a client's loop. Each takes calls from the application, sends them to the host (the node that serves
 //! this client), and passes the results on.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::calls::{Calls, PendingCall, Question};
@@ -140,13 +141,16 @@ impl<C: Connection> Client<C> {
             }
             self.proposals.push(token, command, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
         }
+        let mut cancelled = BTreeSet::new();
         for request in requests {
-            self.take_request(request);
+            self.take_request(request, &mut cancelled);
         }
+        self.cancel_queries(&cancelled);
         self.fail_timed_out_calls();
         self.fail_hopeless_calls();
         self.check_hosts(self.now, self.is_reading(unapplied_bytes));
         self.review_roaming();
+        self.review_move();
         self.rest_or_wake();
         let is_dial_due = self.next_dial_at().is_some_and(|due| self.now >= due);
         let address = if is_dial_due { self.dial(self.now) } else { None };
@@ -159,7 +163,8 @@ impl<C: Connection> Client<C> {
     /// `unapplied_bytes` of results.
     pub fn connection(&mut self, id: LinkId, unapplied_bytes: usize) -> Option<(&mut C, bool)> {
         let is_reading = self.is_reading(unapplied_bytes) || id == LinkId::NextHost;
-        self.links.get_mut(id).map(|link| (&mut link.connection, is_reading || !link.host.is_open))
+        let is_postponed = id == LinkId::NextHost && self.is_move_postponed();
+        self.links.get_mut(id).map(|link| (&mut link.connection, (is_reading || !link.host.is_open) && !is_postponed))
     }
 
     /// Handles an event on a connection.
@@ -195,7 +200,8 @@ impl<C: Connection> Client<C> {
         unapplied_bytes <= self.settings.max_unapplied_bytes
     }
 
-    fn take_request(&mut self, request: Request) {
+    /// Adds the token of a cancelled query to `cancelled`, so that one pass over the calls ends all of them.
+    fn take_request(&mut self, request: Request, cancelled: &mut BTreeSet<Token>) {
         let (token, deadline_ns, question) = match request {
             // Only a node's application answers clients.
             Request::ApplicationAnswers(_) => return,
@@ -214,7 +220,11 @@ impl<C: Connection> Client<C> {
             }
             Request::Roam(terms) => return self.set_roaming(&terms),
             Request::Seen(index) => return self.deliveries.advance(index),
-            Request::Wait { token, payload } => (token, None, Question::Wait { payload }),
+            Request::Wait { token, payload, watched } => (token, None, Question::Wait { payload, watched }),
+            Request::CancelQuery { token } => {
+                cancelled.insert(token);
+                return;
+            }
             Request::CancelWait { token } => {
                 if let (Some(call), Some(link)) = (self.calls.cancel_wait(token), &mut self.links.host) {
                     link.put(&ClientRequest::Cancel { call });
@@ -249,6 +259,7 @@ impl<C: Connection> Client<C> {
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
+            | Request::ReportMachine(_)
             | Request::OfferGroups { .. }
             | Request::StateBuild { .. }
             | Request::OpenGroup { .. } => return,
@@ -272,6 +283,21 @@ impl<C: Connection> Client<C> {
         self.calls.push(token, question, deadline_ns.unwrap_or(u64::MAX), self.now_ns);
     }
 
+    fn cancel_queries(&mut self, tokens: &BTreeSet<Token>) {
+        if tokens.is_empty() {
+            return;
+        }
+        for (number, call) in self.calls.take_where(|call| tokens.contains(&call.token)) {
+            self.cancel_at_host(number, call.is_sent);
+        }
+    }
+
+    fn cancel_at_host(&mut self, call: u64, is_sent: bool) {
+        if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
+            link.put(&ClientRequest::Cancel { call });
+        }
+    }
+
     /// Fails calls that have timed out.
     fn fail_timed_out_calls(&mut self) {
         let now_ns = self.now_ns;
@@ -287,9 +313,7 @@ impl<C: Connection> Client<C> {
             self.fail(token, failure);
         }
         for (number, PendingCall { token, is_sent, question, .. }) in self.calls.take_timed_out(now_ns) {
-            if let Some(link) = self.links.host.as_mut().filter(|link| link.host.is_open && is_sent) {
-                link.put(&ClientRequest::Cancel { call: number });
-            }
+            self.cancel_at_host(number, is_sent);
             let reason = match question {
                 Question::LocalQuery { .. } if !self.calls.has_local_host => {
                     "this machine's node did not answer".to_owned()
@@ -393,7 +417,7 @@ impl<C: Connection> Client<C> {
 
     /// When to dial the next host, if one is needed.
     fn next_dial_at(&self) -> Option<Duration> {
-        if self.links.dialling.is_some() || self.links.next_host.is_some() {
+        if self.links.dialling.is_some() || self.links.next_host.is_some() || self.stays_for_query() {
             return None;
         }
         match &self.links.host {
@@ -566,9 +590,14 @@ impl<C: Connection> Client<C> {
         }
     }
 
-    fn handle_next_host(&mut self, received: Result<(), String>) {
+    pub(super) fn handle_next_host(&mut self, received: Result<(), String>) {
         let Some(mut link) = self.links.next_host.take() else { return };
         let was_on_trial = link.host.is_on_trial;
+        link.host.is_postponed = received.is_ok() && !was_on_trial && self.must_postpone_move();
+        if link.host.is_postponed {
+            self.links.next_host = Some(link);
+            return;
+        }
         match received.and_then(|()| self.handle_answers(&mut link)) {
             // Calls that the former host has not answered are sent again.
             Ok(()) if link.host.is_open || self.session.id == 0 && !self.rest.is_resting && !was_on_trial => {
@@ -607,6 +636,7 @@ impl<C: Connection> Client<C> {
     fn send(&mut self) {
         self.has_more = false;
         self.send_without_session();
+        let is_moving = self.is_move_postponed();
         let Some(link) = self.links.host.as_mut() else { return };
         let is_free = |link: &Link<C>| link.connection.unsent_bytes() < UNSENT_BYTES_MAX;
         let (mut refused, mut too_long) = (Vec::new(), Vec::new());
@@ -637,7 +667,7 @@ impl<C: Connection> Client<C> {
                     link.put(&proposal.request(number));
                 }
             }
-            if !link.host.is_catching_up {
+            if !link.host.is_catching_up && !is_moving {
                 too_long = self
                     .calls
                     .send(now_ns, request_bytes_max, |request| is_free(link).then(|| link.put(request)).is_some());

@@ -105,6 +105,8 @@ struct Peers {
     pub connected: BTreeSet<NodeId>,
     /// The nodes whose application hangs, which may include this one (rule G11).
     pub hung: Vec<NodeId>,
+    /// Those of them that are stalled (rule H4).
+    pub stalled: Vec<NodeId>,
     /// The nodes whose disk hangs, which may include this one (rule H1).
     pub hung_disks: Vec<NodeId>,
     /// While a disk hangs: the nodes that store, and to which a peer is connected.

@@ -19,7 +19,7 @@ pub struct ReplayRecord {
     /// The newest check.
     #[prost(message, optional, tag = "1")]
     pub check: Option<Check>,
-    /// Where the application has stopped, until it gets past that entry.
+    /// Where the application has stopped or stalled, until it gets past that entry.
     #[prost(message, optional, tag = "2")]
     pub stop: Option<Stop>,
     /// The entries that an operator has told this node to pass over (rule E4).
@@ -66,6 +66,38 @@ pub struct Stop {
     /// The error's message.
     #[prost(string, tag = "3")]
     pub reason: String,
+}
+
+/// These parts of [`Stop::reason`] are a stored format. Release 0.3.0 writes the first one too. It also keeps and shows
+/// the reason after a rollback, where it would drop a new field.
+const IN_BATCH: &str = ", for this entry or a later one of its batch";
+const STALLED: &str = " was stalled";
+
+impl Stop {
+    /// `method` has raised an exception of this `class`, for one of the entries from `first` through `last`.
+    pub fn raised(method: &str, class: &str, first: u64, last: u64) -> Self {
+        Self::among(first, last, format!("{method} raised {class}"))
+    }
+
+    /// `method` is stalled in one of the entries from `first` through `last` (rule H4).
+    pub fn stalled(method: &str, first: u64, last: u64) -> Self {
+        Self::among(first, last, format!("{method}{STALLED}"))
+    }
+
+    fn among(first: u64, last: u64, event: String) -> Self {
+        let reason = if first == last { event } else { event + IN_BATCH };
+        Self { index: first, is_check: false, reason }
+    }
+
+    /// Whether `index` is the entry at fault, and not just the first one of its batch.
+    pub fn is_exact(&self) -> bool {
+        !self.reason.contains(IN_BATCH)
+    }
+
+    /// Whether the entry has only taken long. It might have ended, and other nodes may have applied it.
+    pub fn is_stall(&self) -> bool {
+        !self.is_check && self.reason.contains(STALLED)
+    }
 }
 
 impl ReplayRecord {

@@ -499,13 +499,22 @@ crate::counter_table!(message_with_counters {
         /// The leader; 0 if none is known.
         #[prost(uint64, tag = "7")]
         pub leader: NodeId,
-        /// The problems that the node knows of: whose disk hangs, why there is no leader, why peers cannot reach this
-        /// node, or what to do about its certificates.
+        /// The problems that the node knows of: whose disk hangs or application is stalled, why there is no leader,
+        /// why peers cannot reach this node, or what to do about its certificates.
         #[prost(string, optional, tag = "8")]
         pub trouble: Option<String>,
         /// The name of its [`Impairment`](crate::node::impairments::Impairment); `None` if it works, and from older builds.
         #[prost(string, optional, tag = "44")]
         pub impairment: Option<String>,
+        /// What its application is running, if it is stalled.
+        #[prost(string, optional, tag = "53")]
+        pub stall: Option<String>,
+        /// Its state machines; `None` without any, and from older builds.
+        #[prost(message, optional, tag = "54")]
+        pub machine: Option<super::MachineReport>,
+        /// Only in the answer to a client's heartbeat: a query that the application is running now (rule H5).
+        #[prost(oneof = "RunningQuery", tags = "55, 56")]
+        pub running_query: Option<RunningQuery>,
         /// Which voters do not count although they are connected, and why.
         #[prost(string, optional, tag = "45")]
         pub voters_trouble: Option<String>,
@@ -587,6 +596,17 @@ crate::counter_table!(message_with_counters {
     }
 });
 
+/// Identifies the query that a host is running to the client that waits for it.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Oneof)]
+pub enum RunningQuery {
+    /// The number of this client's call.
+    #[prost(uint64, tag = "55")]
+    Call(u64),
+    /// The checksum of a watched question, which any client of the group may be waiting for.
+    #[prost(fixed32, tag = "56")]
+    Watch(u32),
+}
+
 /// What a node knows about a peer.
 #[derive(Clone, PartialEq, Message)]
 pub struct ListedPeer {
@@ -614,6 +634,9 @@ pub struct ListedPeer {
     /// As [`Status::known_version`], for the peer; `None` unless it is connected, and from older builds.
     #[prost(uint64, optional, tag = "8")]
     pub known_version: Option<u64>,
+    /// As [`Status::stall`], for the peer.
+    #[prost(string, optional, tag = "9")]
+    pub stall: Option<String>,
 }
 
 /// The members, in the state that the answering node has applied.
@@ -765,6 +788,7 @@ mod tests {
                 connected,
                 state: trouble.clone(),
                 impairment: trouble.clone(),
+                stall: trouble.clone(),
                 trouble,
                 matched: connected.then_some(matched),
             };

@@ -48,6 +48,9 @@ pub struct GroupReport {
     /// The members of which different twins are known to have been admitted.
     #[prost(uint64, repeated, tag = "12")]
     pub twins: Vec<NodeId>,
+    /// Why scheduled commands fail in a log that the sender leads.
+    #[prost(string, optional, tag = "13")]
+    pub schedule_trouble: Option<String>,
 }
 
 /// One run of a member.
@@ -147,6 +150,13 @@ pub struct ReplicaHealth {
     /// If the node votes: the voters to which it has no connection (rule H3).
     #[prost(uint64, repeated, tag = "12")]
     pub unreached: Vec<NodeId>,
+    /// What the node's application is running, if it is stalled (rule H4).
+    #[prost(string, optional, tag = "13")]
+    pub stall: Option<String>,
+    /// Whether its application keeps up with the cluster's log. It is reported only while some member is stalled, so
+    /// that a busy cluster sends no reports about it.
+    #[prost(bool, optional, tag = "14")]
+    pub keeps_up: Option<bool>,
 }
 
 /// Older releases read an index from every Durable frame, and ignore what follows it.

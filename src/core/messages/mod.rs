@@ -7,7 +7,7 @@
 //! | [`client`] | calls of clients, and their answers |
 //! | [`admin`] | requests of operators' tools, and their answers |
 //! | [`addresses`] | the known addresses of a peer |
-//! | `memory` | what a node reports about its memory |
+//! | `memory`, `machine` | what a node reports about its memory, and about its state machines |
 //! | `group_report` | what a node reports about its replicas |
 //! | `events` | what the network reports to a node |
 
@@ -17,6 +17,7 @@ pub mod client;
 mod events;
 mod group_report;
 pub mod handshake;
+mod machine;
 mod memory;
 pub mod wire;
 
@@ -25,5 +26,6 @@ pub use self::client::Address;
 pub use self::events::NetworkEvent;
 pub use self::group_report::{AdmittedStart, GroupReport, Inquiry, LogEnd, ReplicaHealth};
 pub use self::handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
+pub use self::machine::MachineReport;
 pub use self::memory::MemoryReport;
 pub use self::wire::Rejected;

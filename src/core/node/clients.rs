@@ -253,6 +253,14 @@ impl HostedClients {
         })
     }
 
+    /// The client's number for the query with this token, if it has come from this connection.
+    pub(super) fn call_of(&self, token: Token, connection: u64) -> Option<u64> {
+        match self.calls.get(&token)? {
+            ClientCall::Ask { connection: origin, call } if *origin == connection => Some(*call),
+            _ => None,
+        }
+    }
+
     fn next_token(&mut self) -> Token {
         self.last_token += 1;
         CLIENT_TOKEN | self.last_token

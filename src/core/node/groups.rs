@@ -27,7 +27,7 @@ mod arrival;
 mod balance;
 mod changes;
 mod failed;
-mod health;
+pub(super) mod health;
 mod leaving;
 mod list;
 mod load;

@@ -1,5 +1,6 @@
 //! A node whose application hangs stays connected, and goes on voting. It reports the hang to its peers, so that no other
-//! node waits for it, and it gets no new vote, group, leadership or client (rule G11).
+//! node waits for it, and it gets no new vote, group, leadership or client (rule G11). If the hang lasts, and the
+//! application makes no progress, it becomes a stall (`stalls`).
 
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ impl Node {
     /// The application's event loop has had a turn.
     pub fn handle_application_heartbeat(&mut self) {
         self.hangs.silence = Some(Duration::ZERO);
+        self.note_application_progress();
     }
 
     /// The nodes whose application hangs, which may include this one.
@@ -35,7 +37,8 @@ impl Node {
         let (hangs, me, now) = (&mut self.hangs, self.id, self.now.uptime);
         let passed = now.saturating_sub(std::mem::replace(&mut hangs.ticked_at, now)).min(TICK_GAP_MAX);
         hangs.silence = hangs.silence.map(|silence| silence + passed).filter(|_| !self.closing.has_begun());
-        let is_hung = hangs.silence >= Some(SILENCE_MAX);
+        // An application can stall in its replay, before its first heartbeat.
+        let is_hung = hangs.silence >= Some(SILENCE_MAX) || self.stalls.of(me).is_some();
         let nodes = self.groups.survey.hung_peers().chain(is_hung.then_some(me)).collect::<Vec<_>>();
         if nodes == hangs.nodes {
             return;

@@ -2,9 +2,9 @@
 //! tolerates, the health of its groups, and a drain all rest on it.
 //!
 //! A member *works* if it is connected, stores, has nearly all of the log, reaches the other voters that work
-//! (`cut_links`), and its application has been accepted. Otherwise it has an [`Impairment`]. Each node reports on its own
-//! disk, links and application, and each leader on the voters that lag in its groups (`groups::survey`). Former releases
-//! report none of that, so their nodes work while they are connected.
+//! (`cut_links`), and its application has been accepted and is not stalled. Otherwise it has an [`Impairment`].
+//! Each node reports on its own disk, links and application, and each leader on the voters that lag in its groups
+//! (`groups::survey`). What an older release does not report counts as working.
 //!
 //! Changes of the members do not ask here. They are the cure for an impaired member, so they must stay possible.
 
@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::cut_links::CutLinks;
 use super::{Node, Routes};
 use crate::engine::NodeId;
+use crate::messages::wire::printable;
 use crate::messages::ReplicaHealth;
 use crate::mutants::{self, Mutant};
 
@@ -28,6 +29,8 @@ pub enum Impairment {
     Disconnected,
     /// A write to its disk hangs.
     HungDisk,
+    /// Its application has made no progress for long (rule H4).
+    Stalled,
     /// Its build is refused in a group. A refusal in the cluster's own log stops the node.
     Refused,
     /// It lacks much of the log, of the cluster or of a group.
@@ -44,6 +47,7 @@ impl Impairment {
         match self {
             Self::Disconnected => "disconnected",
             Self::HungDisk => "hung disk",
+            Self::Stalled => "stalled",
             Self::Refused => "refused",
             Self::CatchingUp => "catching up",
             Self::Starting => "starting",
@@ -61,6 +65,7 @@ impl Impairment {
         let reason = match self {
             Self::Disconnected => "it is not connected",
             Self::HungDisk => "a write to its disk hangs",
+            Self::Stalled => "its application is stalled",
             Self::Refused => "its build is refused in a group, and its log says why",
             Self::CatchingUp => "it is still catching up with the log",
             Self::Starting => "its application is still starting, and may yet be refused",
@@ -93,6 +98,8 @@ pub(super) struct Impairments {
     lagging: Vec<NodeId>,
     /// The result of the last survey: the impairments of this node and of its connected peers.
     found: BTreeMap<NodeId, Impairment>,
+    /// What each stalled member was running, as of the same survey, so that a status never contradicts itself.
+    pub stalled: BTreeMap<NodeId, String>,
 }
 
 impl Impairments {
@@ -125,6 +132,8 @@ impl Impairments {
         let impairment_of = |id: &NodeId, report: Option<&ReplicaHealth>| {
             if report.is_some_and(|report| report.has_hung_disk) {
                 Some(Impairment::HungDisk)
+            } else if report.is_some_and(|report| report.stall.is_some()) {
+                Some(Impairment::Stalled)
             } else if report.is_some_and(|report| report.is_refused) {
                 Some(Impairment::Refused)
             } else if self.lag_periods.contains_key(id) {
@@ -147,7 +156,11 @@ impl Impairments {
     /// Renews the result. Returns whether it has changed.
     pub fn update(&mut self, running: &BTreeMap<NodeId, Option<&ReplicaHealth>>) -> bool {
         let found = if mutants::on(Mutant::CountEveryConnection) { BTreeMap::new() } else { self.judge(running) };
-        std::mem::replace(&mut self.found, found) != self.found
+        let stalled =
+            running.iter().filter_map(|(id, report)| Some((*id, printable((*report)?.stall.as_ref()?)))).collect();
+        let has_changed = (&found, &stalled) != (&self.found, &self.stalled);
+        (self.found, self.stalled) = (found, stalled);
+        has_changed
     }
 
     /// Whether a node that runs was found to be impaired.

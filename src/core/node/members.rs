@@ -197,7 +197,7 @@ impl Node {
             self.replica.internal_calls.begin(now);
             return self.replica.engine.handle_proposal(OWN, command, self.internal_deadline_ns());
         }
-        if self.tick_departures() {
+        if self.transfer_if_stalled(routes) || self.tick_departures() {
             return;
         }
         let departure = self.departure_to_announce(routes);

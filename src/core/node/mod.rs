@@ -34,6 +34,7 @@
 //! | `twins` | notices that members have admitted different copies of one node |
 //! | `history` | how far back the logs of the members reach |
 //! | `hangs` | which nodes have an application that hangs |
+//! | [`stalls`] | which applications have made no progress for long, and who leads in their place |
 //! | `disk_watch` | which nodes have a disk that hangs |
 //! | [`impairments`] | which members could carry the cluster, and why the others could not |
 //! | `internal_calls` | when a node repeats a call of its own that has failed |
@@ -79,6 +80,7 @@ mod replies;
 mod roles;
 pub mod round;
 mod snapshot_files;
+pub mod stalls;
 mod ticks;
 pub mod tuning;
 mod twins;
@@ -100,6 +102,7 @@ use self::replica::Application;
 pub use self::replica::Replica;
 use self::roles::Roles;
 use self::snapshot_files::SnapshotFiles;
+use self::stalls::Stalls;
 use self::ticks::Ticks;
 pub use self::tuning::{AdminFrom, Tuning};
 use crate::engine::membership::Metadata;
@@ -176,6 +179,7 @@ pub struct Node {
     changes: PendingChanges,
     roles: Roles,
     hangs: Hangs,
+    stalls: Stalls,
     disk: DiskWatch,
     impairments: Impairments,
     ticks: Ticks,
@@ -273,6 +277,7 @@ impl Node {
             changes: PendingChanges::default(),
             roles: Roles::new(settings.metadata.as_ref()),
             hangs: Hangs::default(),
+            stalls: Stalls::default(),
             disk: DiskWatch::default(),
             impairments: Impairments::default(),
             ticks: Ticks::new(now.uptime + settings.tuning.tick_interval()),

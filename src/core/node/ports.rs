@@ -136,6 +136,9 @@ impl PortService<'_> {
     /// # Errors
     /// The log cannot be read.
     pub fn pass_calls(&mut self, is_hung: bool) -> Result<(), Fault> {
+        if !is_hung {
+            self.node.handle_activity(self.ports.first.activity.sample());
+        }
         // `woken_groups` has the groups whose ports need attention. Take this set before the node's main inbox. The
         // request that opens the port of such a group is then in that inbox, or has been handled already. In the other
         // order, the group's port could still be unknown, and its calls would be skipped.
@@ -181,6 +184,10 @@ impl PortService<'_> {
                     if !is_hung {
                         self.node.handle_application_heartbeat();
                     }
+                }
+                Request::ReportMachine(mut report) => {
+                    self.node.groups.survey.set_schedule_trouble(report.schedule_trouble.take());
+                    self.ports.reported.machine = Some(*report);
                 }
                 Request::Client(client) => client.start(),
                 Request::OpenGroup { group, port, takes_snapshots } => self.open_group(group, port, takes_snapshots),

@@ -273,6 +273,8 @@ impl Replica {
             | Request::ReportRefusal { .. }
             | Request::ReportFailedJobs { .. }
             | Request::ReportMemory { .. }
+            | Request::ReportMachine(_)
+            | Request::CancelQuery { .. }
             | Request::KeepSession
             | Request::Roam(_)
             | Request::Seen(_)

@@ -33,7 +33,7 @@ pub(super) struct Roles {
     /// The commit index at the last two samples, the older first. A member that has the older one keeps up.
     commits: [u64; 2],
     sample_at: Duration,
-    /// The earliest time of the next transfer for a priority. One that fails holds up proposals.
+    /// The earliest time of the next transfer for a priority or a stall. One that fails holds up proposals.
     transfer_at: Duration,
     /// How long this node puts off the announcement of its departure.
     linger: Option<Linger>,
@@ -121,18 +121,25 @@ impl Node {
                 tracing::info!(node = self.id, ?changes, "the leader changes the roles of members");
                 self.request_internal_change(changes, true, self.internal_deadline_ns());
             }
-            Some(Step::Transfer(to)) => {
-                tracing::info!(node = self.id, peer = to, "node {to} should lead in place of this node");
-                let timeout_ns = self.settings.tuning.election_timeout.as_nanos() as u64;
-                self.roles.transfer_at = now + pause;
-                self.replica.internal_calls.begin(now);
-                self.replica.engine.handle_transfer(
-                    OWN,
-                    Some(to),
-                    self.now.clock.boottime_ns.saturating_add(timeout_ns),
-                );
-            }
+            Some(Step::Transfer(to)) => self.begin_transfer(to),
             None => {}
         }
+    }
+
+    /// A stalled leader transfers its leadership, if it has a successor (rule H4). Returns whether it has begun to.
+    pub(super) fn transfer_if_stalled(&mut self, routes: &dyn Routes) -> bool {
+        let is_due = self.now.uptime >= self.roles.transfer_at;
+        let Some(successor) = self.successor_of_stalled_leader(routes).filter(|_| is_due) else { return false };
+        self.begin_transfer(successor);
+        true
+    }
+
+    fn begin_transfer(&mut self, to: NodeId) {
+        tracing::info!(node = self.id, peer = to, "node {to} should lead in place of this node");
+        let (now, election_timeout) = (self.now.uptime, self.settings.tuning.election_timeout);
+        self.roles.transfer_at = now + election_timeout * REPLACE_ELECTION_TIMEOUTS;
+        self.replica.internal_calls.begin(now);
+        let deadline_ns = self.now.clock.boottime_ns.saturating_add(election_timeout.as_nanos() as u64);
+        self.replica.engine.handle_transfer(OWN, Some(to), deadline_ns);
     }
 }

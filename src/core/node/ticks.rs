@@ -67,6 +67,7 @@ impl Node {
                 self.groups.tick(self.ticks.count, self.settings.turns_at_once);
             }
         }
+        self.tick_stalls();
         self.tick_hangs();
         self.tick_disks();
         self.tick_lag();

@@ -19,7 +19,7 @@ use crate::engine::versions::{Build, Version, VersionHistory};
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
-use crate::messages::MemoryReport;
+use crate::messages::{MachineReport, MemoryReport};
 use crate::storage::snapshot::SnapshotFile;
 
 /// Marks a token of the application whose answer is delivered before all other completions, and does not wait for the
@@ -170,6 +170,8 @@ pub enum Request {
         /// Which voters are short of memory, in one sentence.
         trouble: Option<String>,
     },
+    /// Report the application's state machines to operators.
+    ReportMachine(Box<MachineReport>),
     /// Answer the commands and queries of clients.
     ApplicationAnswers(Vec<ApplicationAnswer>),
     /// Query the application on this client's host, the node that it is connected to. The answer arrives like the
@@ -192,6 +194,13 @@ pub enum Request {
         token: Token,
         /// The query.
         payload: Vec<u8>,
+        /// For a watch of a state machine: the checksum in the host's [`Work::WatchedQuery`](super::Work::WatchedQuery).
+        watched: Option<u32>,
+    },
+    /// End a [`Self::Query`] without a completion.
+    CancelQuery {
+        /// The pending call.
+        token: Token,
     },
     /// End a [`Self::Wait`] or [`Self::WatchHolders`] without a completion.
     CancelWait {

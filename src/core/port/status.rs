@@ -10,7 +10,7 @@ use crate::engine::versions::{Build, Version};
 use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
 use crate::messages::Address;
-use crate::messages::MemoryReport;
+use crate::messages::{MachineReport, MemoryReport};
 use crate::node::impairments::Impairment;
 
 /// Which members a worker may use in place of its own node.
@@ -114,6 +114,10 @@ pub struct Status {
     pub votes: bool,
     /// Why this node could not carry the cluster; `None` if it works.
     pub impairment: Option<Impairment>,
+    /// What its application is running, if it is stalled.
+    pub stall: Option<String>,
+    /// The application's state machines, once it has reported any.
+    pub machine: Option<Box<MachineReport>>,
     /// Which voters do not count although they are connected, and why.
     pub voters_trouble: Option<String>,
     /// The address at which the other nodes reach this node.
@@ -179,8 +183,10 @@ pub struct PeerStatus {
     pub connected: bool,
     /// Whether it reports that its application hangs.
     pub hangs: bool,
-    /// Why it could not carry the cluster; `None` if it works, and in the status of a client.
+    /// Why it could not carry the cluster; `None` if it works. A client knows only of stalls.
     pub impairment: Option<Impairment>,
+    /// What its application is running, if it is stalled.
+    pub stall: Option<String>,
     /// Why this node is not connected to it, if known: one sentence.
     pub trouble: Option<String>,
     /// The highest index that is known to be durable on the peer (leader only).

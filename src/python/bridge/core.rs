@@ -37,6 +37,7 @@ use super::payload::Prefix;
 use super::settings::{duration, Settings};
 use super::start::{start, JoinOptions, NodeOptions, Start};
 use super::state::{CursorResult, CursorWaiter, State};
+use super::task_future::TaskFuture;
 use super::{drain, payload, status};
 use crate::driver::client::{self, Address, ClientDialer};
 use crate::engine::command::{Command, CommandKind};
@@ -48,8 +49,8 @@ use crate::ids::{GroupId, NodeId};
 use crate::logging::Loggers;
 use crate::port::measures::Limit;
 use crate::port::{
-    ApplicationAnswer, Fatal, PeerStatus, Port, Proposal, ReplayRequest, Request, Roaming, Status, Token, Wake,
-    UNCHECKED_TOKEN,
+    Activity, ApplicationAnswer, Fatal, PeerStatus, Port, Proposal, ReplayRequest, Request, Roaming, Status, Token,
+    Wake, Work, UNCHECKED_TOKEN,
 };
 
 /// A node or a client of a cluster. Private: use `aioraft.Node`.
@@ -128,11 +129,15 @@ type FirstCallRow<'py> = (u64, bool, Option<Bound<'py, PyBytes>>);
 type EntriesThrough = (Vec<Entry>, u64);
 
 /// Marks that `apply` is running, until this guard is dropped.
-pub(super) struct ApplyGuard<'a>(&'a AtomicBool);
+pub(super) struct ApplyGuard<'a> {
+    is_applying: &'a AtomicBool,
+    activity: &'a Activity,
+}
 
 impl Drop for ApplyGuard<'_> {
     fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
+        self.is_applying.store(false, Ordering::Relaxed);
+        self.activity.finish();
     }
 }
 
@@ -315,6 +320,8 @@ impl Core {
                 return Err(errors::of_start(py, &Fatal::new(error.to_string())));
             }
         };
+        // The driver watches the application from its first progress on (rule H4).
+        spawned.port.activity.advance();
         // `options` can be taken only once, so the port was not set before.
         let _ = this.port.set(spawned.port);
         let mut state = this.state.lock();
@@ -527,7 +534,7 @@ impl Core {
     fn read_barrier_in_task<'py>(slf: &Bound<'py, Self>, timeout: Option<f64>) -> PyResult<AwaitableOf<'py, u64>> {
         let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
         let request = |token| Request::ReadBarrier { token, deadline_ns };
-        Self::send_read(slf, port, Call::Barrier(deadline_ns, begun_ns), request).map(Into::into)
+        Self::send_read(slf, port, Call::Barrier(deadline_ns, begun_ns), request).map(|(future, _)| future.into())
     }
 
     /// For clients: query the application on the host, the node that serves this client. `kind` selects its state
@@ -550,7 +557,8 @@ impl Core {
         })
     }
 
-    /// Like `query`, for a calling task that awaits the result at once: see `propose_in_task`.
+    /// Like `query`, for a calling task that awaits the result at once: see `propose_in_task`. A cancelled query is not
+    /// resent to another host.
     #[pyo3(signature = (question: "bytes", kind: "int", stale: "bool", timeout: "float | None"))]
     fn query_in_task<'py>(
         slf: &Bound<'py, Self>,
@@ -562,7 +570,9 @@ impl Core {
         let kind = payload::parse_kind(kind)?;
         let (port, begun_ns, deadline_ns) = slf.get().port_and_deadline(slf.py(), timeout, errors::no_time_to_read)?;
         let request = |token| Request::Query { token, kind, is_stale: stale, payload: question.to_vec(), deadline_ns };
-        Self::send_read(slf, port, Call::Query(begun_ns), request).map(Into::into)
+        let (future, token) = Self::send_read(slf, port, Call::Query(begun_ns), request)?;
+        future.cast_exact::<TaskFuture>()?.get().set_query(slf.clone().unbind(), token);
+        Ok(future.into())
     }
 
     /// As a `query` of the replicated objects, which waits until the host is a node behind a `client_socket`.
@@ -601,13 +611,18 @@ impl Core {
     }
 
     /// For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
-    /// number for `cancel_wait`, and the future.
-    #[pyo3(signature = (question: "bytes"))]
-    fn wait<'py>(&self, py: Python<'py>, question: Vec<u8>) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
+    /// number for `cancel_wait`, and the future. `watched` is the question that the host passes to `begin_query` for it.
+    #[pyo3(signature = (question: "bytes", watched: "bytes | None" = None))]
+    fn wait<'py>(
+        &self,
+        py: Python<'py>,
+        question: Vec<u8>,
+        watched: Option<&[u8]>,
+    ) -> PyResult<(Token, FutureOf<'py, Py<PyAny>>)> {
         let (port, mut number) = (self.port_for_call(py)?, 0);
         let future = self.call(py, Call::Read, |token| {
             number = token;
-            port.inbox.request(Request::Wait { token, payload: question });
+            port.inbox.request(Request::Wait { token, payload: question, watched: watched.map(crc32fast::hash) });
         })?;
         Ok((number, future))
     }
@@ -621,6 +636,18 @@ impl Core {
             port.inbox.request(Request::CancelWait { token: number });
         }
         Ok(())
+    }
+
+    /// For nodes: a task calls the state machine's `query` next, and then `end_query`. `watched` is the question of a
+    /// watch, whose clients stay at this node meanwhile.
+    #[pyo3(signature = (watched: "bytes | None" = None))]
+    fn begin_query(&self, watched: Option<&[u8]>) {
+        self.set_work(watched.map(crc32fast::hash).map_or(Work::LocalQuery, Work::WatchedQuery));
+    }
+
+    /// See `begin_query`.
+    fn end_query(&self) {
+        self.set_work(Work::Other);
     }
 
     /// For nodes: send the encoded answer to a client's wait.
@@ -888,6 +915,15 @@ impl Core {
         self.check_process()?;
         if let Some(port) = self.port.get() {
             port.inbox.request(Request::ReportMemory { memory: Box::new(super::dicts::read_memory(memory)?), trouble });
+        }
+        Ok(())
+    }
+
+    /// Report this node's state machines, an `aioraft.MachineStatus`, in its status.
+    fn set_machine_status(&self, machine: &Bound<'_, PyAny>) -> PyResult<()> {
+        self.check_process()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::ReportMachine(Box::new(super::dicts::read_machine(machine)?)));
         }
         Ok(())
     }
@@ -1321,19 +1357,19 @@ impl Core {
         }
     }
 
-    /// Sends a read together with those of other tasks, and returns its `TaskFuture`.
+    /// Sends a read together with those of other tasks, and returns its `TaskFuture` and its token.
     fn send_read<'py>(
         slf: &Bound<'py, Self>,
         port: &Port,
         call: Call,
         request: impl FnOnce(Token) -> Request,
-    ) -> PyResult<Bound<'py, PyAny>> {
+    ) -> PyResult<(Bound<'py, PyAny>, Token)> {
         let this = slf.get();
         let future = this.futures.create_for_task(slf.py())?;
-        let next = {
+        let (token, next) = {
             let mut state = this.state.lock();
             let token = state.calls.waiters.insert(Waiter::Call(future.clone().unbind(), call));
-            state.read_outbox.put(request(token))
+            (token, state.read_outbox.put(request(token)))
         };
         match next {
             OutboxAction::Wait => (),
@@ -1341,7 +1377,18 @@ impl Core {
             OutboxAction::Send(read) => port.inbox.request(read),
             OutboxAction::SendAll(reads) => port.inbox.request_many(reads),
         }
-        Ok(future)
+        Ok((future, token))
+    }
+
+    /// Ends a client's query whose task was cancelled, so that the client no longer stays at its host for it (rule H5).
+    pub(super) fn cancel_query(&self, token: Token) {
+        let Some(port) = self.port.get().filter(|_| self.owner.check().is_ok()) else { return };
+        // The driver must get the query before its cancellation.
+        self.flush();
+        let waiter = self.state.lock().calls.take(token);
+        if waiter.is_some() {
+            port.inbox.request(Request::CancelQuery { token });
+        }
     }
 
     /// A waker for the group's `Core` with this number. It wakes the loop through the waker of this node or client.
@@ -1550,10 +1597,20 @@ impl Core {
         Ok(future.into())
     }
 
-    /// Marks that `apply` is running. Until the guard is dropped, calls that would wait for the node are refused.
-    pub(super) fn enter_apply(&self) -> ApplyGuard<'_> {
+    /// Records what a task is running, unless that task runs eagerly inside `apply`.
+    fn set_work(&self, work: Work) {
+        if let Some(port) = self.port.get().filter(|_| !self.callbacks.is_applying.load(Ordering::Relaxed)) {
+            port.activity.begin(work);
+        }
+    }
+
+    /// Marks that the state machine runs `work`. Until the guard is dropped, calls that would wait for the node are
+    /// refused.
+    #[inline]
+    pub(super) fn enter_apply<'a>(&'a self, activity: &'a Activity, work: Work) -> ApplyGuard<'a> {
         self.callbacks.is_applying.store(true, Ordering::Relaxed);
-        ApplyGuard(&self.callbacks.is_applying)
+        activity.begin(work);
+        ApplyGuard { is_applying: &self.callbacks.is_applying, activity }
     }
 }
 

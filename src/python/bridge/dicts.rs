@@ -6,24 +6,25 @@ use pyo3::types::PyDict;
 use crate::driver::inspect::{EntryCounts, LogReport};
 use crate::engine::replay::Stop;
 use crate::engine::SessionStatus;
+use crate::hints::dict;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth, Revival};
 use crate::messages::admin::{Drain, ListedPeer, Member, Status};
-use crate::messages::MemoryReport;
+use crate::messages::{MachineReport, MemoryReport};
 
 /// A value that becomes a dict, with the names of its fields as keys.
 pub struct AsDict<T>(pub T);
 
 /// Implements the conversion of a struct. A field that is not listed is an error of the compiler. `field => value`
-/// replaces a field's value, and `field as key` its key.
+/// replaces a field's value, and `field as key` its key. `without field` leaves one out.
 macro_rules! as_dict {
-    ($type:ident { $($field:ident $(as $key:ident)? $(=> $value:expr)?),* $(,)? }) => {
+    ($type:ident { $($field:ident $(as $key:ident)? $(=> $value:expr)?),* $(,)? } $(without $omitted:ident)?) => {
         impl<'py> IntoPyObject<'py> for AsDict<$type> {
             type Target = PyDict;
             type Output = Bound<'py, PyDict>;
             type Error = PyErr;
 
             fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
-                let $type { $($field),* } = self.0;
+                let $type { $($field,)* $($omitted: _)? } = self.0;
                 $($(let $field = $value;)?)*
                 let dict = PyDict::new(py);
                 $(dict.set_item([$(stringify!($key),)? stringify!($field)][0], $field)?;)*
@@ -33,7 +34,24 @@ macro_rules! as_dict {
     };
 }
 
-as_dict!(Stop { index, is_check, reason });
+impl<'py> IntoPyObject<'py> for AsDict<Stop> {
+    type Target = PyDict;
+    type Output = Bound<'py, PyDict>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let stop = self.0;
+        Ok(dict!(py, {
+            index: stop.index,
+            is_check: stop.is_check,
+            is_exact: stop.is_exact(),
+            is_stall: stop.is_stall(),
+            reason: stop.reason,
+        }))
+    }
+}
+
+as_dict!(MachineReport { folder_bytes, undeclared_exceptions, last_exception, has_recent_exception, schedule_trouble });
 as_dict!(SessionStatus { origin, boot, floor, applied_ahead });
 as_dict!(EntryCounts { application, no_op, membership, coordination, unknown });
 as_dict!(LogReport { first_index, last_index, truncated_term, last_term, files, bytes, entries => AsDict(entries) });
@@ -42,7 +60,7 @@ as_dict!(GroupHealth { leaderless, failed, failures_tolerated, commits_per_s, tr
 as_dict!(Drain { node, is_finished as finished, has_failed as failed, detail });
 as_dict!(Revival { node, lost, commit, last_index });
 as_dict!(Member { id, address, votes, connected, identity, metadata });
-as_dict!(ListedPeer { id, address, connected, trouble, matched, state, impairment, known_version });
+as_dict!(ListedPeer { id, address, connected, trouble, matched, state, impairment, known_version, stall });
 as_dict!(MemoryReport {
     limit_bytes,
     used_bytes,
@@ -55,13 +73,14 @@ as_dict!(MemoryReport {
 
 macro_rules! status_as_dict {
     ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
-        as_dict!(Status { $($fields)* $($($counter,)*)* });
+        as_dict!(Status { $($fields)* $($($counter,)*)* } without running_query);
     };
 }
 
 aioraft_core::counter_table!(status_as_dict {
     cluster, id, address, version, role, term, leader, trouble, impairment, voters_trouble, difference,
-    failed_jobs, unswitched_logs,
+    failed_jobs, unswitched_logs, stall,
+    machine => machine.map(AsDict),
     machine_version => machine_version.max(1),
     known_version => known_version.max(1),
     retention_ns => (retention_ns > 0).then_some(retention_ns),
@@ -86,5 +105,16 @@ pub fn read_memory(memory: &Bound<'_, PyAny>) -> PyResult<MemoryReport> {
         common_bytes: bytes("common_bytes")?,
         capacity_bytes: bytes("capacity_bytes")?,
         max_state_bytes: memory.getattr("max_state_bytes")?.extract()?,
+    })
+}
+
+/// Reads an `aioraft.MachineStatus`.
+pub fn read_machine(machine: &Bound<'_, PyAny>) -> PyResult<MachineReport> {
+    Ok(MachineReport {
+        folder_bytes: machine.getattr("folder_bytes")?.extract()?,
+        undeclared_exceptions: machine.getattr("undeclared_exceptions")?.extract()?,
+        last_exception: machine.getattr("last_exception")?.extract()?,
+        has_recent_exception: machine.getattr("has_recent_exception")?.extract()?,
+        schedule_trouble: machine.getattr("schedule_trouble")?.extract()?,
     })
 }

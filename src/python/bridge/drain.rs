@@ -15,12 +15,13 @@ use pyo3::prelude::*;
 use pyo3::types::PyList;
 use pyo3::IntoPyObjectExt;
 
+use super::batch_progress::BatchScope;
 use super::call_stats::CallOutcome;
 use super::calls::{Call, Waiter};
 use super::chunks::Restoring;
 use super::claims;
 use super::clock::{instant, now_ns};
-use super::core::Core;
+use super::core::{ApplyGuard, Core};
 use super::entry::Entry;
 use super::errors::{self, Compacted};
 use super::first_calls::FirstCall;
@@ -31,6 +32,7 @@ use super::lifecycle::Phase;
 use super::locks;
 use super::machine::{self, ApplyFailed, ApplyOutcome};
 use super::result_copies::{ResultCopies, ResultCopy, Wants};
+use super::slow_commands::SlowCommand;
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
 use crate::engine::command::Key;
@@ -40,7 +42,7 @@ use crate::messages::client::answers::CommandRange;
 use crate::port::capture::Capture;
 use crate::port::{
     ApplicationAnswer, AppliedCommand, CallEnd, ClaimAnswer, Completion, Failure, Port, ReplayRequest, Request, Token,
-    URGENT_TOKEN,
+    Work, URGENT_TOKEN,
 };
 
 /// A slice reads the clock once in this many steps.
@@ -83,6 +85,14 @@ impl Slice {
         if self.steps % STEPS_PER_CLOCK_READ == 0 {
             self.read_clock();
         }
+    }
+
+    /// Reads the clock after these entries were applied. Returns them if they were slow.
+    #[inline]
+    fn time_entries(&mut self, first: u64, last: u64) -> Option<SlowCommand> {
+        let begun_ns = self.now_ns;
+        self.read_clock();
+        SlowCommand::if_slow(first, last, begun_ns, self.now_ns)
     }
 
     fn read_clock(&mut self) {
@@ -354,7 +364,7 @@ impl Drain<'_> {
                     backlog.held.push(query)
                 }
                 Completion::Query { token, kind, payload } => {
-                    let apply_guard = self.core.enter_apply();
+                    let apply_guard = self.enter_apply(Work::ClientQuery(token));
                     let outcome = self.core.machine.query(py, kind, &payload)?;
                     drop(apply_guard);
                     self.answer_client(token, outcome);
@@ -420,6 +430,8 @@ impl Drain<'_> {
     fn apply(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         // On a client, such an entry is only the result of its rise.
         let is_rise = matches!(batch.entries.as_slice(), [only] if only.is_rise()) && !self.core.identity.is_client;
+        // What this slice has done so far must not count towards the duration of the first entry.
+        self.slice.now_ns = self.slice.now_ns.max(now_ns());
         while !self.slice.is_over && batch.entries.len() > 0 {
             // Checked for each entry, because `apply` may have closed the node.
             if self.core.has_stopped_applying() {
@@ -446,12 +458,13 @@ impl Drain<'_> {
             }
             None => {
                 let entry = self.core.machine.entry_object(py, applied)?;
-                let apply_guard = self.core.enter_apply();
+                let apply_guard = self.enter_apply(Work::entry(applied.index));
                 let outcome = self.core.machine.apply_entry(applied, &entry)?;
                 drop(apply_guard);
                 self.keep_for_readers(py, applied, Some(entry));
                 // Each call of `apply` may take long, so read the clock after each.
-                self.slice.read_clock();
+                let slow = self.slice.time_entries(applied.index, applied.index);
+                self.warn_of_slow_commands(slow);
                 outcome
             }
         };
@@ -463,10 +476,11 @@ impl Drain<'_> {
 
     fn apply_rise(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let Some(applied) = batch.entries.next() else { return Ok(()) };
-        let apply_guard = self.core.enter_apply();
+        let apply_guard = self.enter_apply(Work::Upgrade(applied.index));
         let decided = self.core.machine.rise(py, &applied)?;
         drop(apply_guard);
-        self.slice.read_clock();
+        let slow = self.slice.time_entries(applied.index, applied.index);
+        self.warn_of_slow_commands(slow);
         self.port.cursor.set_applied(applied.index);
         self.port.inbox.request(Request::Replay(self.core.machine.versions.report(applied.index, decided.has_failed)));
         // Its outcome is no part of the check of a replay, which does not try a failed rise again.
@@ -476,16 +490,12 @@ impl Drain<'_> {
 
     fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let rest = batch.entries.as_slice();
-        let most = self.core.machine.replay.batch_len(rest.first().map_or(0, |applied| applied.index));
-        let part = machine::within_batch_bytes(&rest[..rest.len().min(most)]);
+        let part = machine::within_batch_bytes(&rest[..self.core.machine.replay.batch_len(rest)]);
         let copies = self.core.machine.result_copies.as_ref();
         if let Some(copies) = copies {
             self.want_copies(py, copies, part);
         }
-        let apply_guard = self.core.enter_apply();
-        let outcomes = self.core.machine.apply_batch(py, part)?;
-        drop(apply_guard);
-        self.slice.read_clock();
+        let outcomes = self.call_apply_batch(py, part)?;
         let was_midway = std::mem::replace(&mut batch.is_midway, outcomes.is_empty());
         for outcome in outcomes {
             let Some(applied) = batch.entries.next() else { break };
@@ -499,6 +509,36 @@ impl Drain<'_> {
             (self.ends_turn, self.slice.is_over) = (true, true);
         }
         Ok(())
+    }
+
+    fn call_apply_batch<'py>(
+        &mut self,
+        py: Python<'py>,
+        entries: &[AppliedCommand],
+    ) -> Result<Vec<ApplyOutcome<'py>>, ApplyFailed> {
+        let [first, last] = [entries.first(), entries.last()].map(|applied| applied.map_or(0, |applied| applied.index));
+        let apply_guard = self.enter_apply(Work::Entries { first, last });
+        let scope = BatchScope::enter(&self.port.activity, first, last);
+        let outcomes = self.core.machine.apply_batch(py, entries)?;
+        drop(apply_guard);
+        let slow_batch = self.slice.time_entries(first, last);
+        match scope.finish() {
+            Some(slow_entries) => self.warn_of_slow_commands(slow_entries),
+            None => self.warn_of_slow_commands(slow_batch),
+        }
+        Ok(outcomes)
+    }
+
+    fn enter_apply(&self, work: Work) -> ApplyGuard<'_> {
+        self.core.enter_apply(&self.port.activity, work)
+    }
+
+    #[inline]
+    fn warn_of_slow_commands(&self, commands: impl IntoIterator<Item = SlowCommand>) {
+        // A client only decodes results.
+        for slow in commands.into_iter().filter(|_| !self.core.identity.is_client) {
+            self.core.logs.queue.warn_of_slow_command(slow, self.core.machine.group.as_deref());
+        }
     }
 
     /// Says which results of `entries` [`Self::resolve_proposal`] is going to encode.
@@ -540,6 +580,9 @@ impl Drain<'_> {
     ) {
         let (for_caller, kept) = copy.filter(|_| outcome.is_ok()).map(|copy| (copy.for_caller, copy.kept)).unzip();
         self.core.machine.replay.add(py, applied.index, &outcome, self.core.machine.is_batch);
+        if let Err(error) = &outcome {
+            self.reported(py, self.core.machine.count_exception(py, applied, error));
+        }
         if let Some(key) = applied.command.key() {
             let kept = kept.or_else(|| self.reported(py, self.core.machine.keep_outcome(py, &outcome))).flatten();
             self.remember_first_call(applied, key, outcome.is_ok(), kept);
@@ -637,7 +680,7 @@ impl Drain<'_> {
         self.core.machine.replay.on_capture(this.py(), capture.index())?;
         capture.set_extra_meta(self.port.results.encode_for_snapshot());
         capture.set_extra_meta(self.core.machine.versions.encode_for_snapshot(capture.index()));
-        let apply_guard = self.core.enter_apply();
+        let apply_guard = self.enter_apply(Work::Snapshot);
         let taken = self.core.machine.capture(this, capture);
         drop(apply_guard);
         if let Err(error) = taken {
@@ -659,7 +702,7 @@ impl Drain<'_> {
         if self.core.has_stopped_applying() {
             return Ok(None);
         }
-        let apply_guard = self.core.enter_apply();
+        let apply_guard = self.enter_apply(Work::Restore);
         let is_restored = self.core.machine.restore(py, &mut rest)?;
         drop(apply_guard);
         self.slice.read_clock();

@@ -38,6 +38,7 @@ pub fn spawn(options: NodeOptions, application: Box<dyn Wake>) -> Result<Spawned
     let newest = store.newest().filter(|name| name.index > durable_index).and_then(|name| store.open(&name).ok());
     let waker = Box::new(Unparker(Arc::clone(&parker)));
     let port = Port {
+        activity: Default::default(),
         inbox: Arc::new(Inbox::new(Box::new(Unparker(Arc::clone(&parker))))),
         completions: Arc::new(Completions::new(application)),
         cursor: Arc::new(Cursor::at(durable_index)),
@@ -273,6 +274,8 @@ impl Echo {
                 | Request::ReportRefusal { .. }
                 | Request::ReportFailedJobs { .. }
                 | Request::ReportMemory { .. }
+                | Request::ReportMachine(_)
+                | Request::CancelQuery { .. }
                 | Request::CancelWait { .. }
                 | Request::Follow
                 | Request::KeepSession

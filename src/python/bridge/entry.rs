@@ -70,6 +70,11 @@ impl Entry {
         self.kind == CommandKind::Application as u8 && self.timestamp_ns < timestamp_ns
     }
 
+    /// Its index in the log, without the epoch.
+    pub fn plain_index(&self) -> u64 {
+        epoch::plain(self.index)
+    }
+
     fn key<'a>(&'a self, py: Python<'a>) -> (u64, u64, u64, Option<u64>, u8, Version, &'a [u8]) {
         let wall_time = self.wall_time.map(f64::to_bits);
         (self.index, self.term, self.timestamp_ns, wall_time, self.kind, self.version, self.data.as_bytes(py))

@@ -19,7 +19,10 @@ use tracing::span;
 use tracing::subscriber::Interest;
 
 use super::loop_waker::LoopWaker;
+use super::slow_commands::{SlowCommand, SlowCommandLog};
+use super::stall_log;
 use crate::logging::{record_from_slog, LogRecord, Loggers, Value};
+use crate::node::stalls::BYPASSES_LOOP;
 use crate::system::clock;
 
 /// The maximum number of records in the queue; further ones are counted and dropped.
@@ -41,6 +44,7 @@ pub struct LogQueue {
     last_refresh: Mutex<Option<Instant>>,
     waker: Arc<LoopWaker>,
     node_id: u64,
+    slow_commands: SlowCommandLog,
 }
 
 // slog requires these traits. They hold: a panic neither poisons the queue's locks nor leaves a record half written.
@@ -58,12 +62,21 @@ impl LogQueue {
             last_refresh: Mutex::default(),
             waker,
             node_id,
+            slow_commands: SlowCommandLog::default(),
         }
     }
 
     /// Whether Python's logger for `target` is enabled for `level`.
     pub fn is_enabled_for(&self, target: &str, level: u8) -> bool {
         level >= self.thresholds[subsystem_position(target)].load(Ordering::Relaxed)
+    }
+
+    /// Queues a warning about a slow command of this `group`, unless one was logged recently.
+    #[cold]
+    pub fn warn_of_slow_command(&self, slow: SlowCommand, group: Option<&str>) {
+        if let Some(warning) = self.slow_commands.warning(slow, group) {
+            self.push(warning);
+        }
     }
 
     /// Queues a record. If it has no field `node`, inserts this queue's node id as its first field.
@@ -191,8 +204,10 @@ impl Subscriber {
         Self { queue, open: Mutex::default(), next_id: AtomicU64::new(1) }
     }
 
-    fn log(&self, metadata: &'static tracing::Metadata<'static>, content: FieldCollector) {
-        self.queue.push(LogRecord {
+    fn log(&self, metadata: &'static tracing::Metadata<'static>, mut content: FieldCollector) {
+        // A simulation must start no threads.
+        let bypasses_loop = content.take(BYPASSES_LOOP).is_some() && !self.queue.waker.is_simulated();
+        let record = LogRecord {
             level: tracing_level(*metadata.level()),
             target: subsystem(metadata.target()).to_owned(),
             message: content.message,
@@ -200,7 +215,10 @@ impl Subscriber {
             file: metadata.file().map(Cow::Borrowed),
             line: metadata.line().unwrap_or(0),
             wall_ns: clock::wall_ns(),
-        });
+        };
+        if !bypasses_loop || stall_log::log(record.clone()).is_err() {
+            self.queue.push(record);
+        }
     }
 
     fn log_span(&self, OpenSpan { metadata, mut content, begun_ns, .. }: OpenSpan) {

@@ -73,12 +73,16 @@ impl LoopWaker {
     /// As [`Self::wake`], for log records. In a simulation they wait for the next completion, so that the log level does
     /// not change what a seed stands for.
     pub fn wake_for_logs(&self) {
-        let root = match &self.target {
-            Target::OfGroup(_, node, _) => &node.target,
-            own => own,
-        };
-        if !matches!(root, Target::Simulated(..)) {
+        if !self.is_simulated() {
             self.wake();
+        }
+    }
+
+    /// Whether the loop belongs to a simulated process.
+    pub fn is_simulated(&self) -> bool {
+        match &self.target {
+            Target::OfGroup(_, node, _) => node.is_simulated(),
+            own => matches!(own, Target::Simulated(..)),
         }
     }
 

@@ -15,6 +15,7 @@ use pyo3::types::{PyBytes, PyList};
 use pyo3::{ffi, IntoPyObjectExt, PyTraverseError};
 
 use self::rises::Versions;
+use super::batch_progress;
 use super::capture::Capture;
 use super::chunks::Restoring;
 use super::core::Core;
@@ -58,6 +59,12 @@ pub fn within_batch_bytes(entries: &[AppliedCommand]) -> &[AppliedCommand] {
     last.map_or(entries, |last| &entries[..=last])
 }
 
+/// The entries of the running batch that may have raised its exception.
+fn suspects_in(batch: &[AppliedCommand]) -> &[AppliedCommand] {
+    let current = batch_progress::current_entry();
+    batch.iter().find(|applied| Some(applied.index) == current).map_or(batch, std::slice::from_ref)
+}
+
 /// The user's state machine.
 pub struct Machine {
     object: Py<PyAny>,
@@ -81,6 +88,8 @@ pub struct Machine {
     is_fault: Option<Py<PyAny>>,
     /// `Replica.keep_outcome`, if the state machine keeps the outcomes of keyed commands.
     keep_outcome: Option<Py<PyAny>>,
+    /// `Replica.on_exception`, if the application has a state machine.
+    on_exception: Option<Py<PyAny>>,
     /// `Replica.on_end`, if the state machine has a folder.
     on_end: Option<Py<PyAny>>,
     /// The version of the state, and the one that this build knows.
@@ -153,6 +162,7 @@ impl Machine {
             has_schedule: of_replica("schedule")?.is_some(),
             is_fault: of_replica("is_fault")?,
             keep_outcome: of_replica("keep_outcome")?,
+            on_exception: of_replica("on_exception")?,
             on_end: of_replica("on_end")?,
             object: object.clone().unbind(),
             apply_method,
@@ -271,9 +281,8 @@ impl Machine {
             ),
         };
         // Only the exception's type is stored: its text may quote the command.
-        let at = if entries.len() > 1 { ", for this entry or a later one of its batch" } else { "" };
-        let stop =
-            is_by_command.then(|| Stop { index, is_check: false, reason: format!("{method} raised {kind}{at}") });
+        let last = entries.last().map_or(index, |applied| applied.index);
+        let stop = is_by_command.then(|| Stop::raised(method, &kind, index, last));
         ApplyFailed { message, cause: Some(error), stop: stop.map(Box::new) }
     }
 
@@ -293,6 +302,16 @@ impl Machine {
     pub fn is_refusal(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
         let ask = |entry| self.object.bind(py).call_method1(intern!(py, "_is_refusal"), (entry, error.value(py)));
         self.entry(py, applied).and_then(ask).and_then(|answer| answer.is_truthy()).unwrap_or(false)
+    }
+
+    /// Lets the node's status count `error`, which is the result of this entry.
+    #[cold]
+    pub fn count_exception(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> PyResult<()> {
+        let header = applied.command.header();
+        match self.on_exception.as_ref().filter(|_| header.kind.is_for_application()) {
+            Some(on_exception) => on_exception.call1(py, (error.value(py), applied.index, header.wall_ns)).map(drop),
+            None => Ok(()),
+        }
     }
 
     /// A command as `apply` gets it, as a Python object.
@@ -427,7 +446,7 @@ impl Machine {
             .apply_method
             .bind(py)
             .call1((entries,))
-            .map_err(|error| self.not_applied_error(py, "apply_batch", batch, error))?;
+            .map_err(|error| self.not_applied_error(py, "apply_batch", suspects_in(batch), error))?;
         if is_awaitable(&returned) {
             let error = self.refuse_awaitable("apply_batch", &returned);
             return Err(self.not_applied_error(py, "apply_batch", batch, error));
@@ -567,6 +586,7 @@ impl Machine {
         visit.call(&self.is_fault)?;
         visit.call(&self.versions.upgrade)?;
         visit.call(&self.keep_outcome)?;
+        visit.call(&self.on_exception)?;
         visit.call(&self.on_end)?;
         visit.call(&self.apply_method)
     }

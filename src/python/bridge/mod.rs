@@ -7,6 +7,7 @@
 //! | [`drain`] | handles the driver's messages (completions) on the loop's thread, in bounded slices |
 //! | [`share`] | how long those slices are on a busy loop |
 //! | [`machine`] | calls the user's state machine, and decides which exceptions stop the node |
+//! | [`batch_progress`], [`slow_commands`] | which entry of a batch is running; warnings about slow entries |
 //! | [`first_calls`] | what became of the commands with an idempotency key, for their repeats |
 //! | [`fresh_entries`] | the entries that were just applied, for the readers of `commits()` |
 //! | [`result_copies`] | has the results of a state machine beside objects encoded in time |
@@ -35,7 +36,7 @@
 //! | [`admin`], [`rare_calls`] | `AdminClient`: an operator's requests to a node; the runtime on which they run |
 //! | [`inspect`], [`recover`] | reads a data directory without a node, or makes its node the only member |
 //! | [`restore`] | starts a new cluster from a backup, or reads a backup |
-//! | [`logging`] | passes tracing and slog events to Python's `logging` |
+//! | [`logging`], [`stall_log`] | passes tracing and slog events to Python's `logging`, even if the loop is blocked |
 //! | [`start`] | starts a driver |
 //! | [`groups`] | `Groups`: the Raft groups that a node runs in addition to its own log |
 //! | [`world`] | a simulated cluster with Python state machines |
@@ -53,6 +54,7 @@
 //! the GIL to make two steps one: a check and the change that it allows share one lock.
 
 pub mod admin;
+pub mod batch_progress;
 pub mod call_queue;
 pub mod call_stats;
 pub mod caller;
@@ -103,6 +105,8 @@ pub mod settings;
 pub mod share;
 pub mod sigterm;
 pub mod slab;
+pub mod slow_commands;
+pub mod stall_log;
 pub mod start;
 pub mod state;
 pub mod status;

@@ -14,6 +14,7 @@ use super::machine::{optional_attribute, ApplyFailed, ApplyOutcome, BATCH};
 use crate::driver::replay::{store_order, Order};
 use crate::engine::replay::{ReplayRecord, Stop};
 use crate::ids::{GroupId, NodeId, FIRST_GROUP};
+use crate::port::AppliedCommand;
 
 /// How much of a long text or `bytes` counts for the digest of a result, besides its length.
 const DIGESTED_BYTES_MAX: usize = 64;
@@ -30,7 +31,7 @@ pub struct Replay {
     raised: Option<Py<PyAny>>,
     /// The index at which the replay is checked; 0 if it is not, or has passed.
     pending: AtomicU64,
-    /// The entry at which the application has stopped in its last run; 0 for none.
+    /// The entry at which the application has stopped or stalled in its last run; 0 for none.
     stopped_at: AtomicU64,
     /// The sum of a digest of each entry's result or exception, with its index.
     results: AtomicU64,
@@ -50,14 +51,17 @@ impl Replay {
         self.pending.load(Relaxed) != 0
     }
 
-    /// The most entries for a call of `apply_batch` that begins at `index`. If it raises, the entry at fault is unknown.
-    /// So the next run applies that batch one entry at a time.
-    pub fn batch_len(&self, index: u64) -> usize {
-        let stopped_at = self.stopped_at.load(Relaxed);
-        match stopped_at != 0 && (stopped_at..stopped_at.saturating_add(1 << 16)).contains(&index) {
-            true => 1,
-            false => BATCH,
+    /// How many of `entries` the next call of `apply_batch` may get. If it raises or stalls, the entry at fault may be
+    /// unknown. So the next run applies that batch one entry at a time.
+    pub fn batch_len(&self, entries: &[AppliedCommand]) -> usize {
+        let (stopped_at, most) = (self.stopped_at.load(Relaxed), entries.len().min(BATCH));
+        if stopped_at == 0 {
+            return most;
         }
+        // The batch may have spanned many indexes without a command.
+        let suspects = stopped_at..stopped_at.saturating_add(1 << 16);
+        let first_suspect = entries[..most].iter().position(|applied| suspects.contains(&applied.index));
+        first_suspect.map_or(most, |position| position.max(1))
     }
 
     /// Handles [`Completion::Replay`](crate::port::Completion::Replay).

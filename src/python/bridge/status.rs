@@ -31,7 +31,7 @@ pub fn clear_connections(status: &mut Status, role: &'static str) {
     status.role = role;
     (status.leader, status.out_of_reach, status.group_health) = (None, None, None);
     let impairment = Some(Impairment::Disconnected);
-    (status.impairment, status.voters_trouble) = (impairment, None);
+    (status.impairment, status.stall, status.voters_trouble) = (impairment, None, None);
     for peer in &mut status.peers {
         let PeerStatus { id, address, votes, metadata, traffic, .. } = std::mem::take(peer);
         let traffic = PeerTraffic { sending: None, receiving: None, ..traffic };
@@ -78,6 +78,8 @@ pub fn to_dict<'py>(py: Python<'py>, status: &Status, application: &ApplicationS
         memory_trouble: status.memory_trouble.as_deref(),
         votes: status.votes,
         impairment: status.impairment.map(Impairment::name),
+        stall: status.stall.as_deref(),
+        machine: status.machine.as_deref().cloned().map(AsDict),
         voters_trouble: status.voters_trouble.as_deref(),
         metadata: &status.metadata,
         incarnation: status.incarnation,
@@ -111,6 +113,7 @@ fn peer_to_dict<'py>(py: Python<'py>, peer: &PeerStatus, term: u64) -> PyResult<
         trouble: peer.trouble.as_deref(),
         matched: peer.matched.map(|index| epoch::qualify(index, term)),
         state: peer.state,
+        stall: peer.stall.as_deref(),
         known_version: peer.known_version,
         impairment: peer.impairment.map(Impairment::name),
     }))

@@ -13,8 +13,10 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use pyo3::{PyTraverseError, PyVisit};
 
+use super::core::Core;
 use crate::exit::PythonCall;
 use crate::once::intern;
+use crate::port::Token;
 
 /// The future of a call. Only the task that made the call awaits it, and does so at once.
 #[pyclass(frozen, module = "aioraft._core")]
@@ -30,6 +32,8 @@ struct FutureState {
     task: Option<Callback>,
     /// Whether the task has yielded this future by `await`, and not by a bare `yield`. asyncio checks that.
     is_blocking: bool,
+    /// The client's query that a cancellation of this future ends.
+    query: Option<(Py<Core>, Token)>,
 }
 
 enum FutureEnd {
@@ -49,6 +53,11 @@ impl TaskFuture {
     /// A pending future.
     pub fn new(event_loop: &Bound<'_, PyAny>) -> Self {
         Self { event_loop: event_loop.clone().unbind(), state: Mutex::default() }
+    }
+
+    /// Makes `cancel` end this query of a client.
+    pub fn set_query(&self, client: Py<Core>, token: Token) {
+        self.state.lock().query = Some((client, token));
     }
 
     /// Ends a pending future. Returns false if it had ended before.
@@ -174,6 +183,10 @@ impl TaskFuture {
     fn cancel(slf: &Bound<'_, Self>, msg: Option<Py<PyAny>>) -> PyResult<bool> {
         let was_pending = slf.get().settle(FutureEnd::Cancelled(msg));
         if was_pending {
+            let query = slf.get().state.lock().query.take();
+            if let Some((client, token)) = query {
+                client.get().cancel_query(token);
+            }
             Self::schedule(slf)?;
         }
         Ok(was_pending)
@@ -195,6 +208,7 @@ impl TaskFuture {
             visit.call(function)?;
             visit.call(context)?;
         }
+        visit.call(state.query.as_ref().map(|(client, _)| client))?;
         match &state.end {
             Some(FutureEnd::Result(held) | FutureEnd::Cancelled(Some(held))) => visit.call(held),
             Some(FutureEnd::Exception(error)) => visit.call(error),

@@ -18,6 +18,7 @@
 //! | `backups` | a backup has everything that was applied before its request |
 //! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
 //! | `progress` | commands commit beside machines that half work, and the status says truly how many may stop |
+//! | `stalls` | leadership leaves a stalled application, if another one runs |
 //! | `twins` | members that have admitted different copies of one node say so |
 //! | `stops`, `recovery`, `bounds` | no stop without a reason, progress after the last fault, and bounded memory |
 //!
@@ -60,6 +61,7 @@ mod recovery;
 mod safety;
 mod sessions;
 mod shards;
+mod stalls;
 mod stops;
 mod stranded;
 mod time;
@@ -230,6 +232,7 @@ impl Checkers {
             ("every await ends", Box::<awaits::Awaits>::default()),
             ("the cluster recovers", Box::new(recovery::Recovery::new(plan.nodes))),
             ("a working majority commits", Box::new(progress::Progress::new(plan))),
+            ("a stalled leader hands over", Box::new(stalls::Stalls::new(plan))),
             ("twins are noticed", Box::new(twins::Twins::new(plan))),
             ("linearizability", Box::<linearizability::Linearizability>::default()),
             ("one holder at a time", Box::new(locks::LocksChecker::new(plan))),

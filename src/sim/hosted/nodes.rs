@@ -174,7 +174,7 @@ impl World {
             Output::AnswerTool(caller, answer) => self.answer_request(machine, caller.number, answer),
             Output::RefuseClient { connection, .. } => self.close_wire(connection, true),
             Output::AnswerStatus { group, connection, call } => {
-                let status = process.serve_ports(|mut service| service.status_for_clients(group))?;
+                let status = process.serve_ports(|mut service| service.status_for_client(group, connection))?;
                 let (index, answer) = (status.application_applied, &status.encode_to_vec());
                 self.send_reply(connection, Reply::Answered { call, index, answer });
             }

@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "TailEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -388,6 +388,11 @@ class Core:
         """
         The last index that the state machine on this node has applied.
         """
+    def begin_query(self, /, watched: "bytes | None" = None) -> None:
+        """
+        For nodes: a task calls the state machine's `query` next, and then `end_query`. `watched` is the question of a
+        watch, whose clients stay at this node meanwhile.
+        """
     def cancel_wait(self, /, number: "int") -> None:
         """
         End a `wait` or `Claims.wait_holders`, also at the host. Its future stays as it is.
@@ -424,6 +429,10 @@ class Core:
         With `group`, the client uses a group other than the first one. The tuple is (a node or client, the group's id,
         the group's name in errors). The new client runs on the thread of that node or client, and ends with it.
         With `keeps_host`, the client does not move to the leader.
+        """
+    def end_query(self, /) -> None:
+        """
+        See `begin_query`.
         """
     def first_call(self, /, digest: "bytes", repeat: "int") -> tuple[int, bool, bytes | None] | None:
         """
@@ -579,7 +588,8 @@ class Core:
         """
     def query_in_task(self, /, question: "bytes", kind: "int", stale: "bool", timeout: "float | None") -> Awaitable[Any]:
         """
-        Like `query`, for a calling task that awaits the result at once: see `propose_in_task`.
+        Like `query`, for a calling task that awaits the result at once: see `propose_in_task`. A cancelled query is not
+        resent to another host.
         """
     def query_local(self, /, question: "bytes", stale: "bool", timeout: "float | None") -> Future[Any]:
         """
@@ -626,6 +636,10 @@ class Core:
     def set_failed_jobs(self, /, in_common_logs: "int", in_led_groups: "int") -> None:
         """
         Report how many jobs have failed: in the logs that all nodes have, and in the other groups that this node leads.
+        """
+    def set_machine_status(self, /, machine: Any) -> None:
+        """
+        Report this node's state machines, an `aioraft.MachineStatus`, in its status.
         """
     def set_memory(self, /, memory: Any, trouble: "str | None") -> None:
         """
@@ -692,10 +706,10 @@ class Core:
         """
         For nodes: the version of the state machine, as of `applied`.
         """
-    def wait(self, /, question: "bytes") -> tuple[int, Future[Any]]:
+    def wait(self, /, question: "bytes", watched: "bytes | None" = None) -> tuple[int, Future[Any]]:
         """
         For clients: as a stale `query` of the replicated objects, which the host answers only once it has news. Return a
-        number for `cancel_wait`, and the future.
+        number for `cancel_wait`, and the future. `watched` is the question that the host passes to `begin_query` for it.
         """
     def wait_applied(self, /, beyond: "int") -> Future[None]:
         """
@@ -1175,6 +1189,22 @@ class TailEntries:
     def __next__(self, /) -> Entry:
         """
         The next entry. Raises `RaftError` if the file cannot be read.
+        """
+
+@final
+class TrackedEntries:
+    """
+    An iterator over the entries of `apply_batch`, which reports each one to the node as progress. Private.
+
+    With `is_exact`, the caller applies each entry before it takes the next, and calls `stop` if it leaves its loop
+    early. An exception or a stall is then attributed to that entry. Outside of a node, it only iterates.
+    """
+    def __iter__(self, /) -> TrackedEntries: ...
+    def __new__(cls, /, entries: "object", is_exact: "bool" = True) -> TrackedEntries: ...
+    def __next__(self, /) -> Any: ...
+    def stop(self, /) -> None:
+        """
+        The code that follows belongs to no single entry.
         """
 
 @final

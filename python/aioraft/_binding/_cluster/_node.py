@@ -32,6 +32,7 @@ from .._log._route import Route
 from .._memory import Budget, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay import CheckSchedule
+from .._replica._machine_health import MachineHealth
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
 from .._runtime._pacing import Deadline, paced_calls, wait_uninterrupted
@@ -83,7 +84,7 @@ from ._start import (
     log_no_compaction,
     warn_of_missing_members,
 )
-from ._state_folder import open_state_folder
+from ._state_folder import StateFolder, open_state_folder
 
 if TYPE_CHECKING:
     from ._workers import Defaults, Worker
@@ -548,12 +549,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
             return await self._run_core(bound, place, None)
         folder = await open_state_folder(self._state_machine, self._data_dir)
         try:
-            await self._run_core(bound, place, folder.close)
+            await self._run_core(bound, place, folder)
         except BaseException:
             folder.close()  # perhaps no core has begun
             raise
 
-    async def _run_core(self, bound: socket.socket, place: Place | None, on_end: Callable[[], None] | None) -> None:
+    async def _run_core(self, bound: socket.socket, place: Place | None, folder: StateFolder | None) -> None:
         is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
         if self._closing:
             raise self._closed_during_start_error()
@@ -599,9 +600,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
         is_in_test = self._faults is not None or runtime.is_under_test()
         has_workers = self._client_socket is not None
         parts = NodeParts(
-            self._id, self._data_dir, self._checks, self._answer, has_workers, is_in_test, contextvars.copy_context()
+            self._id,
+            self._data_dir,
+            self._checks,
+            self._answer,
+            has_workers,
+            is_in_test,
+            contextvars.copy_context(),
+            MachineHealth(None if folder is None else folder.path),
         )
-        replica.on_end = on_end
+        replica.on_end = None if folder is None else folder.close
         core = replica.open(parts, make_core, durable_index)
         if not is_restored:
             self._log.replace(replica)

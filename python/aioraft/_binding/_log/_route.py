@@ -77,7 +77,9 @@ class Route(abc.ABC):
 
     def running_core(self) -> Core:
         """Return the core if it runs. Raises if it has stopped, is closed or is closing."""
-        core = self.started_core()
+        core = self.core
+        if core is None:
+            raise self.not_running_error()
         stopped = core.stopped
         if stopped is not None:
             error = copy.copy(stopped)  # a copy, so that each call has its own traceback

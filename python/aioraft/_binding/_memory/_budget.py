@@ -60,7 +60,7 @@ _ALLOWANCE_BYTES: Final = 4 << 20
 """Small commands may take this much before the figures are renewed."""
 
 _IDLE_INTERVAL_S: Final = 1.0
-"""The core also takes the reports as heartbeats of the event loop (src/core/node/hangs.rs)."""
+"""The core also takes the reports as heartbeats of the event loop (hangs.rs and stalls.rs in src/core/node)."""
 _BUSY_INTERVAL_S: Final = 0.2
 """The time between two reports; the shorter one while the state changes, or a voter is short of memory."""
 
@@ -146,8 +146,8 @@ class Budget:
     NO_REFUSALS: Final = (("memory", 0), ("max_state_bytes", 0))
     """The limits that it counts in `Metrics.limits`."""
 
-    def __init__(self, node_id: int, core: Core, config: Config) -> None:
-        """Report this node's memory from now on, until `core` ends."""
+    def __init__(self, node_id: int, core: Core, config: Config, on_report: Callable[[Core], None]) -> None:
+        """Report this node's memory from now on, until `core` ends. `on_report` shares the timer of these reports."""
         self.past_bytes = 0
         """What the `Past` of each log keeps, together. That has a limit of its own."""
         self.pasts: dict[Recording, None] = {}
@@ -179,6 +179,7 @@ class Budget:
         self._largest: str | None = None
         """Kept until the next report: a node may have thousands of groups, and of refusals."""
         self._failed_jobs = FailedJobs(core)
+        self._on_report = on_report
         self._gauge = Gauge()
         self._members: dict[int, _Member] = {}
         """This node, and the peers that have reported."""
@@ -398,6 +399,17 @@ class Budget:
     # Reports
 
     def _report(self) -> None:
+        try:
+            interval_s = self._send_report()
+        except (OSError, MemoryError):
+            # Without further reports, the core would take this event loop for stalled.
+            _log.exception("node %d could not measure its memory", self._id)
+            interval_s = _IDLE_INTERVAL_S
+        # The timer must not keep a node alive that the application has dropped.
+        self._timer = self._loop.call_later(interval_s, _report_again, weakref.WeakMethod(self._report))
+
+    def _send_report(self) -> float:
+        """Return the seconds until the next report."""
         self._largest = None
         self._expire_promises()
         self.renew(measures=True)
@@ -410,14 +422,14 @@ class Budget:
         advice = f"delete data, or raise the limit{self._largest_hint()}" if short else ""
         self._core.set_memory(own, f"{trouble}: {advice}" if trouble else None)
         self._failed_jobs.report()
+        self._on_report(self._core)
         if own.fill >= _WARNING_FILL and not self._is_short:
             fields = {"node": self._id, "limit": "memory"}
             _log.warning("%s: %s", _describe(self._id, own), advice, extra={"aioraft": fields})
         self._is_short = own.fill >= _WARNING_FILL - 0.05 * self._is_short  # one warning while it stays near that
         interval_s = _BUSY_INTERVAL_S if self._was_busy or short else _IDLE_INTERVAL_S
         self._was_busy = False
-        # The timer must not keep a node alive that the application has dropped.
-        self._timer = self._loop.call_later(interval_s, _report_again, weakref.WeakMethod(self._report))
+        return interval_s
 
     def _projected(self, member: _Member) -> MemoryStatus:
         """Return a member's memory once it has applied what this node has."""

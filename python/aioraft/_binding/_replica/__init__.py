@@ -8,6 +8,7 @@
 | `_result_copies` | encodes its results in time, if it runs beside objects |
 | `_upgrades` | calls its `upgrade`, and says whether the members allow a rise |
 | `_schedule` | proposes its scheduled commands |
+| `_machine_health` | collects what the status shows about the state machines of a node |
 | `_watched_questions`, `_refresh_rounds` | keeps its watched answers current; paces that, also for objects |
 | `_client_waits` | stands in for the clients that wait for news |
 | `_snapshots` | takes and restores snapshots |

@@ -9,7 +9,7 @@ import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, cast
 
-from ..._core import Entry
+from ..._core import Entry, TrackedEntries
 from .. import _upper_floor
 from .._errors import BuildRefusal
 from .._hooks import is_deferred_work
@@ -32,6 +32,22 @@ class ObjectsMissing(BuildRefusal):
     This is the cause of the `FatalError`. It is a BaseException: an Exception that `apply` raises is a result, and does
     not stop the node.
     """
+
+
+class _TrackedBatch(list[Entry]):
+    """The list that `apply_batch` gets. Iterating over it counts as progress, so a long batch is no stall (rule H4).
+
+    That does not identify a failing entry: the method may decode all entries before it applies the first.
+    """
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Entry]:
+        return TrackedEntries(super().__iter__(), is_exact=False)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """An application's pickles must not refer to this class."""
+        return list, (self[:],)
 
 
 class ComparedMachine(Applier):
@@ -97,7 +113,7 @@ class ComparedMachine(Applier):
         return [*results, *self._apply_batch(entries[begin:])] if begin < len(entries) else results
 
     def _apply_batch(self, entries: Sequence[Entry]) -> Any:
-        results: Any = self._machine.apply_batch(entries)
+        results: Any = self._machine.apply_batch(_TrackedBatch(entries))
         if type(results) is not list:
             if inspect.isawaitable(results) or not isinstance(results, Iterable):
                 return cast("object", results)  # the core says what is wrong with it

@@ -31,6 +31,7 @@ from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
+from ._machine_health import MachineHealth
 from ._schedule import Schedule
 from ._site import CopySite
 from ._upgrades import Upgrades
@@ -51,6 +52,7 @@ class NodeParts(NamedTuple):
     """Whether to make the checks that cost too much for production."""
     context: contextvars.Context
     """That of the node's start. The copy of a group is made within some caller's, of which its tasks are no part."""
+    health: MachineHealth
 
 
 class Placement(NamedTuple):
@@ -93,6 +95,8 @@ class Replica(Route):
         """If set, the core asks it about each exception of `apply`, and stops the node for a fault of the machine."""
         self.keep_outcome: Callable[[Any, bool], bytes | None] | None = None
         """If set, the core calls it for each command with a key, and keeps what it returns."""
+        self.on_exception: Callable[[BaseException, int, int], None] | None = None
+        """If set, the core calls it with each exception that is a command's result, its index and its wall time."""
         self.schedule: Schedule | None = None
         """Set if the state machine has `scheduled_command`."""
         self.on_end: Callable[[], None] | None = None
@@ -128,6 +132,7 @@ class Replica(Route):
             self.copies.raised = RaisedEntries(self.copies, durable_index)
             self.is_fault = fault_check(own, node.data_dir)
             self.keep_outcome = keep if own.__keeps_results__ else None
+            self.on_exception = node.health.add_machine(own, None if group is None else group.path)
         if node.checks is not None and has_snapshot(machine) and not is_durable(machine):
             snapshot_check = None
             if node.is_in_test and _overrides(self.state_machine, "state_digest"):
@@ -135,7 +140,7 @@ class Replica(Route):
             self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
         self._upgrades = Upgrades(self.state_machine, self.name, node.id, None if group is None else group.kind)
         if has_schedule(self.state_machine):
-            self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command)
+            self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
         for_core = applier.open(self, self.replay, self.copies.raised)
         self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
         if self.replay is not None:
@@ -161,7 +166,7 @@ class Replica(Route):
     def attach(self) -> None:
         core, group = self.started_core(), self._group
         if group is None:
-            node_core, budget, is_common = core, Budget(self.node.id, core, self.config), True
+            node_core, budget, is_common = core, Budget(self.node.id, core, self.config, self.node.health.report), True
         else:
             node_core, budget, is_common = group.first.site.core, group.first.site.budget, group.is_common
         self.budget = budget
@@ -202,7 +207,7 @@ class Replica(Route):
 
     # The calls of this node
 
-    @property
+    @functools.cached_property
     def state_machine(self) -> StateMachine[Any]:
         """That of the application, if it has one."""
         return self.machine if self.applier.own is None else self.applier.own
@@ -218,9 +223,13 @@ class Replica(Route):
         return None if found is None else FirstCall.from_core(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        self.running_core()
+        core = self.running_core()
         await self.wait_until_readable(stale, seconds)
-        return self.state_machine.query(question)
+        try:
+            core.begin_query()
+            return self.state_machine.query(question)
+        finally:
+            core.end_query()
 
     def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
         return self._watched.next(question, seen, after, wants_pickle=wants_pickle)

@@ -31,6 +31,7 @@ from .._log._version_gate import VersionGate
 from .._runtime._pacing import Deadline
 from .._runtime._tasks import start_task
 from .._state_machine import check_version
+from ._machine_health import MachineHealth
 
 _REPEATS_MAX: Final = 100
 """After each so many commands in a row that leave the schedule as it was, it pauses. It does not stop, because many
@@ -66,11 +67,14 @@ class Scheduled(NamedTuple):
 
 
 class Schedule:
-    """That of one copy. Its task ends with the copy."""
+    """Proposes a replica's scheduled commands while it is the leader. Its task ends with the replica."""
 
-    def __init__(self, copy: Copy, gate: VersionGate, scheduled_command: Callable[[], object]) -> None:
+    def __init__(
+        self, copy: Copy, gate: VersionGate, scheduled_command: Callable[[], object], health: MachineHealth
+    ) -> None:
         self._copy = copy
         self._gate = gate
+        self._health = health
         self._scheduled_command = scheduled_command
         self._task: asyncio.Task[None] | None = None
         self._alarm: float | None = None
@@ -94,11 +98,12 @@ class Schedule:
 
     async def _run(self) -> None:
         core = self._copy.started_core()
-        with contextlib.suppress(NodeClosedError, FatalError):
+        try:
             while True:
                 await self._copy.wait_until_readable(True, None)
                 changes, _, _, term = core.leadership
                 if term is None:
+                    self._set_trouble(None)
                     self._set_alarm(core, None)
                     await core.wait_leadership(changes)
                 elif pause_s := await self._take_step(core, term):
@@ -106,6 +111,14 @@ class Schedule:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout(pause_s):
                             await core.wait_leadership(changes)  # unlike a sleep, it ends with the copy
+        except (NodeClosedError, FatalError):
+            pass
+        finally:
+            self._set_trouble(None)
+
+    def _set_trouble(self, reason: str | None) -> None:
+        """Show in the status why the schedule makes no progress. `reason` must not quote a command or an exception."""
+        self._health.set_schedule_trouble(self, reason and f"the schedule of {self._copy.name} is failing: {reason}")
 
     async def _take_step(self, core: Core, term: int) -> float:
         """Wait for the next batch, or propose the command that is due. Return the seconds to pause afterwards."""
@@ -121,6 +134,7 @@ class Schedule:
                 self._warn_of_wall_clock(scheduled.at, core.timestamp)
             self._set_alarm(core, None if scheduled is None else scheduled.at)
             self._idle_at, self._failures = core.applied, 0
+            self._set_trouble(None)
             await core.wait_applied(core.applied)
             return 0.0
         self._set_alarm(core, None)
@@ -162,6 +176,7 @@ class Schedule:
             if not self._has_warned_of_version:
                 _log.warning("the scheduled command of %s is due, but %s", self._copy.name, error)
             self._has_warned_of_version = True
+            self._set_trouble(f"a command is due, but needs version {needed}, which is not in effect")
         else:
             self._has_warned_of_version = False
 
@@ -169,12 +184,13 @@ class Schedule:
         self._last_proposed, self._failures = scheduled, 0
         self._repeats += 1
         rounds, rest = divmod(self._repeats, _REPEATS_MAX)
+        self._set_trouble("its commands leave the same one due" if rounds else None)
         if rest:
             return 0.0
         if rounds == 1:
             _log.error(
                 "%d scheduled commands in a row have left the schedule of %s as it was, so it slows down: apply must "
-                "remove or postpone what is due. If it does that one by one, let the command name its item",
+                "remove or postpone what is due. Let one command handle all that is due",
                 _REPEATS_MAX,
                 self._copy.name,
             )
@@ -182,6 +198,7 @@ class Schedule:
 
     def _slow_down(self, what: str, error: BaseException) -> float:
         self._failures += 1
+        self._set_trouble(f"{what} ({type(error).__name__})")
         if self._failures.bit_count() == 1:  # ever more rarely
             message = "%s in %s (%d in a row), so the schedule slows down: %s"
             _log.error(message, what, self._copy.name, self._failures, safe_repr(error), exc_info=error)

@@ -95,7 +95,7 @@ class WatchedQuestions:
     """The questions for whose answers tasks and clients wait at one copy."""
 
     def __init__(self, copy: Copy, core: Core, query: Callable[[bytes], object]) -> None:
-        self._copy, self._core, self._query = copy, core, query
+        self._copy, self._core, self._machine_query = copy, core, query
         self._watched: dict[bytes, _Watched] = {}
         self._rounds = RefreshRounds(copy, self._outdated, self._refresh)
         self._is_following = False
@@ -115,6 +115,13 @@ class WatchedQuestions:
                 await self._wait_for_change(watched)
         finally:
             self._leave(watched)
+
+    def _query(self, question: bytes) -> object:
+        try:
+            self._core.begin_query(question)
+            return self._machine_query(question)
+        finally:
+            self._core.end_query()
 
     def _enter(self, question: bytes) -> _Watched:
         watched = self._watched[question] = self._watched.get(question) or _Watched(question)

@@ -136,7 +136,7 @@ class Session(Route):
     async def _wait_for_answer(self, asked: NextAnswer) -> Answer:
         while True:
             with contextlib.suppress(ApplyError):  # only from a host of 0.2.0: that of a query is inside the outcome
-                index, outcome = await self.wait_at_host(encode_wait(asked))
+                index, outcome = await self.wait_at_host(encode_wait(asked), asked.question)
                 return Answer(index, outcome, _outcomes.digest_of(outcome))
             try:
                 outcome = _outcomes.outcome_of(
@@ -148,10 +148,13 @@ class Session(Route):
                 return Answer(self.started_core().applied, outcome, digest)
             await asyncio.sleep(_FORMER_HOST_POLL_S)
 
-    async def wait_at_host(self, question: bytes) -> tuple[int, bytes]:
-        """Return the host's index and its answer, once it has news. Raises `ApplyError` for an error of the host."""
+    async def wait_at_host(self, question: bytes, watched: bytes | None = None) -> tuple[int, bytes]:
+        """Return the host's index and its answer, once it has news. Raises `ApplyError` for an error of the host.
+
+        The client stays at a host that is running the state machine's query for `watched` (rule H5).
+        """
         core = self.running_core()
-        number, answer = core.wait(question)
+        number, answer = core.wait(question, watched)
         try:
             answered: tuple[int, bytes] = await answer
         except asyncio.CancelledError:

@@ -21,9 +21,10 @@ PeerState: TypeAlias = Literal["probe", "replicate", "snapshot"]
 """How a leader sends its log to a follower. "probe": it looks for the last entry that both have. "replicate": it sends
 a stream of entries. "snapshot": it sends a snapshot."""
 
-Impairment: TypeAlias = Literal["disconnected", "hung disk", "refused", "catching up", "starting", "cut off"]
+Impairment: TypeAlias = Literal["disconnected", "hung disk", "stalled", "refused", "catching up", "starting", "cut off"]
 """Why a member could not carry the cluster, so that `Status.failures_tolerated` does not count it. "disconnected": the
-node that is asked has no connection to it. "hung disk": one of its writes has taken ten election timeouts. "refused":
+node that is asked has no connection to it. "hung disk": one of its writes has taken ten election timeouts. "stalled":
+its application has made no progress for ten election timeouts, and at least ten seconds. "refused":
 its build does not fit the stored values of a group. "catching up": it has just returned and lacks entries, or it is
 five election timeouts behind, in the cluster's log or in a group's. "starting": it has yet to check its replay, or to
 try its new types on the stored values. "cut off": it has no connection to another voter that counts."""
@@ -50,10 +51,12 @@ class PeerStatus:
     state: PeerState | None
     """How this node sends it the log; None unless this node leads."""
     impairment: Impairment | None = None
-    """Why it could not carry the cluster; None if it works. A client does not know that, and always has None."""
+    """Why it could not carry the cluster; None if it works. A client knows only "stalled"."""
     known_version: int | None = None
     """The newest version of the state machine that its build knows; None unless it is connected to this node, or to
     the host of this client."""
+    stall: str | None = None
+    """As `Status.stall`, for this peer."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -126,6 +129,25 @@ class MemoryStatus:
         """How near the node is to refusing commands that add data: from 0, to 1 or more when it refuses all of them."""
         of_memory = 1 - (self.capacity_bytes - self.state_bytes) / (self.limit_bytes - reserve_bytes(self.limit_bytes))
         return max(0.0, of_memory, self.state_bytes / self.max_state_bytes if self.max_state_bytes else 0.0)
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class MachineStatus:
+    """The application's state machines on one node, including those of its groups. The values are about a second old,
+    and contain no data of commands.
+    """
+
+    folder_bytes: int | None
+    """The total size of the files in the state machine's folder; None if it has no folder."""
+    undeclared_exceptions: int
+    """How many commands have raised an exception that `raises` does not declare, since the node's start. Entries that
+    the node has replayed count too."""
+    last_exception: str | None
+    """The class and the entry of the last one, such as "KeyError at entry 12"."""
+    has_recent_exception: bool
+    """Whether that entry is less than five minutes old."""
+    schedule_trouble: str | None
+    """Why a scheduled command fails on this node or a connected member, in one sentence; None if none does."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -225,6 +247,10 @@ class Status:
     """The version of the state machine that is in effect: see `StateMachine`."""
     known_version: int = 1
     """The newest version that this node's build knows. `PeerStatus.known_version` has those of the other members."""
+    stall: str | None = None
+    """What this node's application is running while it is stalled, such as "entry 42" or "a query"; otherwise None."""
+    machine: MachineStatus | None = None
+    """The node's state machines; None if it has none, for a moment after its start, and in the status of a group."""
 
     @property
     def voters(self) -> int:
@@ -262,12 +288,14 @@ def failures_tolerated(voters: int, working: int, in_groups: int | None) -> int:
 def from_core(figures: dict[str, Any]) -> Status:
     peers = tuple(PeerStatus(**peer) for peer in figures.pop("peers"))
     groups, health, memory = figures.pop("groups"), figures.pop("group_health"), figures.pop("memory")
+    machine = figures.pop("machine")
     return Status(
         **figures,
         peers=peers,
         groups=None if groups is None else GroupCounts(**groups),
         group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),
+        machine=None if machine is None else MachineStatus(**machine),
     )
 
 

@@ -31,7 +31,7 @@ from ..._binding._state_machine import (
 )
 from ..._binding._wire._entries import OBJECT, TIME
 from ..._binding._wire._outcomes import IMMUTABLE, Encoded
-from ..._core import Entry
+from ..._core import Entry, TrackedEntries
 from .._classes._methods import Method
 from .._classes._replicated import Replicated, check_objects, check_target
 from .._collections._dict import Dict
@@ -297,8 +297,10 @@ class Objects(StateMachine[Any]):
         """Apply entries until the time of a step is over. Yield wherever the work may pause (rule C8)."""
         steps, progress, upkeep, clock = self._dispatcher.steps, self._progress, self.upkeep, runtime.monotonic
         until = clock() + _STEP_S if len(entries) > 1 else math.inf
-        for entry in entries:
+        tracked = TrackedEntries(entries)
+        for entry in tracked:
             if results and clock() > until:
+                tracked.stop()
                 return
             progress.entry = entry
             try:

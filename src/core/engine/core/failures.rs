@@ -66,6 +66,11 @@ impl Engine {
         self.peers.hung = nodes.to_vec();
     }
 
+    /// Records the nodes whose application is stalled, which may include this one (rule H4).
+    pub fn set_stalled_nodes(&mut self, nodes: &[NodeId]) {
+        self.peers.stalled = nodes.to_vec();
+    }
+
     /// Whether the application of this node hangs.
     pub fn hangs(&self, node: NodeId) -> bool {
         self.peers.hung.contains(&node)

@@ -128,6 +128,11 @@ impl Engine {
         self.raw.raft.prs().get(id).is_some_and(|progress| progress.matched >= index)
     }
 
+    /// The commit index that this node knows.
+    pub fn committed(&self) -> u64 {
+        self.raw.raft.raft_log.committed
+    }
+
     /// The voters that lack much of the log, ascending. Only the leader knows them (rule H3).
     pub fn lagging_voters(&self) -> &[NodeId] {
         self.leader_state.as_ref().map_or(&[], |leading| leading.lag.lagging())

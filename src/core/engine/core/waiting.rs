@@ -21,14 +21,21 @@ impl Engine {
 
     /// Handles the application's call to transfer leadership to `to`; if `None`, to the voter with the longest log.
     pub fn handle_transfer(&mut self, token: Token, to: Option<NodeId>, deadline_ns: u64) {
-        if let Some(target) = to.filter(|target| *target != self.id && self.has_hung_disk(*target)) {
-            let reason = format!("a write to the disk of node {target} hangs, so it cannot lead: name another node");
+        if let Some(obstacle) = to.filter(|target| *target != self.id).and_then(|target| self.why_cannot_lead(target)) {
+            let reason = format!("{obstacle}, so it cannot lead: name another node");
             return self.effects.push(Effect::Ended(token, CallEnd::Failed(Failure::Transfer { reason })));
         }
         match self.transfers.handle_call(&self.raw, &self.peers.connected, token, to) {
             Some(effect) => self.effects.push(effect),
             None => self.calls.transfers.push(Waiter { token, deadline_ns }, ()),
         }
+    }
+
+    fn why_cannot_lead(&self, peer: NodeId) -> Option<String> {
+        if self.has_hung_disk(peer) {
+            return Some(format!("a write to the disk of node {peer} hangs"));
+        }
+        self.peers.stalled.contains(&peer).then(|| format!("the application of node {peer} is stalled"))
     }
 
     /// Prepares for closing the node: a leader transfers its leadership. [`Self::has_pending_calls`] is true until the
@@ -133,6 +140,11 @@ impl Engine {
         let mut targets = Cow::Borrowed(&self.peers.connected);
         for hung in &self.peers.hung_disks {
             targets.to_mut().remove(hung);
+        }
+        // A stalled node still commits entries, so it is better than no successor (rule H4).
+        let stalled = &self.peers.stalled;
+        if !stalled.is_empty() && targets.iter().any(|id| self.has_vote(*id) && !stalled.contains(id)) {
+            targets.to_mut().retain(|id| !stalled.contains(id));
         }
         self.transfers.advance(&mut self.raw, &targets, &mut self.calls.transfers, &mut self.effects);
     }

@@ -85,7 +85,7 @@ fn describe(
 }
 
 /// A group as `--group` takes it, in quotes, and without control characters.
-pub(super) fn label(group: &Group) -> String {
+pub(in crate::node) fn label(group: &Group) -> String {
     format!("{:?}", group.path())
 }
 
@@ -116,6 +116,8 @@ mod tests {
         storing_peers: Vec::new(),
         is_refused: false,
         unreached: Vec::new(),
+        stall: None,
+        keeps_up: None,
     };
 
     /// Group 7 is on nodes 1, 2 and 3.

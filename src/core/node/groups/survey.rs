@@ -12,6 +12,7 @@ use super::GroupReplica;
 use crate::engine::versions::Build;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::groups::GroupHealth;
+use crate::messages::wire::printable;
 use crate::messages::{GroupReport, Inquiry, LogEnd, ReplicaHealth};
 use crate::node::history::ClusterHistory;
 use crate::node::{Node, Packet, Routes};
@@ -66,6 +67,8 @@ pub(in crate::node) struct Survey {
     led_failed_jobs: u64,
     /// See [`GroupReport::builds`].
     builds: BTreeMap<String, Build>,
+    /// See [`GroupReport::schedule_trouble`].
+    schedule_trouble: Option<String>,
     /// How far back the members' logs reached at the last survey.
     pub history: ClusterHistory,
 }
@@ -116,6 +119,20 @@ impl Survey {
         self.peers.values().fold(own, |sum, report| sum.saturating_add(report.failed_jobs))
     }
 
+    /// See [`GroupReport::schedule_trouble`].
+    pub fn set_schedule_trouble(&mut self, trouble: Option<String>) {
+        if trouble != self.schedule_trouble {
+            self.schedule_trouble = trouble;
+            self.request();
+        }
+    }
+
+    /// Why scheduled commands fail on this node, or else on a peer. Only the leader of a log runs its schedule.
+    pub fn schedule_trouble(&self) -> Option<String> {
+        let of_peers = self.peers.values().filter_map(|report| report.schedule_trouble.as_ref());
+        self.schedule_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
+    }
+
     /// See [`Request::StateBuild`](crate::port::Request::StateBuild).
     pub fn set_build(&mut self, kind: String, build: Build) {
         // A kind's version and its readiness are stated apart. Each statement has the lowest values for the other.
@@ -161,6 +178,16 @@ impl Survey {
     /// The peers that report that their application hangs.
     pub fn hung_peers(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.peers.iter().filter(|(_, report)| report.health.hangs).map(|(id, _)| *id)
+    }
+
+    /// The peers that report that their application is stalled, and what each is running.
+    pub fn stalled_peers(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        self.peers.iter().filter_map(|(id, report)| Some((*id, report.health.stall.as_deref()?)))
+    }
+
+    /// The peers that report this value of [`ReplicaHealth::keeps_up`]. Release 0.3.0 reports neither.
+    pub fn peers_whose_pace_is(&self, keeps_up: bool) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.iter().filter(move |(_, report)| report.health.keeps_up == Some(keeps_up)).map(|(id, _)| *id)
     }
 
     /// The peers that report that their disk hangs.
@@ -278,10 +305,12 @@ impl Node {
             || (survey.own.inquiry, &survey.own.log_ends) != (survey.inquiry, &log_ends)
             || survey.own.failed_jobs != survey.led_failed_jobs
             || survey.own.builds != survey.builds
+            || survey.own.schedule_trouble != survey.schedule_trouble
             || (&survey.own.admitted, &survey.own.twins) != (&admitted, &self.twins)
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
+        survey.own.schedule_trouble.clone_from(&survey.schedule_trouble);
         survey.own.builds.clone_from(&survey.builds);
         (survey.own.admitted, survey.own.twins) = (admitted, self.twins.clone());
         let due_at = due_at.into_iter().chain(lag_due_at).chain(links_due_at).chain(self.survey_arrivals(&dead)).min();
@@ -309,6 +338,8 @@ impl Node {
         let first = &self.replica.engine;
         let mut health = ReplicaHealth {
             hangs: first.hangs(self.id),
+            stall: self.stalls.of(self.id).cloned(),
+            keeps_up: self.stalls.keeps_up().map(|keeps_up| keeps_up && !first.hangs(self.id)),
             has_hung_disk: first.has_hung_disk(self.id),
             is_starting: !self.impairments.is_accepted,
             is_refused: self.impairments.is_refused,

@@ -72,6 +72,7 @@ impl Node {
         }
         replica.engine.protect_locks_through(self.members.borrow().record.lingering_boot);
         replica.engine.set_hung_nodes(self.hung_nodes());
+        replica.engine.set_stalled_nodes(&self.stalls.members());
         self.disk.inform(&mut replica.engine);
         routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
         let added = GroupReplica {

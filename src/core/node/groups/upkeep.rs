@@ -67,6 +67,7 @@ impl Node {
         self.tick_turns(routes);
         self.tick_absence(routes);
         let chosen = self.tick_balance(routes);
+        let unfit = self.unfit_successors();
         let now_ns = self.now.clock.boottime_ns;
         let (me, now, deadline_ns) = (self.id, self.now.uptime, self.internal_deadline_ns());
         let (cluster, conf) = (self.replica.engine.membership(), self.replica.engine.conf_state());
@@ -132,12 +133,12 @@ impl Node {
             let engine = &mut local.replica.engine;
             let less_busy = chosen.filter(|(chosen, _)| chosen == group).map(|(_, to)| to);
             // A leader needs its application for the snapshots of other replicas (rule G11).
-            let is_healthy = |id| id == me && !engine.hangs(me) || engine.is_healthy_peer(id);
+            let is_healthy = |id| id == me && !engine.hangs(me) || engine.is_healthy_peer(id) && !unfit.contains(&id);
             let mut leaders = cluster.possible_leaders(&group_conf.voters, is_healthy);
             leaders.retain(|id| *id != me || is_healthy(me));
             let is_outranked = group_conf.voters.contains(&me) && !leaders.contains(&me);
             if is_outranked {
-                leaders.retain(|id| engine.is_healthy_peer(*id));
+                leaders.retain(|id| is_healthy(*id));
                 local.next_transfer_at = local.next_transfer_at.min(now + 3 * self.settings.tuning.election_timeout);
             }
             let target = less_busy.or_else(|| preferred_leader(*group, &leaders));

@@ -2,8 +2,8 @@
 
 use super::PortService;
 use crate::engine::{GroupId, FIRST_GROUP};
-use crate::messages::admin::{ListedPeer, Status};
-use crate::port::PeerStatus;
+use crate::messages::admin::{ListedPeer, RunningQuery, Status};
+use crate::port::{PeerStatus, Work};
 
 impl PortService<'_> {
     /// The status that tools get.
@@ -16,7 +16,8 @@ impl PortService<'_> {
         let status = self.ports.first.status.lock().clone();
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
         let (obstacle, of_disks) = (self.node.obstacle(self.network.routes()), self.node.describe_hung_disks());
-        let troubles = [of_disks, obstacle, of_groups, status.out_of_reach, status.certificates_trouble];
+        let of_stalls = self.node.describe_stalls();
+        let troubles = [of_disks, of_stalls, obstacle, of_groups, status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
             cluster: self.node.settings.cluster.clone(),
@@ -28,6 +29,8 @@ impl PortService<'_> {
             leader: status.leader.unwrap_or_default(),
             trouble: (!trouble.is_empty()).then(|| trouble.join("; ")),
             impairment: status.impairment.map(|impairment| impairment.name().to_owned()),
+            stall: status.stall,
+            machine: status.machine.map(|report| *report),
             voters_trouble: status.voters_trouble,
             commit: status.commit,
             applied: status.applied,
@@ -58,8 +61,22 @@ impl PortService<'_> {
         }
     }
 
-    /// The status that the clients of a group get.
-    pub fn status_for_clients(&mut self, group: GroupId) -> Status {
+    /// The status that the client on this connection gets, which uses `group`.
+    pub fn status_for_client(&mut self, group: GroupId, connection: u64) -> Status {
+        Status { running_query: self.running_query(group, connection), ..self.status_of_group(group) }
+    }
+
+    fn running_query(&self, group: GroupId, connection: u64) -> Option<RunningQuery> {
+        let activity = self.node.stalls.activity;
+        match activity.work {
+            _ if activity.group != group => None,
+            Work::ClientQuery(token) => self.node.clients(group)?.call_of(token, connection).map(RunningQuery::Call),
+            Work::WatchedQuery(checksum) => Some(RunningQuery::Watch(checksum)),
+            _ => None,
+        }
+    }
+
+    fn status_of_group(&mut self, group: GroupId) -> Status {
         let Some(replica) = self.node.group(group).filter(|_| group != FIRST_GROUP) else {
             return self.status_for_operators();
         };
@@ -84,13 +101,24 @@ impl PortService<'_> {
             machine_version: engine.version,
             known_version: known_version(self.node.id).unwrap_or(0),
             group_health: None,
+            machine: None,
             ..status.with_engine_counters(engine.counters)
         }
     }
 }
 
 fn listed_peer(status: PeerStatus) -> ListedPeer {
-    let PeerStatus { id, address, connected, trouble, matched, state, impairment, known_version, .. } = status;
+    let PeerStatus { id, address, connected, trouble, matched, state, impairment, known_version, stall, .. } = status;
     let impairment = impairment.map(|impairment| impairment.name().to_owned());
-    ListedPeer { id, address, connected, trouble, matched, state: state.map(str::to_owned), impairment, known_version }
+    ListedPeer {
+        id,
+        address,
+        connected,
+        trouble,
+        matched,
+        state: state.map(str::to_owned),
+        impairment,
+        known_version,
+        stall,
+    }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use super::{GroupPort, PortService};
 use crate::engine::{EngineStatus, GroupId, NodeId, FIRST_GROUP};
-use crate::messages::MemoryReport;
+use crate::messages::{MachineReport, MemoryReport};
 use crate::node::{Replica, Routes, Tuning};
 use crate::port::measures::{Limit, Refusals};
 use crate::port::{LeaderWatch, LogCounters, NodeMetrics, PeerStatus, PeerTraffic, Status};
@@ -43,6 +43,8 @@ pub(super) struct StatusState {
     pub unswitched_logs: u64,
     /// Which voters are short of memory, as the application has reported it.
     pub memory_trouble: Option<String>,
+    /// The application's last report about its state machines. The survey has its `schedule_trouble`.
+    pub machine: Option<MachineReport>,
     /// Whether this node was the leader or a candidate at the last update.
     pub is_active: bool,
     pub uncommitted_refusals: u64,
@@ -112,6 +114,9 @@ impl PortService<'_> {
             certificates_trouble,
             voters_trouble: self.node.describe_impaired_voters(self.network.routes()),
             groups: Some(self.node.group_counts()),
+            machine: self.ports.reported.machine.clone().map(|report| {
+                Box::new(MachineReport { schedule_trouble: self.node.groups.survey.schedule_trouble(), ..report })
+            }),
             ..self.members_status(self.node.first(), &engine)
         };
         self.fill_status(&mut status, &engine);
@@ -138,6 +143,7 @@ impl PortService<'_> {
             connected: self.network.routes().is_connected(*id),
             hangs: self.node.first().engine.hangs(*id),
             impairment: self.node.impairment_of(*id, self.network.routes()),
+            stall: self.node.impairments.stalled.get(id).cloned(),
             trouble: self.node.why_not_connected(*id, self.network.routes()),
             ..PeerStatus::default()
         });
@@ -147,6 +153,7 @@ impl PortService<'_> {
             incarnation: membership.incarnation,
             votes: votes(&self.node.id),
             impairment: self.node.impairment_of(self.node.id, self.network.routes()),
+            stall: self.node.impairments.stalled.get(&self.node.id).cloned(),
             metadata: metadata(&self.node.id),
             peers: peers.collect(),
             ..Status::default()

@@ -95,7 +95,7 @@ impl Environment for Driver {
                 }
                 Output::SendToClient { connection, answer } => self.send_to_client(connection, &answer),
                 Output::AnswerStatus { group, connection, call } => {
-                    let status = self.service().status_for_clients(group);
+                    let status = self.service().status_for_client(group, connection);
                     let (index, status) = (status.application_applied, status.encode_to_vec());
                     self.network.send_to_client(connection, Reply::Answered { call, index, answer: &status });
                 }

@@ -98,6 +98,7 @@ impl Rig {
         let mut options = options(nodes);
         let wake = Arc::new(Notify::new());
         let port = Port {
+            activity: Default::default(),
             inbox: Arc::new(Inbox::new(Box::new(DriverWaker(wake.clone())))),
             completions: Arc::new(Completions::new(Box::new(NoWake))),
             cursor: Arc::new(Cursor::at(0)),

@@ -1,0 +1,124 @@
+"""`MachineHealth`: collects the `MachineStatus` of a node from the state machines of all its logs."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import os
+import pathlib
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from ..._core import Core
+from .._runtime import runtime
+from .._state_machine import StateMachine, declared_classes
+from .._wire._status import MachineStatus
+
+_RECENT_NS: Final = 300 * 10**9
+"""For how long after its entry an exception counts as recent."""
+
+_FILES_PER_REPORT: Final = 200
+"""A folder with more files is measured over several reports, so that the event loop stays free."""
+
+_IDLE_REPORTS_PER_SCAN: Final = 30
+"""A database can also change its files without an entry, as in a compaction."""
+
+
+class MachineHealth:
+    """The node calls `report` with each of its heartbeats, so this needs no timer, and never visits idle groups."""
+
+    def __init__(self, folder: pathlib.Path | None) -> None:
+        self._has_machine = False
+        self._folder = None if folder is None else _FolderSize(folder)
+        self._exceptions = 0
+        self._last_exception: str | None = None
+        self._last_exception_ns = 0
+        self._schedule_troubles: dict[object, str] = {}
+        self._reported: MachineStatus | None = None
+
+    def add_machine(self, machine: StateMachine[Any], group: str | None) -> Callable[[BaseException, int, int], None]:
+        """Return the `Replica.on_exception` for a state machine of the application."""
+        self._has_machine = True
+        return functools.partial(self._count_exception, tuple(declared_classes(type(machine), "__raises__")), group)
+
+    def _count_exception(
+        self, declared: tuple[type, ...], group: str | None, error: BaseException, index: int, wall_ns: int
+    ) -> None:
+        """Only the class of `error` is shown, because its text may quote the command."""
+        if isinstance(error, declared):
+            return
+        self._exceptions += 1
+        if wall_ns >= self._last_exception_ns or not self._has_recent_exception():  # a group may replay old entries
+            of_group = "" if group is None else f" of group {group!r}"
+            self._last_exception = f"{type(error).__name__} at entry {index}{of_group}"
+            self._last_exception_ns = wall_ns
+
+    def set_schedule_trouble(self, schedule: object, trouble: str | None) -> None:
+        if trouble is None:
+            self._schedule_troubles.pop(schedule, None)
+        else:
+            self._schedule_troubles[schedule] = trouble
+
+    def report(self, core: Core) -> None:
+        """Pass the status to the node's core, if it has changed."""
+        if not self._has_machine:
+            return
+        status = MachineStatus(
+            folder_bytes=None if self._folder is None else self._folder.measure(core.applied),
+            undeclared_exceptions=self._exceptions,
+            last_exception=self._last_exception,
+            has_recent_exception=self._has_recent_exception(),
+            schedule_trouble=self._describe_schedules(),
+        )
+        if status != self._reported:
+            self._reported = status
+            core.set_machine_status(status)
+
+    def _has_recent_exception(self) -> bool:
+        return self._last_exception is not None and runtime.wall_ns() - self._last_exception_ns < _RECENT_NS
+
+    def _describe_schedules(self) -> str | None:
+        first = next(iter(self._schedule_troubles.values()), None)
+        others = len(self._schedule_troubles) - 1
+        return f"{first} (and {others} more)" if others > 0 else first
+
+
+class _FolderSize:
+    def __init__(self, folder: pathlib.Path) -> None:
+        self._folder = folder
+        self._total_bytes = 0
+        self._scan: Iterator[int] | None = None
+        self._scanned_bytes = 0
+        self._scanned_index: int | None = None
+        self._idle_reports = 0
+
+    def measure(self, applied_index: int) -> int:
+        """Continue the scan, or begin one if the files may have changed. Return the best figure so far."""
+        if self._scan is None:
+            self._idle_reports += 1
+            if applied_index == self._scanned_index and self._idle_reports < _IDLE_REPORTS_PER_SCAN:
+                return self._total_bytes
+            self._scan, self._scanned_index = _file_sizes(self._folder), applied_index
+            self._scanned_bytes = self._idle_reports = 0
+        sizes = list(itertools.islice(self._scan, _FILES_PER_REPORT))
+        self._scanned_bytes += sum(sizes)
+        if len(sizes) < _FILES_PER_REPORT:
+            self._scan, self._total_bytes = None, self._scanned_bytes
+        return max(self._total_bytes, self._scanned_bytes)
+
+
+def _file_sizes(top: pathlib.Path) -> Iterator[int]:
+    """Yield the size of each file below `top`, and 0 for each folder. Links are not followed."""
+    folders = [str(top)]
+    while folders:
+        # The state machine may delete any file or folder at any time.
+        with contextlib.suppress(OSError), os.scandir(folders.pop()) as children:
+            for child in children:
+                size_bytes = 0
+                with contextlib.suppress(OSError):
+                    if child.is_dir(follow_symlinks=False):
+                        folders.append(child.path)
+                    else:
+                        size_bytes = child.stat(follow_symlinks=False).st_size
+                yield size_bytes

@@ -1,0 +1,23 @@
+//! What a node reports about the application's state machines.
+
+use prost::Message;
+
+/// The fields of `aioraft.MachineStatus`. No text contains a payload.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MachineReport {
+    /// The size of the state machine's folder; `None` without one.
+    #[prost(uint64, optional, tag = "1")]
+    pub folder_bytes: Option<u64>,
+    /// How many commands have raised an undeclared exception since the node's start.
+    #[prost(uint64, tag = "2")]
+    pub undeclared_exceptions: u64,
+    /// The class of the last such exception, and its entry.
+    #[prost(string, optional, tag = "3")]
+    pub last_exception: Option<String>,
+    /// Whether that entry is only minutes old.
+    #[prost(bool, tag = "4")]
+    pub has_recent_exception: bool,
+    /// Why scheduled commands fail.
+    #[prost(string, optional, tag = "5")]
+    pub schedule_trouble: Option<String>,
+}

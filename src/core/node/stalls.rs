@@ -1,0 +1,273 @@
+//! Detects a *stalled* application, reports it, and moves leadership away from it (rule H4).
+//!
+//! Consensus does not depend on the application, so the node of a stalled one keeps voting and storing. An application
+//! always has work pending, at least the timer of its next heartbeat. It makes progress by a heartbeat, or by beginning
+//! or ending work that the driver has sent. The latter matters in a long batch, during which no timer runs.
+//!
+//! All groups share one event loop, so the node watches it once for all of them. Time counts in ticks, which stand still
+//! while the whole process is suspended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::groups::health::label;
+use super::replica::Application;
+use super::{Node, Routes};
+use crate::engine::replay::Stop;
+use crate::engine::{GroupId, NodeId};
+use crate::messages::wire::printable;
+use crate::mutants::{self, Mutant};
+use crate::port::{ActivitySample, Work};
+
+/// An application is stalled after this many election timeouts without progress, and at least as many seconds.
+const STALL_PERIODS: u32 = 10;
+
+/// The longest time between two heartbeats of an application.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A log event with this field must be written without the application's event loop.
+pub const BYPASSES_LOOP: &str = "bypasses_loop";
+
+/// What a node knows about the progress of its own application, and about the stalls of its peers.
+#[derive(Default)]
+pub(super) struct Stalls {
+    /// What the application was running at the start of this round.
+    pub activity: ActivitySample,
+    /// The tick of its last progress; `None` before the first.
+    progress_tick: Option<u64>,
+    pace: Pace,
+    /// The stalled members, which may include this node, with a description of what each is running.
+    members: BTreeMap<NodeId, String>,
+    /// The groups whose replay record names an entry at which this run has stalled.
+    recorded: BTreeSet<GroupId>,
+    /// While this node is stalled: the peers that report that they keep up.
+    peers_keeping_up: Vec<NodeId>,
+}
+
+impl Stalls {
+    /// What this member is running, if it is stalled.
+    pub fn of(&self, member: NodeId) -> Option<&String> {
+        self.members.get(&member)
+    }
+
+    pub fn members(&self) -> Vec<NodeId> {
+        self.members.keys().copied().collect()
+    }
+
+    /// See [`ReplicaHealth::keeps_up`](crate::messages::ReplicaHealth::keeps_up).
+    pub fn keeps_up(&self) -> Option<bool> {
+        (!self.members.is_empty()).then_some(self.pace.keeps_up)
+    }
+}
+
+const ADVICE: &str = "find the blocking code with `py-spy dump` (docs/operations/recovery.md#a-command-hangs)";
+
+fn describe_stall(member: NodeId, work: &str) -> String {
+    format!("the application of node {member} is stalled in {work}")
+}
+
+/// Measures whether the application applies entries soon after their commit.
+#[derive(Default)]
+struct Pace {
+    /// The commit index that the application has to reach next, and the tick at which it was read.
+    target: u64,
+    target_tick: u64,
+    keeps_up: bool,
+}
+
+impl Pace {
+    fn tick(&mut self, tick: u64, committed: u64, applied: u64, ticks_max: u64) {
+        let is_in_time = tick - self.target_tick <= ticks_max;
+        if applied >= self.target {
+            *self = Self { target: committed, target_tick: tick, keeps_up: is_in_time };
+        } else {
+            self.keeps_up &= is_in_time;
+        }
+    }
+}
+
+impl Node {
+    /// Takes a new reading of what the application is running.
+    pub fn handle_activity(&mut self, activity: ActivitySample) {
+        if std::mem::replace(&mut self.stalls.activity, activity).progress != activity.progress {
+            self.note_application_progress();
+        }
+    }
+
+    pub(super) fn note_application_progress(&mut self) {
+        self.stalls.progress_tick = Some(self.ticks());
+    }
+
+    /// Names each stalled member; `None` if there is none.
+    pub(super) fn describe_stalls(&self) -> Option<String> {
+        let sentences = self.impairments.stalled.iter().map(|(id, work)| describe_stall(*id, work)).collect::<Vec<_>>();
+        (!sentences.is_empty()).then(|| format!("{}: {ADVICE}", sentences.join("; ")))
+    }
+
+    /// An election timeout, and at least a second.
+    fn stall_period(&self) -> Duration {
+        self.settings.tuning.election_timeout.max(Duration::from_secs(1))
+    }
+
+    fn ticks_in(&self, duration: Duration) -> u64 {
+        duration.div_duration_f64(self.settings.tuning.tick_interval()).ceil() as u64
+    }
+
+    fn is_application_stalled(&self) -> bool {
+        let mut limit = self.stall_period() * STALL_PERIODS;
+        if !self.stalls.activity.work.is_from_driver() {
+            // This code may have begun just before the next heartbeat was due.
+            limit += HEARTBEAT_INTERVAL;
+        }
+        self.stalls.progress_tick.is_some_and(|tick| self.ticks() - tick > self.ticks_in(limit))
+    }
+
+    pub(super) fn tick_stalls(&mut self) {
+        self.forget_passed_stalls();
+        if self.closing.has_begun() {
+            return;
+        }
+        let reported_pace = self.stalls.keeps_up();
+        let (committed, applied) = (self.replica.engine.committed(), self.replica.application_applied);
+        self.stalls.pace.tick(self.ticks(), committed, applied, self.ticks_in(self.stall_period()));
+
+        let own = self.is_application_stalled().then(|| (self.id, self.describe_work()));
+        let of_peers = self.groups.survey.stalled_peers().map(|(id, work)| (id, printable(work)));
+        let members = of_peers.chain(own).collect::<BTreeMap<_, _>>();
+        if members != self.stalls.members {
+            self.set_stalled_members(members);
+        }
+        if self.stalls.keeps_up() != reported_pace {
+            self.groups.survey.request();
+        }
+        self.wake_groups_for_successors();
+    }
+
+    fn describe_work(&self) -> String {
+        let ActivitySample { work, group, .. } = self.stalls.activity;
+        let running = match work {
+            Work::Other => return "other code on its event loop".to_owned(),
+            Work::Entries { first, last } if first == last => format!("entry {first}"),
+            Work::Entries { first, last } => format!("one of the entries {first} to {last}"),
+            Work::Upgrade(index) => format!("the upgrade at entry {index}"),
+            Work::ClientQuery(_) | Work::WatchedQuery(_) | Work::LocalQuery => "a query".to_owned(),
+            Work::Snapshot => "snapshot()".to_owned(),
+            Work::Restore => "restore()".to_owned(),
+        };
+        match self.replica.engine.groups().get(group) {
+            Some(group) => format!("{running} of group {}", label(group)),
+            None => running,
+        }
+    }
+
+    fn set_stalled_members(&mut self, members: BTreeMap<NodeId, String>) {
+        let (me, before) = (self.id, std::mem::replace(&mut self.stalls.members, members.clone()));
+        for (&peer, work) in members.iter().filter(|(id, _)| !before.contains_key(id)) {
+            let message = format!("{}: {ADVICE}", describe_stall(peer, work));
+            if peer == me {
+                tracing::warn!(node = me, { BYPASSES_LOOP } = true, "{message}");
+                self.record_stall();
+            } else {
+                tracing::warn!(node = me, peer, "{message}");
+            }
+        }
+        for &peer in before.keys().filter(|id| !members.contains_key(id)) {
+            let is_running = peer == me || self.groups.survey.report_of(peer).is_some();
+            if is_running {
+                tracing::info!(node = me, peer, "the application of node {peer} is no longer stalled");
+                // Idle groups return to their preferred leader.
+                self.request_turns_for_leaders();
+            }
+        }
+        if !members.keys().eq(before.keys()) {
+            let ids = self.stalls.members();
+            for replica in self.groups.iter_mut().chain([&mut self.replica]) {
+                replica.engine.set_stalled_nodes(&ids);
+            }
+        }
+        self.groups.survey.request();
+        self.reporting.is_status_changed = true;
+    }
+
+    /// Stores the stalled entry, so that `aioraft inspect` can name it after the process was killed.
+    fn record_stall(&mut self) {
+        let ActivitySample { work, group, .. } = self.stalls.activity;
+        let stop = match work {
+            Work::Entries { first, last } => Stop::stalled("apply", first, last),
+            Work::Upgrade(index) => Stop::stalled("upgrade", index, index),
+            _ => return,
+        };
+        if let Some(engine) = self.engine_of(group) {
+            engine.handle_application_stop(stop);
+            self.stalls.recorded.insert(group);
+        }
+    }
+
+    /// Removes the records of stalled entries that have been applied after all. An idle group has no ticks in which to do
+    /// that. If the entry was interrupted instead, as by Ctrl-C, its record stays.
+    fn forget_passed_stalls(&mut self) {
+        for group in std::mem::take(&mut self.stalls.recorded) {
+            let is_first = group == self.replica.group;
+            let replica = if is_first { Some(&mut self.replica) } else { self.groups.poll_soon(group) };
+            let Some(replica) = replica else { continue };
+            replica.sync_applied_index();
+            replica.engine.forget_passed_stop();
+            if replica.engine.replay_record().stop.is_some() && matches!(replica.application, Application::Open(_)) {
+                self.stalls.recorded.insert(group);
+            }
+        }
+    }
+
+    /// Wakes the idle groups that a stalled node leads once a peer can take them over. `groups::upkeep` transfers them.
+    fn wake_groups_for_successors(&mut self) {
+        let is_stalled = self.stalls.of(self.id).is_some();
+        let peers = if is_stalled { self.groups.survey.peers_whose_pace_is(true).collect() } else { Vec::new() };
+        if peers.iter().any(|peer| !self.stalls.peers_keeping_up.contains(peer)) {
+            self.request_turns_for_leaders();
+        }
+        self.stalls.peers_keeping_up = peers;
+    }
+
+    /// The members to which this node transfers no group while it is stalled.
+    pub(super) fn unfit_successors(&self) -> Vec<NodeId> {
+        if self.stalls.of(self.id).is_none() {
+            return Vec::new();
+        }
+        let members = self.replica.engine.membership().members.iter();
+        let arbiters = members.filter(|(_, member)| member.priority() == 0).map(|(id, _)| *id);
+        arbiters.chain(self.groups.survey.peers_whose_pace_is(false)).collect()
+    }
+
+    /// If this node leads the cluster and is stalled: the voter that should lead instead. There is none while all
+    /// members run the same slow entry, such as a migration.
+    pub(super) fn successor_of_stalled_leader(&self, routes: &dyn Routes) -> Option<NodeId> {
+        let engine = &self.replica.engine;
+        if engine.leader().0 != Some(self.id) || mutants::on(Mutant::StalledLeaderStays) {
+            return None;
+        }
+        let candidates = self.stalls.peers_keeping_up.iter().filter_map(|&id| {
+            let member = engine.membership().members.get(&id)?;
+            let may_lead = engine.has_vote(id) && member.priority() > 0 && member.departure().is_none();
+            (may_lead && self.impairment_of(id, routes).is_none()).then_some((member.priority(), id))
+        });
+        candidates.max().map(|(_, id)| id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn h4_an_application_keeps_up_only_while_it_applies_entries_soon_after_their_commit() {
+        let mut pace = Pace::default();
+        let mut keeps_up = |tick, committed, applied| {
+            pace.tick(tick, committed, applied, 10);
+            pace.keeps_up
+        };
+        assert!(keeps_up(1, 100, 90) && keeps_up(5, 200, 99) && keeps_up(9, 300, 150), "it is always a little behind");
+        assert!(!keeps_up(20, 900, 299));
+        assert!(!keeps_up(21, 900, 300) && !keeps_up(22, 900, 400), "it is working through a backlog");
+        assert!(keeps_up(25, 900, 900));
+    }
+}
