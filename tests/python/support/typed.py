@@ -18,7 +18,8 @@ class Typed:
 
     async def __call__(self, *arguments: str, status: ExitStatus = ExitStatus.OK) -> str:
         """Run a command and check its exit status. Return its standard output, or its standard error if it fails."""
-        typed = [*arguments, "--cluster", "aioraft.testing"]
+        is_offline = arguments[0] in ("inspect", "replay")
+        typed = [*arguments] if is_offline else [*arguments, "--cluster", "aioraft.testing"]
         self._capsys.readouterr()
         ended = await asyncio.to_thread(_cli.main, typed)
         output, errors = self._capsys.readouterr()

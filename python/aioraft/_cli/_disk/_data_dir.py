@@ -90,11 +90,20 @@ def describe_log(report: Report, group: int | None) -> str:
     return next(names, "the cluster's own log")
 
 
+FINDING_THE_ENTRY: Final = (
+    "to find the exact entry, start the node again, which applies that batch one entry at a time. Wait until it stops "
+    "or reports a stall, then run `aioraft inspect`"
+)
+
+
 def _replay_lines(report: Report) -> Iterator[str]:
     for it in report["replays"][:_LISTED_MAX]:
         log, stop = describe_log(report, it["group"]), it["stop"]
         if stop is not None:
-            yield f"stopped at entry {stop['index']} of {log}: {stop['reason']}"
+            event = "stalled" if stop["is_stall"] else "stopped"
+            yield f"{event} at entry {stop['index']} of {log}: {stop['reason']}"
+            if not stop["is_exact"]:
+                yield FINDING_THE_ENTRY
         if it["skips"]:
             yield f"passes over entry {', '.join(map(str, it['skips']))} of {log}"
         if it["source"] is not None:
@@ -438,7 +447,11 @@ class Stop(TypedDict):
     index: int
     """The entry that could not be applied, or after which the state was not the expected one."""
     is_check: bool
-    """Whether a replay has given another state than the node had. Otherwise a command has raised."""
+    """Whether a replay has given another state than the node had. Otherwise a command has raised or stalled."""
+    is_exact: bool
+    """Whether `index` is the entry at fault. Otherwise it is the first entry of a batch that contains that entry."""
+    is_stall: bool
+    """Whether the entry was still running when the node ended. It might have finished later."""
     reason: str
 
 

@@ -17,7 +17,7 @@ from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import plural, printable, write_lines, write_result
 from .._parser import count, member, node_id
-from ._data_dir import Replay, Report, describe_log, read_report
+from ._data_dir import FINDING_THE_ENTRY, Replay, Report, Stop, describe_log, read_report
 from ._owner import keeping_owner
 
 _REPAIRS_AT_ONCE: Final = 16
@@ -130,7 +130,9 @@ def _replay_arguments(parser: argparse.ArgumentParser) -> None:
     order.add_argument("--from", dest="source", metavar="ID", type=node_id, help="take the state of this node instead")
     order.add_argument("--accept", action="store_true", help="keep the state that today's code gives")
     order.add_argument("--skip", metavar="INDEX", type=count, help="pass over this entry")
-    parser.add_argument("--force", action="store_true", help="with --skip: even if the node has not stopped there")
+    parser.add_argument(
+        "--force", action="store_true", help="with --skip: even if this entry is not known to have raised here"
+    )
     add_group_argument(parser)
 
 
@@ -138,7 +140,13 @@ def _run_replay(arguments: argparse.Namespace) -> ExitStatus:
     choose = _logs_to_skip if arguments.skip else _stopped_logs
     # All directories are checked before the first one is changed.
     reports = [_read_stopped(data_dir, arguments.group) for data_dir in arguments.data_dirs]
-    for data_dir, report, logs in [(it["data_dir"], it, choose(arguments, it)) for it in reports]:
+    orders = [(report["data_dir"], report, choose(arguments, report)) for report in reports]
+    if arguments.skip and len({logs[0] for _, _, logs in orders}) > 1:
+        raise CommandError(
+            f"not all of these nodes have stopped at entry {arguments.skip} of the same log: add --group",
+            ExitStatus.REFUSED,
+        )
+    for data_dir, report, logs in orders:
         try:
             with keeping_owner(data_dir):
                 _core.order_replay(data_dir, logs, skip=arguments.skip, source=arguments.source)
@@ -192,17 +200,44 @@ def _logs_to_skip(arguments: argparse.Namespace, report: Report) -> list[int | N
     index, data_dir = arguments.skip, report["data_dir"]
     stops = [(it["group"], it["stop"]) for it in _selected(report) if it["stop"] and not it["stop"]["is_check"]]
     logs = {group for group, stop in stops if stop["index"] == index}
-    logs |= {it["group"] for it in _selected(report) if index in it["skips"]}
+    already_skipping = {it["group"] for it in _selected(report) if index in it["skips"]}
+    logs |= already_skipping
     if len(logs) > 1:
         raise CommandError(f"several logs in {data_dir} have stopped there: add --group", ExitStatus.REFUSED)
-    if logs or arguments.force:
+    if not arguments.force and not already_skipping:
+        for _, stop in stops:
+            if stop["index"] == index:
+                _check_stop_is_proof(data_dir, stop)
+    in_batches = {group for group, stop in stops if not stop["is_exact"] and stop["index"] < index}
+    # Without --group, --force means the cluster's own log, where this index is an unrelated entry.
+    may_mean_group = report["group"] is None and bool(in_batches) and None not in in_batches
+    if logs or (arguments.force and not may_mean_group):
         return list(logs) or [None if report["group"] is None else report["group"]["id"]]
     others = ", ".join(f"entry {stop['index']} of {describe_log(report, group)}" for group, stop in stops[:5])
+    if in_batches:
+        others += f", or later in that batch: {FINDING_THE_ENTRY}"
     raise CommandError(
         f"the node in {data_dir} has not stopped at entry {index}{others and f', but at {others}'}. If it was down or "
         "killed when the others stopped there, add --force, and --group for an entry of a group",
         ExitStatus.REFUSED,
     )
+
+
+def _check_stop_is_proof(data_dir: str, stop: Stop) -> None:
+    """Raise `CommandError` if skipping the entry of `stop` might drop an acknowledged write (rule E4)."""
+    if not stop["is_exact"]:
+        raise CommandError(
+            f"entry {stop['index']} is only the first of the batch in which the node in {data_dir} has failed, and "
+            f"may be an acknowledged write: {FINDING_THE_ENTRY}. Add --force only if another node has named exactly "
+            "this entry",
+            ExitStatus.REFUSED,
+        )
+    if stop["is_stall"]:
+        raise CommandError(
+            f"the node in {data_dir} was stalled at entry {stop['index']}, but that command may only be slow, and "
+            "another node may have applied and acknowledged it. If every node stalls at this entry, add --force",
+            ExitStatus.REFUSED,
+        )
 
 
 def _describe_order(arguments: argparse.Namespace) -> str:
@@ -238,7 +273,8 @@ all groups that have stopped, or to that of --group.
 
 Also use --from if a state machine with make_durable() has lost its data.
 
-Use --skip if a command stops every node: the entry then has no effect. Do that in the directory of every node.
+Use --skip if a command stops every node: the entry then has no effect. Do that in the directory of every node. A
+command that stalls every node also needs --force, because it may only be slow.
 
 If the former code can be started once, or the command can be mended, do that instead: nothing is lost then.
 """,
