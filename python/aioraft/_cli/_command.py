@@ -30,8 +30,8 @@ class ExitStatus(enum.IntEnum):
 _MEANINGS = {
     ExitStatus.OK: "success",
     ExitStatus.PROBLEM_FOUND: (
-        "a problem was found: no leader, a disk that hangs, copies that differ, or a data directory that a node would "
-        "not start from"
+        "a problem was found: no leader, a hung disk, a stalled application, copies that differ, or a data directory "
+        "that a node would not start from"
     ),
     ExitStatus.USAGE: "the arguments are wrong",
     ExitStatus.UNREADABLE: (

@@ -59,7 +59,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
 def _describe_stalls(status: Status) -> str:
     """Say what each stalled member is running. Unlike `Status.voters_trouble`, this includes learners."""
     members: list[Status | PeerStatus] = [status, *status.peers]
-    stalled = [member for member in members if member.impairment == "stalled" and member.stall]
+    stalled = [member for member in members if member.stall]
     return "; ".join(f"the application of node {member.id} is stalled in {member.stall}" for member in stalled)
 
 

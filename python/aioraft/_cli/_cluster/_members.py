@@ -42,8 +42,8 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
     is_full = status["memory"] is not None and MemoryStatus(**status["memory"]).fill >= _FULL
     copies_differ = status["difference"] is not None and not is_only_doubt(status["difference"])
-    has_hung_disk = any(node["impairment"] == "hung disk" for node in (status, *status["peers"]))
-    has_problem = is_troubled or is_full or copies_differ or has_hung_disk
+    is_stuck = any(node["impairment"] in ("hung disk", "stalled") for node in (status, *status["peers"]))
+    has_problem = is_troubled or is_full or copies_differ or is_stuck
     return ExitStatus.PROBLEM_FOUND if has_problem else ExitStatus.OK
 
 
@@ -73,9 +73,9 @@ _STATUS = Subcommand(
 Shows the status of a running node: who leads, how far its log is committed and applied, its snapshot, its disk, and its
 connections to the others. Of several nodes it asks the first that can be reached.
 
-Ends with status 1 if the node knows of no leader or is full, if a write to the disk of any member hangs, if copies of
-the state are known to differ, or if any group has failed or has no leader. Failed jobs are shown, and are no such
-problem.
+Ends with status 1 if the node knows of no leader or is full, if any member has a hung disk or a stalled application,
+if copies of the state are known to differ, or if any group has failed or has no leader. Failed jobs, commands and
+schedules are shown, but do not change the exit status.
 """,
     add_arguments=_add_query_arguments,
     run=_show_status,
@@ -105,8 +105,10 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
             "switch",
             [waiting, "it keeps fields safe from rollbacks, and ends the way back to the early builds before 0.1.0"],
         )
+    if (machine := status["machine"]) is not None:
+        yield "machine", list(_machine_lines(machine))
     if (memory := status["memory"]) is not None:
-        yield "memory", [_memory_line(memory)]
+        yield "memory", [_memory_line(memory, has_machine=machine is not None)]
     yield "log", list(_log_lines(status))
     snapshot = f"of entry {status['snapshot_index']}, {format_bytes(status['snapshot_bytes'])}"
     yield "snapshot", [snapshot if status["snapshot_index"] else "none yet"]
@@ -120,13 +122,22 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
 
 
 def _machine_version_lines(status: StatusAnswer) -> list[str]:
-    """Return nothing unless the state machine of some member has a version."""
+    """Return nothing unless this node has a state machine, or that of some member has a version."""
     members: list[NodeStatus | Peer] = [status, *status["peers"]]
     known = {member["id"]: member["known_version"] for member in members}
-    if all(version in (1, None) for version in known.values()):
+    if status["machine"] is None and all(version in (1, None) for version in known.values()):
         return []
     builds = ", ".join(f"node {member}: {known[member] or 'not known'}" for member in sorted(known))
     return [f"state machine: {status['machine_version']} is in effect; the builds know {builds}"]
+
+
+def _machine_lines(machine: NodeMachine) -> Iterator[str]:
+    if machine["folder_bytes"] is not None:
+        yield f"{format_bytes(machine['folder_bytes'])} in the state machine's folder"
+    last = "" if machine["last_exception"] is None else f"; the last was {machine['last_exception']}"
+    yield f"{plural(machine['undeclared_exceptions'], 'undeclared exception')} in apply since this node's start{last}"
+    if machine["schedule_trouble"] is not None:
+        yield machine["schedule_trouble"]
 
 
 def _voters_line(status: StatusAnswer) -> str:
@@ -142,12 +153,13 @@ def _voters_line(status: StatusAnswer) -> str:
     return f"{connected} of {voters} are connected{of_them}; failures tolerated: {tolerated}{where}"
 
 
-def _memory_line(memory: NodeMemory) -> str:
+def _memory_line(memory: NodeMemory, *, has_machine: bool) -> str:
     figures = MemoryStatus(**memory)
-    return (
-        f"{format_bytes(figures.used_bytes)} of {format_bytes(figures.limit_bytes)}; objects have "
-        f"{format_bytes(figures.state_bytes)}, and may grow to {format_bytes(figures.state_limit_bytes)}"
-    )
+    used = f"{format_bytes(figures.used_bytes)} of {format_bytes(figures.limit_bytes)}"
+    if has_machine and not figures.state_bytes:
+        return used  # "0 B" would be read as the size of the state machine
+    objects, limit = format_bytes(figures.state_bytes), format_bytes(figures.state_limit_bytes)
+    return f"{used}; objects have {objects}, and may grow to {limit}"
 
 
 def _groups_line(counts: CountedGroups, health: HealthOfGroups | None) -> str:
@@ -245,6 +257,7 @@ class Peer(TypedDict):
     state: str | None
     impairment: str | None
     known_version: int | None
+    stall: str | None
 
 
 class CountedGroups(TypedDict):
@@ -279,6 +292,16 @@ class NodeMemory(TypedDict):
     max_state_bytes: int | None
 
 
+class NodeMachine(TypedDict):
+    """The fields of `aioraft.MachineStatus`."""
+
+    folder_bytes: int | None
+    undeclared_exceptions: int
+    last_exception: str | None
+    has_recent_exception: bool
+    schedule_trouble: str | None
+
+
 class NodeStatus(TypedDict):
     """The status of a node. Keys without a description are the fields of `aioraft.Status` with the same names."""
 
@@ -292,9 +315,11 @@ class NodeStatus(TypedDict):
     term: int
     leader: int | None
     trouble: str | None
-    """Says whose disk hangs, why there is no leader, which nodes cannot be reached, and which groups have failed or
-    have no leader."""
+    """Says whose disk hangs or application is stalled, why there is no leader, which nodes cannot be reached, and
+    which groups have failed or have no leader."""
     impairment: str | None
+    stall: str | None
+    machine: NodeMachine | None
     voters_trouble: str | None
     difference: str | None
     failed_jobs: int

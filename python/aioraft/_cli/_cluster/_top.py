@@ -47,7 +47,8 @@ Shows each node of a cluster, refreshed every second: its role, the entries that
 it lacks, how long fsyncs take, and what is wrong. One node is enough to find the others; those that refuse commands
 from this machine are shown as the others see them. q ends it.
 
-Printed once, it ends with status 1 if there is no leader, or if a group has failed or has no leader.
+Printed once, it ends with status 1 if there is no leader, if a member is stalled, or if a group has failed or has no
+leader.
 """,
     add_arguments=_add_arguments,
     run=_run,
@@ -226,6 +227,7 @@ def overview(nodes: Sequence[PolledNode], now: float) -> Overview:
     most_current = max(alive.values(), key=_recency)
     members = {it["id"]: it for it in most_current.answers[-1].members["members"]}
     rows = [_row(it, alive.get(number), nodes, most_current.answers[-1], now) for number, it in members.items()]
+    rows = [_with_stall(row, most_current.answers[-1].status) for row in rows]
     known = {it["address"] for it in members.values()} | {node.address for node in alive.values()}
     rows += [_silent_row(node, now) for node in nodes if node.address not in known and not node.answers]
     voters = {number for number, it in members.items() if it["votes"]}
@@ -314,6 +316,15 @@ def _row(
     )
 
 
+def _with_stall(row: Row, status: NodeStatus) -> Row:
+    """Mark the row of a member that `status` reports as stalled."""
+    for member in (status, *status["peers"]):
+        if member["id"] == row.id and member["stall"] is not None:
+            trouble = f"its application is stalled in {member['stall']}"
+            return dataclasses.replace(row, health="stalled", severity="bad", trouble=trouble)
+    return row
+
+
 def _silent_member_row(member: Member, nodes: Sequence[PolledNode], most_current: NodeAnswer, now: float) -> Row:
     """Return the row of a member that does not answer, from what the other nodes report about it."""
     polled = next((node for node in nodes if _is_same_node(member, node)), None)
@@ -386,7 +397,8 @@ def show(poller: Poller, *, once: bool) -> ExitStatus:
     if once:
         width = console.width if console.is_terminal else sys.maxsize
         console.print(screen(cluster, history, width), soft_wrap=not console.is_terminal)
-        return ExitStatus.PROBLEM_FOUND if cluster.trouble or cluster.groups_trouble else ExitStatus.OK
+        has_stall = any(row.health == "stalled" for row in cluster.rows)
+        return ExitStatus.PROBLEM_FOUND if cluster.trouble or cluster.groups_trouble or has_stall else ExitStatus.OK
     with unbuffered_keys(), Live(console=console, screen=True, auto_refresh=False) as live:
         while True:
             live.update(screen(cluster, history, console.width), refresh=True)

@@ -74,11 +74,14 @@ function forClient({ newest: { node }, leader, history, names, machine }, ownDow
   }
   const ofGroups = groupsHeadline(node.group_health);
   const ofMachine = machineTrouble(machine, names);
+  const stalled = node.peers.filter(({ stall }) => stall);
+  const ofStalls = stalled.length ? stalledHeadline(stalled.map(({ id }) => id), names) : "";
   return {
-    kind: node.difference || ofGroups ? "bad" : ownDown || node.memory_trouble || failedJobs || ofMachine.detail ? "late" : "well",
+    kind: node.difference || ofGroups || ofStalls ? "bad" : ownDown || node.memory_trouble || failedJobs || ofMachine.detail ? "late" : "well",
     headline: `${capitaliseLabel(names.short(leader))} leads${node.difference ? ", and copies differ" : ""}${ofGroups}`
-      + ofMachine.headline + jobsHeadline(failedJobs),
+      + ofStalls + ofMachine.headline + jobsHeadline(failedJobs),
     detail: `${leaderText({ leader, history, names }, node.term)}${sentence(node.difference)}${sentence(node.memory_trouble)}`
+      + stalled.map(({ id, stall }) => ` ${capitaliseLabel(names.full(id))} is stalled in ${stall}.`).join("")
       + `${sentence(node.group_health?.trouble)}${ofMachine.detail}${jobsText(failedJobs)}${served}${note}${ownDown}`,
   };
 }

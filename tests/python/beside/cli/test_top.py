@@ -42,7 +42,7 @@ def node_answer(
 ) -> NodeAnswer:
     """Return the answer of node `number` of three. The leader has 500 entries."""
     peers = [
-        Peer(id=it, address=f"n{it}:1", connected=True, trouble=None, matched=matched, state="replicate")
+        Peer(id=it, address=f"n{it}:1", connected=True, trouble=None, matched=matched, state="replicate", stall=None)
         for it, matched in ((1, 500), (2, 490), (3, 0))
         if it != number
     ]
@@ -55,6 +55,7 @@ def node_answer(
         term=term,
         leader=leader,
         trouble=None,
+        stall=None,
         difference=None,
         unswitched_logs=0,
         memory=None,
@@ -98,6 +99,14 @@ def shown(cluster: Overview, history: Samples | None = None, width: int = COLUMN
         history.add(cluster)
     Console(file=output, width=width).print(screen(cluster, history, width))
     return output.getvalue()
+
+
+def test_stalled_members_are_named_even_if_they_cannot_be_asked() -> None:
+    leader = node_answer(1, stall="entry 7")
+    leader.status["peers"][1]["stall"] = "a query"
+    cluster = overview([polled_node(1, leader), polled_node(2, node_answer(2))], NOW)
+    assert [row.health for row in cluster.rows] == ["stalled", "ok", "stalled"]
+    assert "node 3: its application is stalled in a query" in shown(cluster)
 
 
 def test_three_healthy_nodes() -> None:

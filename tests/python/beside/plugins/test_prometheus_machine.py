@@ -25,12 +25,18 @@ from waiting import until
 pytestmark = pytest.mark.asyncio
 
 
-class Prices(aioraft.StateMachine[int], raises=ValueError):
+class NotANumberError(Exception):
+    pass
+
+
+class Prices(aioraft.StateMachine[int], raises=NotANumberError):
     """A command is an index into a list. Text raises a declared exception, and a large number an undeclared one."""
 
     is_schedule_broken = False
 
     def apply(self, entry: aioraft.Entry) -> int:
+        if not entry.data.isdigit():
+            raise NotANumberError
         return [5, 7][int(entry.data)]
 
     def scheduled_command(self) -> None:

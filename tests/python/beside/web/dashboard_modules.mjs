@@ -143,6 +143,14 @@ test("the peers of a stalled leader, follower or learner say what it is running"
   }
 });
 
+test("a client shows a stalled member", () => {
+  const status = client(1);
+  Object.assign(status.peers.find(({ id }) => id === 3), { impairment: "stalled", stall: "a query" });
+  const { kind, headline, detail } = view(open(status)).verdict;
+  assert.deepEqual([kind, headline], ["bad", "Node 1 leads, and node 3 is stalled"]);
+  assert.match(detail, /stalled in a query/);
+});
+
 const MACHINE = { folder_bytes: 9, undeclared_exceptions: 1, last_exception: "KeyError at entry 12", has_recent_exception: false, schedule_trouble: null };
 
 test("a node and a client warn of problems with the state machine, but not of an old exception", () => {
