@@ -13,6 +13,7 @@ import enum
 import inspect
 import json
 import sys
+import time
 
 import pydantic
 
@@ -127,6 +128,13 @@ if BUILD.startswith("database"):
 
         def query(self, question):
             return self.db.execute("SELECT sum(value) FROM term").fetchone()[0]
+
+
+def stall_until_replaced(node):
+    """Block the event loop until another node leads. Return this node's impairment, and that leader."""
+    while (status := node.status()).leader in (None, node.id):
+        time.sleep(0.05)
+    return status.impairment, status.leader
 
 
 async def fenced_batch(calls, commands):

@@ -1,0 +1,20 @@
+"""A node stalls beside members of the previous release, and can return to that release."""
+
+import pytest
+
+from releases import FORMER, HAS_VERSIONS, THIS
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_VERSIONS, reason="needs 0.3.0")]
+
+
+async def test_a_stalled_leader_hands_over_to_the_member_that_reports_its_pace(run):
+    await run.start([1, 2, 3], FORMER, "state machine")
+    await run.start([1, 2], THIS, "state machine")
+    assert await run(1, "await calls.propose(b'1')") == 1
+    leader = await run(1, "(await calls.wait_for_leader()).leader")
+    await run(leader, "await calls.transfer_leader(1)")
+
+    assert await run(1, "stall_until_replaced(calls)") == ["stalled", 2]
+
+    await run.start([1, 2], FORMER, "state machine")
+    assert [await run(number, "await calls.propose(b'1')") for number in (1, 2, 3)] == [2, 3, 4]
