@@ -81,6 +81,8 @@ ONLY_CHECKED: tuple[tuple[str, Callable[[str], None], str], ...] = (
     ("python examples/operated.py ", nothing, "run by test_operations.py, with all that stands around them"),
     ("python examples/upgraded.py ", nothing, "the same"),
     ("python examples/greedy.py ", nothing, "the same"),
+    ("python examples/endless.py ", nothing, "the same"),
+    ("py-spy dump ", nothing, "the same, where py-spy is installed"),
     ("kill -9 node ", nothing, "the same"),
     ("rm -r data", nothing, "the same"),
     ("Ctrl-C node ", nothing, "the same"),

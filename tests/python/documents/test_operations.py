@@ -76,19 +76,22 @@ class Walk:
         node.send_signal(how)
         node.communicate(timeout=DEADLINE)
 
+    def try_command(self, arguments: list[str]) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [sys.executable, "-m", "aioraft", *arguments],
+            cwd=self.path,
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE,
+            check=False,
+        )
+
     def command(self, arguments: list[str]) -> None:
         """Run an `aioraft` command. If it needs a leader, retry until there is one."""
         until = time.monotonic() + DEADLINE
         while True:
-            done = subprocess.run(
-                [sys.executable, "-m", "aioraft", *arguments],
-                cwd=self.path,
-                env=self.environment,
-                capture_output=True,
-                text=True,
-                timeout=DEADLINE,
-                check=False,
-            )
+            done = self.try_command(arguments)
             if done.returncode == 0:
                 return
             no_leader = arguments[0] == "status" and done.returncode in (1, 4)
@@ -193,6 +196,36 @@ def test_all_nodes_pass_over_a_command_that_stops_them(walk: Walk) -> None:
     # A node that has ended before it learned of the commit needs --force, as the page says.
     walk.run_all([line.replace("--skip 7", f"--skip {stops[0]['stop']['index']} --force") for line in way_out])
     walk.run_all(start)
+    assert [walk.add(number, 1) for number in (1, 2, 3)] == [6, 7, 8]
+
+
+@pytest.mark.slow
+def test_a_cluster_recovers_from_a_command_that_hangs(walk: Walk) -> None:
+    variables, _ = chapters("# Running a cluster")
+    start, (status,), (dump,), (*kill, inspect), (skip,) = chapters("## A command hangs")
+    walk.run_all(variables + start)
+    assert [walk.add(number, amount) for number, amount in ((1, 5), (2, 0), (3, 0))] == [5, 5, 5]
+    print(-1, file=walk.nodes[1].stdin, flush=True)
+
+    until, entries = time.monotonic() + DEADLINE, []
+    while len(entries) < 3:
+        assert time.monotonic() < until
+        shown = walk.try_command(status.split()[1:])
+        entries = re.findall(r"is stalled in entry (\d+)", shown.stdout)
+    (index,) = set(entries)
+    assert (shown.returncode, "failures tolerated: 0" in shown.stdout) == (1, True)
+    if shutil.which("py-spy"):
+        dump = dump.replace("PID", str(walk.nodes[1].pid))
+        stacks = subprocess.run(dump.split(), capture_output=True, text=True, check=False)
+        assert "apply (endless.py" in stacks.stdout or "ermission" in stacks.stderr
+
+    while f"stalled at entry {index} " not in walk.try_command(inspect.split()[1:]).stdout:
+        assert time.monotonic() < until  # an operator is slower than the write of that record
+    walk.run_all(kill)
+    assert f"stalled at entry {index} " in walk.try_command(inspect.split()[1:]).stdout
+    skip = skip.replace("--skip 7", f"--skip {index}")
+    assert "--force" in walk.try_command(skip.removesuffix(" --force").split()[1:]).stderr
+    walk.run_all([skip, *start, status])
     assert [walk.add(number, 1) for number in (1, 2, 3)] == [6, 7, 8]
 
 

@@ -129,9 +129,16 @@ TESTS: dict[str, tuple[str, ...]] = {
     "a leader is cut off while its proposals with `holding=term` are under way": (
         "test_a_deposed_leader_does_not_write_after_its_successor",
     ),
-    "`apply` takes a second for each entry, or the application blocks its loop for 5 s": (
+    "`apply` takes over a second for each entry": (
         "test_a_slow_state_machine_delays_only_the_callers_on_its_own_node",
+        "test_slow_commands_are_logged_with_a_rate_limit",
+    ),
+    "the application blocks its loop for 5 s": (
         "test_a_leader_keeps_leading_while_the_application_blocks_its_event_loop",
+    ),
+    "the application makes no progress for ten election timeouts, and at least 10 s": (
+        "test_an_idle_leader_hands_over_the_cluster_and_its_idle_groups",
+        "test_leadership_stays_during_a_long_migration",
     ),
     "a reader of `commits()` stops reading, or is cancelled": (
         "test_a_stalled_commits_reader_does_not_buffer_entries_in_memory",
