@@ -30,6 +30,7 @@ pub mod _core {
             long_answer::LongAnswer,
             machines::Machines,
             owner::notice_fork,
+            recording_callback::RecordingCallback,
             recover::recover,
             replay::order_replay,
             restore::{check_backup, cluster_of_backup, open_backup, read_backup, restore},

@@ -12,6 +12,7 @@ import weakref
 from collections.abc import Callable, Iterable, MutableSet
 from typing import Any, Final, NoReturn, Self, TypeVar
 
+from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
 from ._statements import changes_schema, is_plain, split_script, why_refused
 
@@ -119,7 +120,7 @@ class Reader(_Connection):
             self.rollback()
 
 
-class Writer(_Connection):
+class Writer(_Connection, RecordingConnection):
     """Refuses, with a `NotSupportedError`, what would let the copies differ."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:

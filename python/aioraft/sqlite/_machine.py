@@ -10,6 +10,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from typing import Any, ClassVar, Final, TypeVar, final
 
 from .. import ConfigError, Entry, FatalError, StateMachine
+from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
 from ._connections import Reader, Writer, connect
 from ._copies import Copies, content_of, replace_content
@@ -228,12 +229,23 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         finally:
             writer.is_checking = False
         writer.finish_statements()
+        if writer.callback_errors:
+            self.__raise_fault_of_callback()
         if writer.veto is not None and not isinstance(outcome, Exception):
             outcome = writer.veto
         if writer.errors or isinstance(outcome, Exception) or not writer.in_transaction:
             self.__handle_errors(outcome if isinstance(outcome, Exception) else None)
         writer.own.execute("RELEASE aioraft_command")
         return outcome
+
+    def __raise_fault_of_callback(self) -> None:
+        """Stop the node if SQLite has hidden an exception that only this process may have got."""
+        errors = self.__writer.callback_errors.copy()
+        self.__writer.callback_errors.clear()
+        is_fault = fault_check(self, str(self.__folder))
+        for error in errors:
+            if not isinstance(error, Exception) or isinstance(error, MemoryError) or (is_fault and is_fault(error)):
+                raise error
 
     def __handle_errors(self, raised: Exception | None) -> None:
         """Undo a command that has raised. A fault stops the node, also if `apply` has caught it."""
@@ -258,6 +270,12 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
     @final
     def upgrade(self, version: int, entry: Entry) -> None:
         """Run the SQL of this version, in one transaction."""
+        try:
+            self.__migrate(version, entry)
+        finally:
+            self.__raise_fault_of_callback()  # the authorizer also runs for the statements around the schema's
+
+    def __migrate(self, version: int, entry: Entry) -> None:
         own = self.__writer.own
         # SQLite changes a column by building its table anew. Dropping the old one must not delete the rows that refer
         # to it, so the foreign keys are checked at the end instead (https://sqlite.org/lang_altertable.html).
@@ -287,6 +305,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
             writer.is_checking = False
             writer.errors.clear()
             writer.finish_statements()
+            self.__raise_fault_of_callback()
         writer.own.execute("INSERT INTO aioraft_schema VALUES (?, ?)", (version, self.schema[version]))
 
     def __begin_entry(self, entry: Entry) -> None:

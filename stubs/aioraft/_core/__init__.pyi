@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -1064,6 +1064,14 @@ class ReadyItems:
         """
         Remove the first item, and return its number. Raises IndexError if there is none.
         """
+
+@final
+class RecordingCallback:
+    """
+    Calls `function`. An exception is appended to the list `raised`, and then raised as usual. Private.
+    """
+    def __call__(self, /, *arguments: "object") -> Any: ...
+    def __new__(cls, /, function: "object", raised: "list[BaseException]") -> RecordingCallback: ...
 
 @final
 class RowParts:

@@ -1,7 +1,9 @@
 """What a command of a `SQLiteStateMachine` can do, without a node."""
 
+import _thread
 import contextlib
 import itertools
+import signal
 import sqlite3
 import tempfile
 from pathlib import Path
@@ -332,3 +334,62 @@ def test_a_snapshot_of_another_class_is_refused_and_changes_nothing(opened):
     with pytest.raises(ValueError, match="not from a SQLiteStateMachine"):
         machine.restore(b'{"bolt": 5}' * 100)()
     assert machine.durable_applied() == (1, 1)
+
+
+class LocalError(Exception):
+    pass
+
+
+def with_failing_callbacks(error):
+    def fail(*_):
+        raise error
+
+    class Aggregate:
+        step = inverse = fail
+        value = finalize = int
+
+    class Failing(SQLiteStateMachine, faults=LocalError):
+        schema = {1: "CREATE TABLE t (x); INSERT INTO t VALUES ('a'), ('b')", 2: "UPDATE t SET x = scalar(x)"}  # noqa: RUF012
+
+        def configure(self, db):
+            db.create_function("scalar", 1, fail)
+            db.create_aggregate("grouped", 1, Aggregate)
+            db.create_window_function("windowed", 1, Aggregate)
+            db.create_collation("ordered", fail)
+
+        def apply(self, entry):
+            with contextlib.suppress(Exception):
+                self.db.execute(entry.data.decode()).fetchall()
+
+    return Failing
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, MemoryError, LocalError])
+@pytest.mark.parametrize("value", [b"scalar(x)", b"grouped(x)", b"windowed(x) OVER ()", b"max(x COLLATE ordered)"])
+def test_a_local_failure_in_a_callback_is_no_result(opened, error, value):
+    machine = opened(with_failing_callbacks(error))
+    with pytest.raises(error):
+        machine.apply_batch(entries_of([b"SELECT %s FROM t" % value]))
+    with pytest.raises(error):
+        machine.upgrade(2, *entries_of([b""]))
+    assert machine.durable_applied() is None
+
+
+@pytest.mark.parametrize("error", [ZeroDivisionError, OSError])
+def test_other_exceptions_of_a_function_are_sql_errors(opened, error):
+    assert opened(with_failing_callbacks(error)).apply_batch(entries_of([b"SELECT scalar(1)"])) == [None]
+
+
+def test_a_signal_during_a_statement_is_no_result(opened):
+    def apply(db):
+        # No Python code runs between the signal and the first instruction of the date function.
+        db.create_function("ctrl_c", 0, _thread.interrupt_main)
+        db.execute("SELECT ctrl_c(), CURRENT_TIMESTAMP")
+
+    machine, handler = opened(with_apply(apply)), signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            machine.apply_batch(entries_of([b""]))
+    finally:
+        signal.signal(signal.SIGINT, handler)
+    assert machine.durable_applied() is None

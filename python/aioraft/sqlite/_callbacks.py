@@ -1,0 +1,56 @@
+"""Keeps the exceptions of the Python callbacks that SQLite runs (rule E17).
+
+`sqlite3` replaces such an exception by an ordinary SQL error, which would become the command's result. If the cause is
+local, such as Ctrl-C during a slow statement, this replica alone would then lack the command.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import types
+from collections.abc import Callable
+from typing import Any, Final
+
+from .._core import RecordingCallback
+
+_AGGREGATE_METHODS: Final = ("step", "finalize", "value", "inverse")
+
+
+class RecordingConnection(sqlite3.Connection):
+    """Wraps each callback that can change the outcome of a statement."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.callback_errors: list[BaseException] = []
+
+    def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
+        super().create_function(name, narg, self._recording(func), deterministic=deterministic)
+
+    def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
+        super().create_aggregate(name, n_arg, self._recording_aggregate(aggregate_class))
+
+    def create_window_function(self, name: str, num_params: int, aggregate_class: Any, /) -> None:
+        super().create_window_function(name, num_params, self._recording_aggregate(aggregate_class))
+
+    def create_collation(self, name: str, callback: Any, /) -> None:
+        super().create_collation(name, self._recording(callback))
+
+    def set_authorizer(self, authorizer_callback: Any) -> None:
+        super().set_authorizer(self._recording(authorizer_callback))
+
+    def set_progress_handler(self, progress_handler: Any, n: int) -> None:
+        super().set_progress_handler(self._recording(progress_handler), n)
+
+    def _recording(self, callback: Callable[..., object] | None) -> Any:
+        return None if callback is None else RecordingCallback(callback, self.callback_errors)
+
+    def _recording_aggregate(self, aggregate_class: Callable[[], object] | None) -> Any:
+        if aggregate_class is None:
+            return None
+
+        def create() -> types.SimpleNamespace:
+            aggregate = aggregate_class()
+            names = [name for name in _AGGREGATE_METHODS if hasattr(aggregate, name)]
+            return types.SimpleNamespace(**{name: self._recording(getattr(aggregate, name)) for name in names})
+
+        return self._recording(create)
