@@ -66,6 +66,9 @@ pub struct Stop {
     /// The error's message.
     #[prost(string, tag = "3")]
     pub reason: String,
+    /// The last entry that may be at fault; 0 if only `index` is known. Release 0.3.0 drops this field.
+    #[prost(uint64, tag = "4")]
+    pub batch_end: u64,
 }
 
 /// These parts of [`Stop::reason`] are a stored format. Release 0.3.0 writes the first one too. It also keeps and shows
@@ -86,7 +89,12 @@ impl Stop {
 
     fn among(first: u64, last: u64, event: String) -> Self {
         let reason = if first == last { event } else { event + IN_BATCH };
-        Self { index: first, is_check: false, reason }
+        Self { index: first, is_check: false, reason, batch_end: last }
+    }
+
+    /// The index from which on the application has got past the fault.
+    pub fn last_suspect(&self) -> u64 {
+        self.index.max(self.batch_end)
     }
 
     /// Whether `index` is the entry at fault, and not just the first one of its batch.
@@ -109,7 +117,7 @@ impl ReplayRecord {
         // Without a snapshot, it begins after the log's origin.
         let begin = snapshot.max(state.truncated.0);
         record.check.take_if(|check| check.index <= begin || state.term(check.index) != Some(check.term));
-        record.stop.take_if(|stop| stop.index <= snapshot);
+        record.stop.take_if(|stop| stop.last_suspect() <= snapshot);
         record.skips.retain(|index| *index > state.truncated.0);
         record
     }

@@ -119,7 +119,7 @@ impl Replay {
             return Err(ApplyFailed {
                 message,
                 cause: None,
-                stop: Some(Box::new(Stop { index, is_check: true, reason })),
+                stop: Some(Box::new(Stop { index, is_check: true, reason, batch_end: 0 })),
             });
         }
         self.pending.store(0, Relaxed);

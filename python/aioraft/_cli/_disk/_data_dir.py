@@ -111,7 +111,7 @@ def _replay_lines(report: Report) -> Iterator[str]:
     if more := len(report["replays"][_LISTED_MAX:]):
         yield f"and {more} more groups: --json lists all"
     if any(it["stop"] for it in report["replays"]):
-        yield "if the node stops there again, see `aioraft replay --help`"
+        yield "if the node stops or stalls there again, see `aioraft replay --help`"
 
 
 def _group_note(group: StoredGroup) -> str:

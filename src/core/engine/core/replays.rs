@@ -49,7 +49,8 @@ impl Engine {
     pub fn forget_passed_stop(&mut self) {
         // A check fails when its entry is applied already. `handle_check` shows that it has passed.
         let (applied, checked) = (self.applier.queue.applied, self.replay.checked_index());
-        let is_passed = |stop: &mut Stop| if stop.is_check { checked != stop.index } else { applied >= stop.index };
+        let is_passed =
+            |stop: &mut Stop| if stop.is_check { checked != stop.index } else { applied >= stop.last_suspect() };
         if self.replay.stop.take_if(is_passed).is_some() {
             self.store_replay_record();
         }

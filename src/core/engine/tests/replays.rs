@@ -63,7 +63,7 @@ fn e2_a_replay_reaches_its_check_without_a_majority() {
 fn e4_a_replay_reaches_the_entry_of_a_stop_without_a_majority() {
     let mut world = with_commands(ON_DEMAND, &[b"a", b"b"]);
     let index = world.machine(3).engine.applied();
-    world.machine(3).engine.handle_application_stop(Stop { index, is_check: false, reason: "OSError".into() });
+    world.machine(3).engine.handle_application_stop(Stop::raised("apply", "OSError", index, index));
     world.settle();
     assert!(world.machine(3).state.hard_state.commit < index, "the commit index is saved at the next tick");
     world.restart(3);

@@ -123,7 +123,11 @@ impl Machine {
              has raised on the other nodes, and the version has stayed, take the state of one of them instead: \
              `aioraft replay DATA_DIR --from NODE`"
         );
-        ApplyFailed { message, cause: None, stop: Some(Box::new(Stop { index, is_check: false, reason })) }
+        ApplyFailed {
+            message,
+            cause: None,
+            stop: Some(Box::new(Stop { index, is_check: false, reason, batch_end: 0 })),
+        }
     }
 
     fn not_repeated_error(&self, py: Python<'_>, index: u64, version: Version, error: PyErr) -> ApplyFailed {
@@ -135,6 +139,10 @@ impl Machine {
             describe(py, &error)
         );
         let reason = format!("upgrade({version}) raised in a replay");
-        ApplyFailed { message, cause: Some(error), stop: Some(Box::new(Stop { index, is_check: false, reason })) }
+        ApplyFailed {
+            message,
+            cause: Some(error),
+            stop: Some(Box::new(Stop { index, is_check: false, reason, batch_end: 0 })),
+        }
     }
 }

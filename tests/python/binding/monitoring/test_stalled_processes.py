@@ -128,6 +128,10 @@ async def test_the_record_of_a_stall_stays_until_its_entry_is_applied(tmp_path, 
             await until_recorded(folder, lambda stop: not stop["is_exact"])
         assert "exact entry" in await typed("replay", data, "--skip", f"{index - 1}", status=ExitStatus.REFUSED)
 
+        async with running("batch", folder):
+            await asyncio.sleep(1)  # a liveness probe kills it after it has applied the first entry of the batch
+        assert [stop["index"] for stop in stops(folder)] == [index - 1]
+
         (folder / "log").unlink()
         async with running("batch", folder):
             await until_recorded(folder, lambda stop: stop["is_exact"])
