@@ -120,6 +120,7 @@ impl World {
                 }
                 self.resolve_barriers(process);
             }
+            Completion::Query { caller, .. } if caller.strong_count() == 0 => {}
             Completion::Query { token, payload, .. } => {
                 let key = payload.as_slice().try_into().map(u64::from_le_bytes).expect("a client asks for a key");
                 let answer = process.application.act(Operation { key, action: ObjectAction::Read });

@@ -16,6 +16,7 @@ use super::settings::ClientSettings;
 use super::status::ClientStatus;
 use crate::engine::NodeId;
 use crate::log_limiter::LogLimiter;
+use crate::messages::admin::RunningQuery;
 use crate::messages::client::{request_bytes_max, ClientRead, ClientRequest};
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
@@ -357,6 +358,9 @@ impl<C: Connection> Client<C> {
             (Some(link), _) if link.host.is_waking => no_session(link),
             (Some(link), _) if link.host.is_open && link.host.knows_no_leader => {
                 format!("node {} knows no leader: is a majority of the voters running?", link.host.id)
+            }
+            (Some(link), _) if matches!(link.host.running_query, Some(RunningQuery::Call(_))) => {
+                format!("node {} was busy with a slow query of this client", link.host.id)
             }
             (Some(link), _) if link.host.is_open => format!("node {} did not answer", link.host.id),
             _ if self.roamer.is_confined() => NOT_ADMITTED.to_owned(),

@@ -6,6 +6,7 @@ mod readers;
 mod waits;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
@@ -210,6 +211,12 @@ enum ClientCall {
         kind: CommandKind,
         payload: Vec<u8>,
     },
+    /// A query that was passed to the application, which skips it once `caller` is dropped.
+    DeliveredQuery {
+        connection: u64,
+        call: u64,
+        caller: Arc<()>,
+    },
 }
 
 impl ClientCall {
@@ -222,6 +229,7 @@ impl ClientCall {
             | Self::Resume { connection, .. }
             | Self::Propose { connection, .. }
             | Self::Ask { connection, .. }
+            | Self::DeliveredQuery { connection, .. }
             | Self::Query { connection, .. } => *connection,
         }
     }
@@ -256,7 +264,7 @@ impl HostedClients {
     /// The client's number for the query with this token, if it has come from this connection.
     pub(super) fn call_of(&self, token: Token, connection: u64) -> Option<u64> {
         match self.calls.get(&token)? {
-            ClientCall::Ask { connection: origin, call } if *origin == connection => Some(*call),
+            ClientCall::DeliveredQuery { connection: origin, call, .. } if *origin == connection => Some(*call),
             _ => None,
         }
     }
@@ -318,7 +326,9 @@ impl HostedClients {
                 ClientRequest::Cancel { call } if self.waits.cancel(context, connection, call..=call) => {}
                 ClientRequest::Cancel { call } if self.cancel_holder_watch(context, connection, call) => {}
                 ClientRequest::Cancel { call: cancelled } => self.forget_calls(context, |call| match call {
-                    ClientCall::Ask { connection: of, call } | ClientCall::Query { connection: of, call, .. } => {
+                    ClientCall::Ask { connection: of, call }
+                    | ClientCall::Query { connection: of, call, .. }
+                    | ClientCall::DeliveredQuery { connection: of, call, .. } => {
                         (*of, *call) == (connection, cancelled)
                     }
                     _ => false,
@@ -630,8 +640,7 @@ impl HostedClients {
             ClientRead::Query { kind, is_stale, payload } => {
                 let payload = payload.to_vec();
                 if is_stale {
-                    let token = self.register_call(ClientCall::Ask { connection, call });
-                    context.deliver(Completion::Query { token, kind, payload });
+                    self.deliver_query(context, connection, call, kind, payload);
                 } else {
                     let token = self.register_call(ClientCall::Query { connection, call, kind, payload });
                     context.replica.engine.handle_read(Reader { token, deadline_ns });
@@ -656,6 +665,20 @@ impl HostedClients {
                 context.put(Output::AnswerStatus { group, connection, call });
             }
         }
+    }
+
+    fn deliver_query(
+        &mut self,
+        context: &mut ClientContext<'_>,
+        connection: u64,
+        call: u64,
+        kind: CommandKind,
+        payload: Vec<u8>,
+    ) {
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        let token = self.register_call(ClientCall::DeliveredQuery { connection, call, caller: waiting });
+        context.deliver(Completion::Query { token, kind, payload, caller });
     }
 
     // Answers
@@ -753,7 +776,12 @@ impl HostedClients {
                 let (is_unsent, reason) = refusal_of(failure);
                 context.send(connection, ToClient::Refused { number, is_unsent, reason });
             }
-            (ClientCall::Ask { connection, call } | ClientCall::Query { connection, call, .. }, failure) => {
+            (
+                ClientCall::Ask { connection, call }
+                | ClientCall::Query { connection, call, .. }
+                | ClientCall::DeliveredQuery { connection, call, .. },
+                failure,
+            ) => {
                 let (problem, reason) = match failure {
                     Failure::TimedOutUnsent { reason } => (ReadFailure::TimedOut, reason),
                     Failure::TimedOut => (ReadFailure::TimedOut, "there was no answer in time".to_owned()),
@@ -773,7 +801,7 @@ impl HostedClients {
     ) {
         for ApplicationAnswer { token, index, answer } in answers {
             match (self.calls.remove(&token), answer) {
-                (Some(ClientCall::Ask { connection, call }), Some(answer)) => {
+                (Some(ClientCall::DeliveredQuery { connection, call, .. }), Some(answer)) => {
                     context.send(connection, ToClient::Answered { call, index, answer });
                 }
                 (Some(ClientCall::Propose { connection, client, number, arrived_ns, .. }), None) => {
@@ -841,8 +869,7 @@ impl HostedClients {
             },
             ClientCall::Ask { connection, call } => context.answer_call(connection, call, claims.unwrap_or_default()),
             ClientCall::Query { connection, call, kind, payload } => {
-                let token = self.register_call(ClientCall::Ask { connection, call });
-                context.deliver(Completion::Query { token, kind, payload });
+                self.deliver_query(context, connection, call, kind, payload);
             }
             ClientCall::Resume { connection, session } if context.replica.engine.clients().floor(session).is_some() => {
                 self.on_session_opened(context, connection, session);
@@ -853,7 +880,7 @@ impl HostedClients {
                 let answer = readers::found_group(context, number, index, &kind_and_name);
                 context.send(connection, answer);
             }
-            ClientCall::Open { .. } | ClientCall::Check { .. } => {}
+            ClientCall::Open { .. } | ClientCall::Check { .. } | ClientCall::DeliveredQuery { .. } => {}
         }
     }
 

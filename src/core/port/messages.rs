@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::capture::Capture;
@@ -459,6 +459,9 @@ pub enum Completion {
         kind: CommandKind,
         /// The query.
         payload: Vec<u8>,
+        /// Alive while the client waits here. Otherwise skip the query: the client may have taken it to another node, and
+        /// a slow one would block both (rule H5).
+        caller: Weak<()>,
     },
     /// Decide whether all these commands of a client may be proposed. Answer as a query, with one byte: 1 or 0.
     Check {

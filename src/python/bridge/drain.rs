@@ -363,7 +363,8 @@ impl Drain<'_> {
                 {
                     backlog.held.push(query)
                 }
-                Completion::Query { token, kind, payload } => {
+                Completion::Query { caller, .. } if caller.strong_count() == 0 => {}
+                Completion::Query { token, kind, payload, .. } => {
                     let apply_guard = self.enter_apply(Work::ClientQuery(token));
                     let outcome = self.core.machine.query(py, kind, &payload)?;
                     drop(apply_guard);

@@ -58,6 +58,19 @@ async def test_a_client_that_always_has_queries_in_flight_still_moves_to_the_lea
             await asyncio.gather(*(ask_until_moved(number / 200) for number in range(8)))
 
 
+@pytest.mark.virtual
+async def test_a_node_does_not_run_the_queued_query_of_a_client_that_has_left():
+    runs = []
+    async with Cluster(3, lambda: Reports(runs, lambda: None)) as cluster, cluster.connect() as client:
+        leader = await cluster.leader()
+        await until(lambda: host_of(client) == leader.id, "the move to the leader")
+        with cluster.pause_loop(leader.id):
+            await client.query(b"report", stale=True)
+            await asyncio.sleep(1)
+        await leader.propose(b"")
+        assert len(runs) == 1
+
+
 def host_of(client):
     return next((peer.id for peer in client.status().peers if peer.connected), None)
 
@@ -139,10 +152,11 @@ async def test_the_client_does_not_follow_the_leadership_that_its_query_has_move
 @pytest.mark.parametrize("end", ["cancelled", "timed out"])
 async def test_the_client_leaves_without_a_query_that_has_ended(end):
     async with threaded_cluster() as (cluster, client, _):
-        report = await cluster.begin(client.query(b"report", timeout=1 if end == "timed out" else 100))
+        report = await cluster.begin(client.query(b"report", timeout=3 if end == "timed out" else 100))
         if end == "cancelled":
             report.cancel()
-        await asyncio.gather(report, return_exceptions=True)
+        (error,) = await asyncio.gather(report, return_exceptions=True)
+        assert end == "cancelled" or "slow query" in str(error)
         assert (await client.query(b"other"), len(cluster.runs)) == (b"other", 1)
 
 
