@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import itertools
 import json
 import os
 import shutil
@@ -15,6 +16,7 @@ from typing import Final, TypedDict, cast
 from aioraft import _core
 from aioraft._binding._cluster._restored import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
+from aioraft._binding._wire._admin import AdminError
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
@@ -125,15 +127,24 @@ def _back_up(arguments: argparse.Namespace) -> ExitStatus:
 
 def _download(arguments: argparse.Namespace, path: str) -> Backup:
     stale, wall_ns = arguments.stale, None
+    attempts = itertools.count(1)
+
+    def back_up(client: _core.AdminClient, timeout: float) -> tuple[int, int, int, int, list[tuple[str, str]]]:
+        """A stalled application cannot take a snapshot, so prefer the next node."""
+        is_last_node = next(attempts) >= len(arguments.nodes)
+        if (stall := client.status(timeout)["stall"]) is not None:
+            if not is_last_node:
+                raise AdminError(f"its application is stalled in {stall}", "turned-away")
+            write_notice("aioraft backup", f"waiting for the node's application, which is stalled in {stall}")
+        return client.backup(path, stale, True, timeout)
+
     try:
         if arguments.base is not None:
             with as_regular_file(arguments.base) as base, progress(lambda: f"{format_bytes(_written(path))} written"):
                 (index, size, checksum, groups, lacking), wall_ns = write_moment(arguments, base, path)
         else:
             with progress(lambda: describe_download(path)):
-                index, size, checksum, groups, lacking = call_cluster(
-                    arguments, lambda client, timeout: client.backup(path, stale, True, timeout), changes=False
-                )
+                index, size, checksum, groups, lacking = call_cluster(arguments, back_up, changes=False)
     except OSError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
     except CommandError as error:

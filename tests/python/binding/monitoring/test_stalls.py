@@ -17,6 +17,7 @@ from aioraft.objects import Counter
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing import Cluster
 from processes import reserved_addresses
+from typed import Typed
 from waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
@@ -258,3 +259,13 @@ async def test_slow_commands_are_logged_with_a_rate_limit(kind, caplog):
         assert f"{entries} took 1.5 s" in one.message
         assert f"entry {later} took 3.0 s" in other.message
         assert "1 more" in other.message
+
+
+@pytest.mark.real_time
+async def test_a_backup_avoids_a_stalled_member(tmp_path, capsys):
+    async with Cluster(3, Sleeper, config=CONFIG) as cluster:
+        await (await cluster.leader()).propose(b"0")
+        with cluster.pause_loop(1):
+            await until(lambda: stalled_members(cluster.nodes[0]) == {1}, "the stall")
+            addresses = ",".join(node.address for node in cluster.nodes)
+            assert "holds the state" in await Typed(capsys)("backup", str(tmp_path / "backup"), "--node", addresses)
