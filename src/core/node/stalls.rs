@@ -7,14 +7,13 @@
 //! All groups share one event loop, so the node watches it once for all of them. Time counts in ticks, which stand still
 //! while the whole process is suspended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::groups::health::label;
-use super::replica::Application;
 use super::{Node, Routes};
 use crate::engine::replay::Stop;
-use crate::engine::{GroupId, NodeId};
+use crate::engine::NodeId;
 use crate::messages::wire::printable;
 use crate::mutants::{self, Mutant};
 use crate::port::{ActivitySample, Work};
@@ -38,8 +37,6 @@ pub(super) struct Stalls {
     pace: Pace,
     /// The stalled members, which may include this node, with a description of what each is running.
     members: BTreeMap<NodeId, String>,
-    /// The groups whose replay record names an entry at which this run has stalled.
-    recorded: BTreeSet<GroupId>,
     /// While this node is stalled: the peers that report that they keep up.
     peers_keeping_up: Vec<NodeId>,
 }
@@ -123,7 +120,6 @@ impl Node {
     }
 
     pub(super) fn tick_stalls(&mut self) {
-        self.forget_passed_stalls();
         if self.closing.has_begun() {
             return;
         }
@@ -175,7 +171,7 @@ impl Node {
             let is_running = peer == me || self.groups.survey.report_of(peer).is_some();
             if is_running {
                 tracing::info!(node = me, peer, "the application of node {peer} is no longer stalled");
-                // Idle groups return to their preferred leader.
+                // Idle groups return to their preferred leader, and remove the record of a stalled entry.
                 self.request_turns_for_leaders();
             }
         }
@@ -189,7 +185,8 @@ impl Node {
         self.reporting.is_status_changed = true;
     }
 
-    /// Stores the stalled entry, so that `aioraft inspect` can name it after the process was killed.
+    /// Stores the stalled entry, so that `aioraft inspect` can name it after the process was killed. The engine removes
+    /// the record once the entry is applied. If the entry is interrupted instead, as by Ctrl-C, it stays.
     fn record_stall(&mut self) {
         let ActivitySample { work, group, .. } = self.stalls.activity;
         let stop = match work {
@@ -199,22 +196,6 @@ impl Node {
         };
         if let Some(engine) = self.engine_of(group) {
             engine.handle_application_stop(stop);
-            self.stalls.recorded.insert(group);
-        }
-    }
-
-    /// Removes the records of stalled entries that have been applied after all. An idle group has no ticks in which to do
-    /// that. If the entry was interrupted instead, as by Ctrl-C, its record stays.
-    fn forget_passed_stalls(&mut self) {
-        for group in std::mem::take(&mut self.stalls.recorded) {
-            let is_first = group == self.replica.group;
-            let replica = if is_first { Some(&mut self.replica) } else { self.groups.poll_soon(group) };
-            let Some(replica) = replica else { continue };
-            replica.sync_applied_index();
-            replica.engine.forget_passed_stop();
-            if replica.engine.replay_record().stop.is_some() && matches!(replica.application, Application::Open(_)) {
-                self.stalls.recorded.insert(group);
-            }
         }
     }
 

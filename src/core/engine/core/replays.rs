@@ -46,7 +46,7 @@ impl Engine {
     }
 
     /// Forgets where the application had stopped, once it is past that entry.
-    pub fn forget_passed_stop(&mut self) {
+    pub(super) fn forget_passed_stop(&mut self) {
         // A check fails when its entry is applied already. `handle_check` shows that it has passed.
         let (applied, checked) = (self.applier.queue.applied, self.replay.checked_index());
         let is_passed =
