@@ -245,6 +245,37 @@ async def test_neither_an_arbiter_nor_a_hanging_voter_succeeds_a_stalled_leader(
         await until(lambda: second.status().role == "leader", "the recovered voter to lead")
 
 
+async def test_an_arbiter_gets_no_idle_group_of_a_stalled_leader():
+    async with nodes_with_priorities(9, 0, 0) as (nodes, faults):
+        rooms = [node.groups("rooms", Sleeper) for node in nodes]
+        lobby = await rooms[1].open("lobby")
+        await asyncio.sleep(30)  # the group goes to rest
+        faults.hang(1, True)
+        await asyncio.sleep(30)
+        assert lobby.status().leader == 1
+
+
+async def test_a_voter_with_a_backlog_does_not_succeed_a_stalled_leader():
+    class SlowOnOneNode(Sleeper):
+        seconds = 0
+
+        def apply(self, entry):
+            time.sleep(self.seconds)
+
+    async with Cluster(2, SlowOnOneNode, config=dataclasses.replace(CONFIG, election_timeout=1)) as cluster:
+        leader = await cluster.leader()
+        follower, term = cluster.nodes[leader.id % 2], leader.status().term
+        follower.state_machine.seconds = 0.2
+        with cluster.pause_loop(leader.id):
+            backlog = asyncio.ensure_future(follower.propose_many([b""] * 500, timeout=200))
+            await until(lambda: stalled_members(follower) == {leader.id}, "the stall")
+            await asyncio.sleep(5)
+            assert follower.status().term == term
+            follower.state_machine.seconds = 0
+            await backlog
+            await until(lambda: follower.status().role == "leader", "the transfer")
+
+
 @pytest.mark.parametrize("kind", MACHINES)
 async def test_slow_commands_are_logged_with_a_rate_limit(kind, caplog):
     async with Cluster(1, config=CONFIG, **MACHINES[kind]) as cluster:
