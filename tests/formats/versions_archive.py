@@ -1,8 +1,8 @@
-"""Writes `versions-8`: a directory and a backup of a state machine whose version has risen.
+"""Writes `versions-8`: a directory and a backup of a state machine whose version was upgraded.
 
     python tests/formats/versions_archive.py
 
-The snapshot has the rise to version 2. The log after it has the rise to version 3, and so has the log of a group.
+The snapshot has the upgrade to version 2. The log after it has the upgrade to version 3, and so has the log of a group.
 """
 
 import asyncio

@@ -243,7 +243,7 @@ class ProposalTooLargeError(NotCommittedError, ValueError):
 class UpgradeError(NotCommittedError):
     """The call `needs` a higher version of the state machine, whose `upgrade` has raised the exception in `__cause__`.
 
-    The version has stayed, and the call was not made. The next such call tries the rise again.
+    The version has stayed, and the call was not made. The next such call tries the upgrade again.
     """
 
 

@@ -95,10 +95,10 @@ class StateMachine(abc.ABC, Generic[R]):
     result or of its exception: see `Node.propose`.
 
     `version` is the newest version that this build knows: 1, 2, 3 and so on. Count it up for a new command, and propose
-    that command with `needs=2`. The cluster's version rises when a call first needs that and all members know it. At
+    that command with `needs=2`. The cluster is upgraded when a call first needs that and all members know it. At
     that entry each node calls `upgrade(version)`, if the class has such a method, once for each version. Like `apply`,
     it must be deterministic, and may raise before it changes anything: the version then stays. If `upgrade` has a
-    parameter `entry`, it also gets the entry of the rise. After the rise, an older build does not start any more
+    parameter `entry`, it also gets the entry of the upgrade. After the upgrade, an older build does not start any more
     (docs/guide/growing.md).
 
     With `folder=True`, the node gives the state machine a folder for its files: see `open_folder`.
@@ -343,13 +343,13 @@ def check_version(what: str, version: object) -> int:
     return version
 
 
-def call_upgrade(machine: StateMachine[Any], rise: Entry) -> object:
+def call_upgrade(machine: StateMachine[Any], entry: Entry) -> object:
     """Call `upgrade`, if the state machine has it. That is no method of the base class, where it would hide that of a
     mixin, and allow only one of its two signatures.
     """
     if (upgrade := getattr(machine, "upgrade", None)) is None:
         return None
-    return upgrade(rise.version, entry=rise) if _takes_entry(upgrade) else upgrade(rise.version)
+    return upgrade(entry.version, entry=entry) if _takes_entry(upgrade) else upgrade(entry.version)
 
 
 def _takes_entry(upgrade: Callable[..., object]) -> bool:

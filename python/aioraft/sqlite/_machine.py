@@ -71,7 +71,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
 
     schema: ClassVar[Mapping[int, str]] = {}
     """The SQL of each version, from 1 on. The last one is the `version` of the class. That of a later version runs at
-    its rise, in one transaction; if it fails, the version stays. Never edit SQL that has run: add a version."""
+    its upgrade, in one transaction; if it fails, the version stays. Never edit SQL that has run: add a version."""
 
     __writer: Writer
     __reader: Reader

@@ -18,8 +18,8 @@ from ._replicas import (
     Disagreement,
     SimulatedReplica,
     can_be_compared,
-    rise_to_known_version,
     state_bytes,
+    upgrade_to_known_version,
 )
 from ._round_trips import Replayer
 from ._texts import format_difference
@@ -83,7 +83,7 @@ class Disks(contextlib.ExitStack):
                 "refuse to start: make_durable must write all that is applied to the files, and fsync them.",
             )
         if stored is None and not disk.compacted_count:
-            rise_to_known_version(machine)
+            upgrade_to_known_version(machine)
         stored_count = self._count_through(stored, event)
         if former is not None and (difference := self._difference(machine, stored_count)):
             raise Disagreement(
@@ -123,7 +123,7 @@ class Disks(contextlib.ExitStack):
         if not can_be_compared(machine):
             return None
         if self._reference is None or self._reference.position > count:
-            reference = rise_to_known_version(self.make_machine())
+            reference = upgrade_to_known_version(self.make_machine())
             self._reference = Replayer(reference, self._judge.log, "a replica that applied the log again")
         self._reference.advance_to(count)
         entry = self._entry_before(count)

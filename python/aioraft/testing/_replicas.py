@@ -15,8 +15,8 @@ from .._binding._replica._applier import begin_test_checks
 from .._binding._replica._schedule import as_scheduled
 from .._binding._replica._snapshots import _as_bytes, _as_iterator
 from .._binding._state_machine import StateMachine, _overrides, call_upgrade, has_batch
-from .._binding._wire._entries import APPLICATION, OBJECT, RISE, TIME
-from .._binding._wire._versions import encode_rise
+from .._binding._wire._entries import APPLICATION, OBJECT, TIME, UPGRADE
+from .._binding._wire._versions import encode_upgrade
 from .._core import Entry
 from ..objects._replica._lost_changes import LostChange
 from ..objects._replica._objects import Objects
@@ -33,7 +33,7 @@ deadline of a replicated object has passed."""
 
 
 FOUNDING_POSITION: Final = 1, 1
-"""The index and term that the rises get. No entry of the simulated log has them."""
+"""The index and term that the upgrades get. No entry of the simulated log has them."""
 
 
 def as_command(command: bytes, rng: random.Random, objects: Objects) -> bytes:
@@ -55,10 +55,12 @@ def own_machine(machine: StateMachine[Any]) -> StateMachine[Any]:
     return machine.own if isinstance(machine, Objects) and machine.own is not None else machine
 
 
-def rise_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
+def upgrade_to_known_version(machine: StateMachine[R]) -> StateMachine[R]:
     """Do what a new cluster does before its first command, and return `machine`."""
     for version in range(2, machine.__known_version__ + 1):
-        call_upgrade(own_machine(machine), Entry(*FOUNDING_POSITION, encode_rise(version), kind=RISE, version=version))
+        call_upgrade(
+            own_machine(machine), Entry(*FOUNDING_POSITION, encode_upgrade(version), kind=UPGRADE, version=version)
+        )
     return machine
 
 

@@ -17,9 +17,9 @@ from ._replicas import (
     chunks_of,
     compare_outcome,
     own_machine,
-    rise_to_known_version,
     state_bytes,
     state_method,
+    upgrade_to_known_version,
 )
 from ._texts import format_difference, format_result
 
@@ -70,7 +70,7 @@ def check_snapshots(factory: Callable[[], StateMachine[Any]], log: list[Record],
     """Take snapshots after random entries of a log and restore them. Return how many. Raises `Disagreement`."""
     if not log:
         return 0
-    replayer = Replayer(rise_to_known_version(factory()), log, "a replica that applied the log again")
+    replayer = Replayer(upgrade_to_known_version(factory()), log, "a replica that applied the log again")
     if not has_snapshot(replayer.machine):
         return 0
     positions = sorted({rng.randint(1, len(log)) for _ in range(SNAPSHOTS_PER_CLUSTER)})
@@ -111,7 +111,7 @@ def _round_trip(
         [position, 1 + rng.randrange(position), *(1 + rng.randrange(min(position, max_lag)) for max_lag in (8, 32))]
     )
     if lag < position:  # a node that starts from a snapshot calls no `upgrade` before it
-        Replayer(rise_to_known_version(restored), log, "").advance_to(position - lag)
+        Replayer(upgrade_to_known_version(restored), log, "").advance_to(position - lag)
     try:
         restore_at_once(restored, chunks[0] if is_single_chunk else iter(chunks))
     except LOCAL_ERRORS:

@@ -36,7 +36,7 @@ from ._replicas import (
     SimulatedReplica,
     as_command,
     own_machine,
-    rise_to_known_version,
+    upgrade_to_known_version,
 )
 from ._round_trips import check_snapshots
 from ._states import GivenObjects, state_factory
@@ -394,7 +394,7 @@ class _Program(Generic[R]):
             if self._disks is not None and isinstance(replica, DurableReplica):
                 replica.continue_on(*self._disks.restart(node, machine, loses_power=rng.random() < 0.5), rng)
             else:
-                rise_to_known_version(machine)
+                upgrade_to_known_version(machine)
         self._replicas[node] = replica
         return replica
 

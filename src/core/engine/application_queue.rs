@@ -76,11 +76,11 @@ pub struct ApplicationQueue {
     pub marker: Option<SnapshotMarker>,
     /// A snapshot that the application gets before anything else.
     restore: PendingRestore,
-    /// The indexes of the rises in the log, ascending. Each is delivered in a batch of its own.
-    rises: Vec<u64>,
-    /// A delivered rise whose outcome is not stored yet. Nothing else is delivered until then: a durable state that
-    /// went on would not get the rise again after a crash, and nothing would tell its version (rule E19).
-    undecided_rise: Option<u64>,
+    /// The indexes of the upgrades in the log, ascending. Each is delivered in a batch of its own.
+    upgrades: Vec<u64>,
+    /// A delivered upgrade whose outcome is not stored yet. Nothing else is delivered until then: a durable state that
+    /// went on would not get the upgrade again after a crash, and nothing would tell its version (rule E19).
+    undecided_upgrade: Option<u64>,
 }
 
 /// A snapshot that replaces the application's state.
@@ -124,7 +124,7 @@ impl ApplicationQueue {
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
         self.buffer.clear();
         self.tokens.clear();
-        (self.applied, self.buffered_bytes, self.alarm_ns, self.undecided_rise) = (index, 0, u64::MAX, None);
+        (self.applied, self.buffered_bytes, self.alarm_ns, self.undecided_upgrade) = (index, 0, u64::MAX, None);
         // A snapshot of another node has replaced the log, but is not durable yet. The new application must wait for
         // that snapshot, and begin with it.
         if let PendingRestore::WhenDurable(name) = self.restore {
@@ -157,7 +157,7 @@ impl ApplicationQueue {
         let lost = buffered.chain(std::mem::take(&mut self.tokens).into_values()).collect();
         self.buffered_bytes = 0;
         self.buffered_through = name.index;
-        (self.marker, self.undecided_rise) = (None, None);
+        (self.marker, self.undecided_upgrade) = (None, None);
         self.restore = match mutants::on(Mutant::RestoreTooEarly) {
             true => PendingRestore::Ready(name),
             false => PendingRestore::WhenDurable(name),
@@ -235,34 +235,34 @@ impl ApplicationQueue {
         }
     }
 
-    /// The entry at `index`, which is pushed next, is a rise.
-    pub fn note_rise(&mut self, index: u64) {
-        self.rises.push(index);
+    /// The entry at `index`, which is pushed next, is an upgrade.
+    pub fn note_upgrade(&mut self, index: u64) {
+        self.upgrades.push(index);
     }
 
     /// The log no longer has the entries through `index`.
-    pub fn forget_rises_through(&mut self, index: u64) {
-        self.rises.retain(|rise| *rise > index);
+    pub fn forget_upgrades_through(&mut self, index: u64) {
+        self.upgrades.retain(|upgrade| *upgrade > index);
     }
 
-    /// Delivers nothing more until the outcome of the rise at `index` is stored.
-    pub fn pause_after_rise(&mut self, index: u64) {
-        self.undecided_rise = Some(index);
+    /// Delivers nothing more until the outcome of the upgrade at `index` is stored.
+    pub fn pause_after_upgrade(&mut self, index: u64) {
+        self.undecided_upgrade = Some(index);
     }
 
-    /// The outcomes of all rises through `index` are stored.
-    pub fn continue_after_rise(&mut self, index: u64) {
-        self.undecided_rise.take_if(|rise| *rise <= index);
+    /// The outcomes of all upgrades through `index` are stored.
+    pub fn continue_after_upgrade(&mut self, index: u64) {
+        self.undecided_upgrade.take_if(|upgrade| *upgrade <= index);
     }
 
-    /// Returns where the next batch ends, which is `end` unless there is a rise up to there.
-    fn end_at_rise(&mut self, end: u64) -> u64 {
-        match self.rises.iter().copied().find(|rise| *rise > self.delivered) {
-            Some(rise) if rise == self.delivered + 1 => {
-                self.pause_after_rise(rise);
-                rise
+    /// Returns where the next batch ends, which is `end` unless there is an upgrade up to there.
+    fn end_at_upgrade(&mut self, end: u64) -> u64 {
+        match self.upgrades.iter().copied().find(|upgrade| *upgrade > self.delivered) {
+            Some(upgrade) if upgrade == self.delivered + 1 => {
+                self.pause_after_upgrade(upgrade);
+                upgrade
             }
-            Some(rise) => end.min(rise - 1),
+            Some(upgrade) => end.min(upgrade - 1),
             None => end,
         }
     }
@@ -290,7 +290,7 @@ impl ApplicationQueue {
         max_bytes: usize,
     ) -> Result<Option<ApplicationStep>, Fault> {
         match self.restore {
-            PendingRestore::None if self.undecided_rise.is_none() => {}
+            PendingRestore::None if self.undecided_upgrade.is_none() => {}
             PendingRestore::None | PendingRestore::WhenDurable(_) => return Ok(None),
             PendingRestore::Held => {
                 self.restore = PendingRestore::None;
@@ -311,7 +311,7 @@ impl ApplicationQueue {
             return Ok(marker.map(ApplicationStep::Capture));
         }
         let end = if self.delivered < self.checked { end.min(self.checked) } else { end };
-        let end = self.end_at_rise(end);
+        let end = self.end_at_upgrade(end);
         if self.buffer.is_empty() && self.buffered_through == self.delivered {
             return self.batch_from_log(state, log, end, max_bytes).map(ApplicationStep::Apply).map(Some);
         }
@@ -353,6 +353,6 @@ impl ApplicationQueue {
     /// Whether commands of this kind are for the application.
     pub fn accepts(&self, kind: CommandKind) -> bool {
         let is_of_objects = || kind.is_for_objects() || kind == CommandKind::Note;
-        kind.is_for_application() || kind == CommandKind::Rise || (self.has_objects && is_of_objects())
+        kind.is_for_application() || kind == CommandKind::Upgrade || (self.has_objects && is_of_objects())
     }
 }

@@ -139,7 +139,7 @@ impl Applier {
     pub fn handle_compacted(&mut self, index: u64) {
         let compacted_count = self.state.skipped.partition_point(|skipped| *skipped <= index);
         self.state.skipped.drain(..compacted_count);
-        self.queue.forget_rises_through(index);
+        self.queue.forget_upgrades_through(index);
     }
 
     /// Carries out a command about locks and timers that [`Self::admit`] has accepted.
@@ -358,12 +358,12 @@ impl Applier {
         Ok((header, verdict))
     }
 
-    /// A gate entry and a rise raise the level that the state needs (rule R3).
+    /// A gate entry and an upgrade raise the level that the state needs (rule R3).
     fn note_level(&mut self, index: u64, kind: CommandKind, command: &Command) {
         let level = match kind {
             CommandKind::Object => level::of_gate_entry(command.body()),
-            CommandKind::Rise => {
-                self.queue.note_rise(index);
+            CommandKind::Upgrade => {
+                self.queue.note_upgrade(index);
                 Some(level::VERSIONS)
             }
             _ => None,
@@ -377,8 +377,8 @@ impl Applier {
         self.applied_bytes += command.as_bytes().len() as u64;
         self.applied_commands += 1;
         self.state.timestamp_ns = self.state.timestamp_ns.max(header.timestamp_ns);
-        // The leader appends time entries and the rises of a new cluster by itself, outside of any session.
-        if header.number == 0 && matches!(header.kind, CommandKind::Note | CommandKind::Rise) {
+        // The leader appends time entries and the upgrades of a new cluster by itself, outside of any session.
+        if header.number == 0 && matches!(header.kind, CommandKind::Note | CommandKind::Upgrade) {
             return Ok(Verdict::Apply);
         }
         let is_member = self.state.membership.members.contains_key(&header.origin);

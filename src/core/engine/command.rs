@@ -89,7 +89,7 @@ pub enum CommandKind {
     /// [`Self::Object`] with a fence.
     FencedObject = 11,
     /// The next version of the application's state machine ([`super::versions`]).
-    Rise = 12,
+    Upgrade = 12,
 }
 
 impl CommandKind {
@@ -145,7 +145,7 @@ impl CommandKind {
 
     /// Whether the application returns a result when it applies such a command. Snapshots do not contain results.
     pub fn has_result(self) -> bool {
-        self.is_for_application() || self.is_for_objects() || self == Self::Rise
+        self.is_for_application() || self.is_for_objects() || self == Self::Upgrade
     }
 
     /// Whether it concerns only the engine's replicated state. Membership changes do not: they also concern raft-rs.

@@ -18,12 +18,12 @@ mod replays;
 mod rest;
 mod retained;
 mod revival;
-mod rises;
 mod shortening;
 mod status;
 #[cfg(test)]
 mod tests;
 mod timekeeping;
+mod upgrades;
 mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};

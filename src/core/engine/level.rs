@@ -27,7 +27,7 @@ pub const FENCES: Level = 5;
 /// The level of 0.1.0 and 0.2.0, the oldest releases that run beside this one. A peer or a host with a lower level is
 /// refused in the handshake, so no entry up to this level needs a check of the members.
 pub const OLDEST_PEER: Level = 7;
-/// Adds the rise of a state machine's version. Levels 6 and 7 are needed only by a [gate entry](of_gate_entry).
+/// Adds the upgrade of a state machine's version. Levels 6 and 7 are needed only by a [gate entry](of_gate_entry).
 pub const VERSIONS: Level = 8;
 /// The level of this build.
 pub const OWN: Level = VERSIONS;
@@ -41,7 +41,7 @@ pub fn needed_for(command: &[u8]) -> Level {
         Some(CommandKind::Coordination) if CoordinationAction::is_disown(payload()) => EPOCHS,
         Some(CommandKind::Client) if SessionAction::is_skip(command) => FENCES,
         Some(CommandKind::Fenced | CommandKind::FencedKeyed | CommandKind::FencedObject) => FENCES,
-        Some(CommandKind::Rise) => VERSIONS,
+        Some(CommandKind::Upgrade) => VERSIONS,
         Some(CommandKind::Object) => of_gate_entry(payload()).unwrap_or(FIRST),
         Some(
             CommandKind::Application

@@ -22,7 +22,7 @@
 //! | `election_timeout`, `succession`, `slow_votes`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots`, `snapshot_phase` | when a snapshot is taken, and which one the node uses |
 //! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
-//! | [`versions`] | the versions of the application's state machine, and the entries at which they rise |
+//! | [`versions`] | the versions of the application's state machine, and the entries that upgrade it |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
 
@@ -263,8 +263,8 @@ impl AppliedCommand {
     }
 
     /// Whether it asks for the next version of the state machine.
-    pub fn is_rise(&self) -> bool {
-        command::CommandKind::Rise.is_kind_of(self.command.as_bytes())
+    pub fn is_upgrade(&self) -> bool {
+        command::CommandKind::Upgrade.is_kind_of(self.command.as_bytes())
     }
 }
 

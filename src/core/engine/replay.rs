@@ -35,7 +35,7 @@ pub struct ReplayRecord {
     /// depends on one: a release that lacks this field drops them all.
     #[prost(btree_map = "string, bytes", tag = "6")]
     pub memos: BTreeMap<String, Vec<u8>>,
-    /// What became of the rises in the log (rule E19). No release that lacks this field opens a log with a rise.
+    /// What became of the upgrades in the log (rule E19). No release that lacks this field opens a log with an upgrade.
     #[prost(message, required, tag = "7")]
     pub versions: VersionHistory,
 }

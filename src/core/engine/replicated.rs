@@ -53,7 +53,7 @@ pub struct ReplicatedState {
     pub groups: GroupTable,
     /// What a fencing token adds to the index, if [`tokens`](super::tokens) are dated; otherwise 0.
     pub dated_offset: u64,
-    /// The highest level that an applied rise or [gate entry](level::of_gate_entry) has needed; 0 without one. A node
+    /// The highest level that an applied upgrade or [gate entry](level::of_gate_entry) has needed; 0 without one. A node
     /// that gets this state in a snapshot never sees that entry (rule R3). f1f607db ignores this field, and does not
     /// store it.
     pub gate_level: Level,

@@ -1,8 +1,8 @@
 //! The versions of the application's state machine (rules E18 to E20).
 //!
-//! Every log begins at version 1. A *rise* is an entry that asks for the next version. It takes effect only if the
+//! Every log begins at version 1. A *upgrade* is an entry that asks for the next version. It takes effect only if the
 //! application's `upgrade` succeeds, so the engine cannot derive the version from the log. The application decides each
-//! rise, and reports its [`VersionHistory`], which the node stores in its replay record and in each snapshot.
+//! upgrade, and reports its [`VersionHistory`], which the node stores in its replay record and in each snapshot.
 
 use prost::Message;
 
@@ -15,21 +15,21 @@ pub type Version = u64;
 pub const FIRST: Version = 1;
 
 /// The entry that makes `version` follow the one before it.
-pub fn rise_to(version: Version) -> Command {
-    Command::of(CommandKind::Rise, &version.to_le_bytes())
+pub fn upgrade_to(version: Version) -> Command {
+    Command::of(CommandKind::Upgrade, &version.to_le_bytes())
 }
 
-/// The version that a rise asks for; `None` for another command, and for a malformed rise, which has no effect.
+/// The version that an upgrade asks for; `None` for another command, and for a malformed upgrade, which has no effect.
 pub fn asked_by(command: &Command) -> Option<Version> {
-    let is_rise = CommandKind::Rise.is_kind_of(command.as_bytes());
-    command.payload().try_into().ok().filter(|_| is_rise).map(Version::from_le_bytes)
+    let is_upgrade = CommandKind::Upgrade.is_kind_of(command.as_bytes());
+    command.payload().try_into().ok().filter(|_| is_upgrade).map(Version::from_le_bytes)
 }
 
 /// Why a build cannot run (rule E20).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the state machine has risen to version {in_effect}, and this build knows only version {known}: start a build \
-     whose class has version={in_effect}. Only a backup from before the rise leads back to an older one"
+    "the state machine was upgraded to version {in_effect}, and this build knows only version {known}: start a build \
+     whose class has version={in_effect}. Only a backup from before the upgrade leads back to an older one"
 )]
 pub struct OlderBuild {
     /// The version of the log.
@@ -65,16 +65,16 @@ pub struct Build {
     pub ready_types: u64,
 }
 
-/// What became of the rises in one log. All indexes are plain ones.
+/// What became of the upgrades in one log. All indexes are plain ones.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct VersionHistory {
     /// The index at which version 2 took effect, that of version 3, and so on.
     #[prost(uint64, repeated, tag = "1")]
-    rises: Vec<u64>,
-    /// The index of the last rise that is decided; 0 without one. Those up to here that are not listed had no effect.
+    upgrades: Vec<u64>,
+    /// The index of the last upgrade that is decided; 0 without one. Those up to here that are not listed had no effect.
     #[prost(uint64, tag = "2")]
     decided_through: u64,
-    /// The index of the last rise for which `upgrade` has raised; 0 without one.
+    /// The index of the last upgrade for which `upgrade` has raised; 0 without one.
     #[prost(uint64, tag = "3")]
     failed_at: u64,
 }
@@ -88,42 +88,42 @@ struct StoredField {
 }
 
 impl VersionHistory {
-    /// The version after the last decided rise.
+    /// The version after the last decided upgrade.
     pub fn newest(&self) -> Version {
         self.at(u64::MAX)
     }
 
     /// The version that is in effect once the entry at `index` is applied.
     pub fn at(&self, index: u64) -> Version {
-        FIRST + self.rises.partition_point(|rise| *rise <= index) as Version
+        FIRST + self.upgrades.partition_point(|upgrade| *upgrade <= index) as Version
     }
 
-    /// The index of the last rise that is decided; 0 without one.
+    /// The index of the last upgrade that is decided; 0 without one.
     pub fn decided_through(&self) -> u64 {
         self.decided_through
     }
 
-    /// Whether the rise at `index` has taken effect; `None` if that is not decided.
-    pub fn has_risen_at(&self, index: u64) -> Option<bool> {
-        (index <= self.decided_through).then(|| self.rises.contains(&index))
+    /// Whether the upgrade at `index` has taken effect; `None` if that is not decided.
+    pub fn has_succeeded_at(&self, index: u64) -> Option<bool> {
+        (index <= self.decided_through).then(|| self.upgrades.contains(&index))
     }
 
-    /// Records the outcome of the rise at `index`, unless it is known.
-    pub fn decide(&mut self, index: u64, has_risen: bool) {
+    /// Records the outcome of the upgrade at `index`, unless it is known.
+    pub fn decide(&mut self, index: u64, has_succeeded: bool) {
         if index > self.decided_through {
-            self.rises.extend(has_risen.then_some(index));
+            self.upgrades.extend(has_succeeded.then_some(index));
             self.decided_through = index;
         }
     }
 
-    /// Records that `upgrade` has raised for the rise at `index`.
+    /// Records that `upgrade` has raised for the upgrade at `index`.
     pub fn note_failure(&mut self, index: u64) {
         self.failed_at = self.failed_at.max(index);
     }
 
     /// Whether `upgrade` has raised since the newest version has taken effect.
     pub fn has_failed(&self) -> bool {
-        self.failed_at > self.rises.last().copied().unwrap_or(0)
+        self.failed_at > self.upgrades.last().copied().unwrap_or(0)
     }
 
     /// Takes another history of the same log, unless this one reaches further.
@@ -134,12 +134,12 @@ impl VersionHistory {
     }
 
     /// What the application appends to the engine's encoded state, for a snapshot at `index`. It is empty until the
-    /// first rise, so that the former release can read the snapshot.
+    /// first upgrade, so that the former release can read the snapshot.
     pub fn encode_for_snapshot(&self, index: u64) -> Vec<u8> {
-        // A replay knows the outcomes of rises that it has yet to reach.
-        let rises = self.rises.iter().copied().filter(|rise| *rise <= index).collect();
+        // A replay knows the outcomes of upgrades that it has yet to reach.
+        let upgrades = self.upgrades.iter().copied().filter(|upgrade| *upgrade <= index).collect();
         let failed_at = if self.failed_at <= index { self.failed_at } else { 0 };
-        let versions = Self { rises, decided_through: self.decided_through.min(index), failed_at }.encode_to_vec();
+        let versions = Self { upgrades, decided_through: self.decided_through.min(index), failed_at }.encode_to_vec();
         StoredField { versions }.encode_to_vec()
     }
 
@@ -157,15 +157,15 @@ mod tests {
 
     fn history(outcomes: &[(u64, bool)]) -> VersionHistory {
         let mut history = VersionHistory::default();
-        outcomes.iter().for_each(|(index, has_risen)| history.decide(*index, *has_risen));
+        outcomes.iter().for_each(|(index, has_succeeded)| history.decide(*index, *has_succeeded));
         history
     }
 
     #[test]
-    fn a_version_is_in_effect_from_the_rise_that_has_succeeded() {
+    fn a_version_is_in_effect_from_the_upgrade_that_has_succeeded() {
         let history = history(&[(5, false), (7, true), (8, false), (7, false), (20, true)]);
         assert_eq!([4, 5, 6, 7, 19, 20].map(|index| history.at(index)), [1, 1, 1, 2, 2, 3]);
-        assert_eq!([5, 7, 21].map(|index| history.has_risen_at(index)), [Some(false), Some(true), None]);
+        assert_eq!([5, 7, 21].map(|index| history.has_succeeded_at(index)), [Some(false), Some(true), None]);
     }
 
     #[test]
@@ -175,15 +175,15 @@ mod tests {
         let mut bytes = meta.encode();
         bytes.extend(history(&[(3, true), (9, true), (12, true)]).encode_for_snapshot(10));
         let stored = VersionHistory::of_snapshot(&bytes);
-        assert_eq!((stored.newest(), stored.has_risen_at(12)), (3, None));
+        assert_eq!((stored.newest(), stored.has_succeeded_at(12)), (3, None));
         assert_eq!(Meta::decode(&bytes).unwrap().versions, stored);
         assert!(VersionHistory::default().encode_for_snapshot(10).is_empty());
     }
 
     #[test]
-    fn only_a_rise_of_eight_bytes_asks_for_a_version() {
-        assert_eq!(asked_by(&rise_to(2)), Some(2));
-        assert_eq!(asked_by(&Command::of(CommandKind::Rise, b"2")), None);
+    fn only_an_upgrade_of_eight_bytes_asks_for_a_version() {
+        assert_eq!(asked_by(&upgrade_to(2)), Some(2));
+        assert_eq!(asked_by(&Command::of(CommandKind::Upgrade, b"2")), None);
         assert_eq!(asked_by(&Command::new(&2u64.to_le_bytes())), None);
     }
 }

@@ -165,7 +165,7 @@ pub enum RefusalCode {
     Busy,
     /// One side has no TLS, or does not trust the other's certificate.
     Certificate,
-    /// The other side does not know the version to which the state machine has risen (rule E20).
+    /// The other side does not know the version to which the state machine was upgraded (rule E20).
     OlderBuild,
     /// Any other reason.
     Other(u16),

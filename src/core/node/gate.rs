@@ -309,7 +309,7 @@ impl Members {
         let known_version = hello.known_version.max(versions::FIRST);
         OlderBuild::check(known_version, self.version_in_effect).map_err(|OlderBuild { in_effect, known }| {
             let reason = format!(
-                "the state machine has risen to version {in_effect}, and the build of node {} knows only version \
+                "the state machine was upgraded to version {in_effect}, and the build of node {} knows only version \
                  {known}: start it with a build whose class has version={in_effect}",
                 hello.from
             );

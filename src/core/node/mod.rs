@@ -417,7 +417,7 @@ impl Node {
     pub fn handle_durable(&mut self, DurableWrites { groups, node_record, removed, tasks }: DurableWrites) {
         self.note_durable_writes(tasks);
         let has_snapshot = !removed.is_empty() || groups.values().any(|readies| readies.snapshot.is_some());
-        for (group, DurableReadies { through, snapshot, rises_through }) in groups {
+        for (group, DurableReadies { through, snapshot, upgrades_through }) in groups {
             // An idle replica may begin to rest (rule G3) before its last write is durable. `poll_soon` does not wake
             // it.
             let replica =
@@ -427,7 +427,7 @@ impl Node {
                 replica.engine.handle_snapshot_recorded(name);
             }
             replica.engine.handle_persisted(through);
-            replica.engine.handle_rises_stored(rises_through);
+            replica.engine.handle_upgrades_stored(upgrades_through);
         }
         removed.into_iter().for_each(|group| self.groups.handle_log_removed(group));
         if has_snapshot {

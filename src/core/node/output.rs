@@ -147,8 +147,8 @@ pub struct DurableReadies {
     pub through: u64,
     /// The last snapshot that these writes have recorded in the log, if any (rule D1).
     pub snapshot: Option<SnapshotName>,
-    /// The last rise whose outcome these writes have recorded; 0 for none (rule E19).
-    pub rises_through: u64,
+    /// The last upgrade whose outcome these writes have recorded; 0 for none (rule E19).
+    pub upgrades_through: u64,
 }
 
 impl DurableWrites {
@@ -157,8 +157,8 @@ impl DurableWrites {
         self.tasks += 1;
         match task {
             WriteTask::Ready(group, persist) => {
-                let rises_through = persist.replay.as_ref().map_or(0, |record| record.versions.decided_through());
-                let readies = DurableReadies { through: persist.number, snapshot: persist.snapshot, rises_through };
+                let upgrades_through = persist.replay.as_ref().map_or(0, |record| record.versions.decided_through());
+                let readies = DurableReadies { through: persist.number, snapshot: persist.snapshot, upgrades_through };
                 self.groups.entry(*group).or_default().merge(readies);
             }
             WriteTask::NodeRecord { number, .. } => self.node_record = Some(*number),
@@ -186,7 +186,7 @@ impl DurableReadies {
         // Writes that belong to no Ready have number 0: snapshots that the node has taken itself, and commit indexes.
         self.through = self.through.max(later.through);
         self.snapshot = later.snapshot.or(self.snapshot);
-        self.rises_through = self.rises_through.max(later.rises_through);
+        self.upgrades_through = self.upgrades_through.max(later.upgrades_through);
     }
 }
 

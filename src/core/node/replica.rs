@@ -228,12 +228,16 @@ impl Replica {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }
             Request::Replay(ReplayRequest::Memo { name, memo }) => self.engine.handle_memo(name, memo),
-            Request::Replay(ReplayRequest::Rise { index, versions, has_failed }) => {
+            Request::Replay(ReplayRequest::Upgrade { index, versions, has_failed }) => {
                 let (group, version) = (self.group, versions.newest());
                 if version > self.engine.versions().newest() {
-                    tracing::info!(group, index, "the state machine has risen to version {version} at entry {index}");
+                    tracing::info!(
+                        group,
+                        index,
+                        "the state machine was upgraded to version {version} at entry {index}"
+                    );
                 }
-                self.engine.handle_rise(index, &versions, has_failed);
+                self.engine.handle_upgrade(index, &versions, has_failed);
             }
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
             Request::Replay(ReplayRequest::Failed { cause }) => self.failure_cause = Some(cause),

@@ -335,11 +335,11 @@ pub enum ReplayRequest {
         /// Its content.
         memo: Vec<u8>,
     },
-    /// Store what became of a rise. The application gets further entries only after that (rule E19).
-    Rise {
+    /// Store what became of an upgrade. The application gets further entries only after that (rule E19).
+    Upgrade {
         /// The index of its entry.
         index: u64,
-        /// The outcomes of all rises so far.
+        /// The outcomes of all upgrades so far.
         versions: VersionHistory,
         /// Whether `upgrade` has raised.
         has_failed: bool,
@@ -419,7 +419,7 @@ pub enum Completion {
         version: Version,
     },
     /// Apply these commands in order, then set the application's cursor to `through` ([`Cursor::set_applied`]). Indexes
-    /// without a command belong to entries of the engine or to duplicates. A rise comes alone.
+    /// without a command belong to entries of the engine or to duplicates. An upgrade comes alone.
     Apply {
         /// The commands, in the order of the log.
         entries: Vec<AppliedCommand>,

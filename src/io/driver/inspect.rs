@@ -323,7 +323,7 @@ impl EntryCounts {
                     | CommandKind::Fenced
                     | CommandKind::FencedKeyed
                     | CommandKind::FencedObject
-                    | CommandKind::Rise => &mut self.application,
+                    | CommandKind::Upgrade => &mut self.application,
                     CommandKind::Membership => &mut self.membership,
                     CommandKind::Coordination | CommandKind::Note | CommandKind::Client | CommandKind::Group => {
                         &mut self.coordination

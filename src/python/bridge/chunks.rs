@@ -20,7 +20,7 @@ pub struct Restoring {
     pub file: Arc<dyn SnapshotFile>,
     /// The peer that has sent it, or 0.
     pub source: u64,
-    /// The versions of its state. A tail may have further rises.
+    /// The versions of its state. A tail may have further upgrades.
     pub versions: VersionHistory,
     chunks: Option<Py<Chunks>>,
     /// The result of `aioraft._binding._replica._snapshots.restore`, between two steps.

@@ -854,7 +854,7 @@ impl Core {
 
     /// For nodes: whether `upgrade` has raised since the present version has taken effect, also in an earlier run.
     #[getter]
-    fn has_failed_rise(&self) -> PyResult<bool> {
+    fn has_failed_upgrade(&self) -> PyResult<bool> {
         self.check_owner()?;
         Ok(self.machine.versions.has_failed())
     }

@@ -429,8 +429,9 @@ impl Drain<'_> {
     }
 
     fn apply(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
-        // On a client, such an entry is only the result of its rise.
-        let is_rise = matches!(batch.entries.as_slice(), [only] if only.is_rise()) && !self.core.identity.is_client;
+        // On a client, such an entry is only the result of its upgrade.
+        let is_upgrade =
+            matches!(batch.entries.as_slice(), [only] if only.is_upgrade()) && !self.core.identity.is_client;
         // What this slice has done so far must not count towards the duration of the first entry.
         self.slice.now_ns = self.slice.now_ns.max(now_ns());
         while !self.slice.is_over && batch.entries.len() > 0 {
@@ -438,8 +439,8 @@ impl Drain<'_> {
             if self.core.has_stopped_applying() {
                 batch.entries = Vec::new().into_iter();
                 batch.through = self.port.cursor.applied();
-            } else if is_rise {
-                self.apply_rise(py, batch)?;
+            } else if is_upgrade {
+                self.apply_upgrade(py, batch)?;
             } else if self.core.machine.is_batch {
                 self.apply_next_batch(py, batch)?;
             } else {
@@ -475,16 +476,16 @@ impl Drain<'_> {
         Ok(())
     }
 
-    fn apply_rise(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
+    fn apply_upgrade(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let Some(applied) = batch.entries.next() else { return Ok(()) };
         let apply_guard = self.enter_apply(Work::Upgrade(applied.index));
-        let decided = self.core.machine.rise(py, &applied)?;
+        let decided = self.core.machine.upgrade(py, &applied)?;
         drop(apply_guard);
         let slow = self.slice.time_entries(applied.index, applied.index);
         self.warn_of_slow_commands(slow);
         self.port.cursor.set_applied(applied.index);
         self.port.inbox.request(Request::Replay(self.core.machine.versions.report(applied.index, decided.has_failed)));
-        // Its outcome is no part of the check of a replay, which does not try a failed rise again.
+        // Its outcome is no part of the check of a replay, which does not try a failed upgrade again.
         self.answer_caller(py, &applied, decided.outcome, None);
         Ok(())
     }
@@ -938,8 +939,8 @@ impl Core {
     /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
     /// refusal.
     fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
-        // `Replica.upgrade` logs for a rise.
-        if applied.is_rise() || self.machine.is_refusal(py, applied, error) {
+        // `Replica.upgrade` logs for an upgrade.
+        if applied.is_upgrade() || self.machine.is_refusal(py, applied, error) {
             return;
         }
         let index = applied.index;

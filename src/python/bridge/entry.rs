@@ -44,7 +44,7 @@ pub struct Entry {
     /// passed. The entry that `upgrade` gets has the kind 12.
     #[pyo3(get)]
     kind: u8,
-    /// The version of the state machine that is in effect at this entry: 1 until the first rise. The entry that
+    /// The version of the state machine that is in effect at this entry: 1 until the first upgrade. The entry that
     /// `upgrade` gets has the new version.
     #[pyo3(get)]
     version: Version,

@@ -42,6 +42,6 @@ fn kind_name(kind: CommandKind) -> &'static str {
         CommandKind::Note => "note",
         CommandKind::Client => "sessions",
         CommandKind::Group => "groups",
-        CommandKind::Rise => "rise",
+        CommandKind::Upgrade => "rise",
     }
 }

@@ -1,6 +1,6 @@
 //! Calls the user's state machine.
 
-mod rises;
+mod upgrades;
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -14,7 +14,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList};
 use pyo3::{ffi, IntoPyObjectExt, PyTraverseError};
 
-use self::rises::Versions;
+use self::upgrades::Versions;
 use super::batch_progress;
 use super::capture::Capture;
 use super::chunks::Restoring;
@@ -418,7 +418,7 @@ impl Machine {
     fn is_result(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) -> bool {
         let is_fault = |ask: &Py<PyAny>| ask.bind(py).call1((error.value(py),))?.is_truthy();
         let kind = applied.command.header().kind;
-        let ask = self.is_fault.as_ref().filter(|_| kind.is_for_application() || kind == CommandKind::Rise);
+        let ask = self.is_fault.as_ref().filter(|_| kind.is_for_application() || kind == CommandKind::Upgrade);
         is_deterministic(py, error) && ask.is_none_or(|ask| matches!(is_fault(ask), Ok(false)))
     }
 
@@ -536,10 +536,10 @@ impl Machine {
             ApplyFailed { message, cause: None, stop: None }
         })?;
         let Some(first) = commands.first() else { return Ok(true) };
-        let before_rise = commands.iter().take(BATCH).take_while(|applied| !applied.is_rise()).count();
+        let before_upgrade = commands.iter().take(BATCH).take_while(|applied| !applied.is_upgrade()).count();
         let applied_count = match self.is_batch {
-            _ if first.is_rise() => self.rise(py, first).map(|_| 1),
-            true => self.apply_batch(py, within_batch_bytes(&commands[..before_rise])).map(|it| it.len()),
+            _ if first.is_upgrade() => self.upgrade(py, first).map(|_| 1),
+            true => self.apply_batch(py, within_batch_bytes(&commands[..before_upgrade])).map(|it| it.len()),
             false => self.apply(py, first).map(|_| 1),
         };
         // The usual remedies are for entries in the log, which these are not.

@@ -12,7 +12,7 @@ use crate::engine::coordination::Holder;
 
 /// Checks the kind of a proposal. See [`super::entry::Entry`].
 pub fn parse_kind(number: u8) -> PyResult<CommandKind> {
-    let known = [CommandKind::Application, CommandKind::Object, CommandKind::Note, CommandKind::Rise]
+    let known = [CommandKind::Application, CommandKind::Object, CommandKind::Note, CommandKind::Upgrade]
         .into_iter()
         .find(|kind| *kind as u8 == number);
     known.ok_or_else(|| PyValueError::new_err(format!("kind = {number}: it must be 1, 4, 5 or 12")))

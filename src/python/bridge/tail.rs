@@ -67,7 +67,7 @@ impl TailEntries {
             let (tail, version) = &mut *self.0.lock();
             let next = tail.peek().map(|commands| commands.first().cloned());
             tail.advance(1);
-            // A tail has only the rises that have taken effect.
+            // A tail has only the upgrades that have taken effect.
             *version =
                 next.iter().flatten().find_map(|applied| versions::asked_by(&applied.command)).unwrap_or(*version);
             (next, *version)

@@ -458,7 +458,7 @@ class Core:
         from groups that cannot send one. Never waits.
         """
     @property
-    def has_failed_rise(self, /) -> bool:
+    def has_failed_upgrade(self, /) -> bool:
         """
         For nodes: whether `upgrade` has raised since the present version has taken effect, also in an earlier run.
         """
@@ -809,7 +809,7 @@ class Entry:
     @property
     def version(self, /) -> int:
         """
-        The version of the state machine that is in effect at this entry: 1 until the first rise. The entry that
+        The version of the state machine that is in effect at this entry: 1 until the first upgrade. The entry that
         `upgrade` gets has the new version.
         """
     @property

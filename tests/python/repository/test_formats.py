@@ -59,19 +59,19 @@ async def test_there_is_an_archive_of_the_format_that_is_written_now(tmp_path: p
     await make_archive.fill_transactions(tmp_path / "new/data")  # it begins with format 1
     text = (tmp_path / "new/data/FORMAT").read_text()
     assert text == f"aioraft data directory, format {max(formats)}\n"
-    await versions_archive.fill(tmp_path / "risen")  # only a rise needs the next one
+    await versions_archive.fill(tmp_path / "upgraded")  # only an upgrade needs the next one
     archived, _ = unpacked(versions_archive.ARCHIVE, tmp_path)
-    assert (tmp_path / "risen/data/FORMAT").read_text() == (archived / "FORMAT").read_text()
+    assert (tmp_path / "upgraded/data/FORMAT").read_text() == (archived / "FORMAT").read_text()
 
 
 @pytest.mark.parametrize("name", ["data", "backup"])
 @pytest.mark.asyncio
-async def test_a_state_machine_keeps_the_version_to_which_it_has_risen(name: str, tmp_path: pathlib.Path) -> None:
+async def test_a_state_machine_keeps_the_version_to_which_it_was_upgraded(name: str, tmp_path: pathlib.Path) -> None:
     data_dir, expected = unpacked(versions_archive.ARCHIVE, tmp_path)
     if name == "backup":
         data_dir = tmp_path / "restored"
         assert _cli.main(["restore", str(tmp_path / name), str(data_dir)]) == 0
-    with pytest.raises(aioraft.FatalError, match="risen to version 3"):
+    with pytest.raises(aioraft.FatalError, match="upgraded to version 3"):
         await versions_archive.make_node(data_dir, versions_archive.Story).start()
     async with versions_archive.make_node(data_dir, versions_archive.ThirdStory) as node:
         assert await versions_archive.describe(node) == expected["state"]

@@ -24,7 +24,7 @@ from .._state_machine import (
     read_durable_applied,
     restore_at_once,
 )
-from .._wire._entries import APPLICATION, RISE
+from .._wire._entries import APPLICATION, UPGRADE
 from ._state_folder import StateFolder, open_temporary_folder
 
 R = TypeVar("R")
@@ -50,12 +50,12 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
         self._machine, self._entries, self._folder = machine, entries, folder
 
     def __next__(self) -> ReplayedEntry[R]:
-        """Raises what would stop a node: a fault in `apply`, and `FatalError` if the version cannot rise."""
+        """Raises what would stop a node: a fault in `apply`, and `FatalError` if an upgrade fails."""
         for entry in self._entries:
             if entry.kind == APPLICATION:
                 return self._apply(entry)
-            if entry.kind == RISE:
-                self._rise(entry)
+            if entry.kind == UPGRADE:
+                self._upgrade(entry)
         raise StopIteration
 
     def _apply(self, entry: Entry) -> ReplayedEntry[R]:
@@ -74,8 +74,8 @@ class BackupReplay(Iterator[ReplayedEntry[R]]):
             raise error
         return ReplayedEntry(entry, None, error)
 
-    def _rise(self, entry: Entry) -> None:
-        """A backup has only the rises that have succeeded."""
+    def _upgrade(self, entry: Entry) -> None:
+        """A backup has only the upgrades that have succeeded."""
         if entry.version > self._machine.__known_version__:
             raise FatalError(f"at entry {entry.index} {_describe_older_build(self._machine, entry.version)}")
         try:
@@ -112,7 +112,7 @@ def replay_backup(
     ```
 
     After the call, `machine` has the state of a plain backup. For a backup of a moment it has that of the base, and the
-    iteration applies each command since then, and calls `upgrade` where the version has risen. Replicated objects
+    iteration applies each command since then, and calls `upgrade` at each version upgrade. Replicated objects
     beside the state machine are left out. `group` names a group as "kind/name"; by default it is the cluster's own log.
 
     It never touches a live database. A state machine with `folder=True` gets a temporary folder, which lasts until the
@@ -151,7 +151,7 @@ def replay_backup(
 
 def _describe_older_build(machine: StateMachine[Any], version: int) -> str:
     known = f"{type(machine).__name__} knows only version {machine.__known_version__}"
-    return f"the state machine has risen to version {version}, and {known}: use a build whose class has that version"
+    return f"the state machine was upgraded to version {version}, and {known}: use a build whose class has that version"
 
 
 def _restore(machine: StateMachine[Any], chunks: Iterator[bytes], *, is_chunked: bool) -> None:

@@ -324,7 +324,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         holder's, or the next leader's.
 
         `needs`: the version of the state machine that has this command. The call waits until that version is in effect,
-        and lets it rise as soon as all voters are connected, and they and the connected learners know it. That ends the
+        and upgrades as soon as all voters are connected, and they and the connected learners know it. That ends the
         way back to an older build. The error of a timeout names the members that the call has waited for.
 
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
@@ -547,7 +547,7 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
 
         Raises what `query` raised, and:
         - TypeError: `question` is not bytes. `ConfigError`: another argument is wrong.
-        - `UpgradeError`: the version did not rise to `needs`.
+        - `UpgradeError`: the upgrade to `needs` has failed.
         - `UnreadableValueError`: the answer does not fit `result`.
         - `ReadTimeoutError` (also a TimeoutError): the deadline passed.
         - `NodeClosedError`, `FatalError`.

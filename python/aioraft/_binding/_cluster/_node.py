@@ -405,9 +405,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
         another node or to a cluster of another name, is a copy of a running node's, or was restored only in part or
         beside another cluster. Raises `FatalError` if the log cannot be opened or written, if
         `restore` raises, if the replay gives another state than the node had (docs/advanced/changing-code.md), or if
-        the state machine has risen to a version that this build does not know. If it fails or is cancelled, it leaves
-        nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise create
-        a new Node with a new state machine.
+        the state machine was upgraded to a version that this build does not know. If it fails or is cancelled, it
+        leaves nothing open. Call it again if only the address was not available or the seeds did not answer; otherwise
+        create a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: make a new Node with a fresh state machine")

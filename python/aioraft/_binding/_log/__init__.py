@@ -11,7 +11,7 @@
 | `_claims`, `_fences` | acquires and renews locks; turns `holding=` into the fence of a command |
 | `_commits`, `_leadership` | the iterators of these names; work on the leader |
 | `_watch` | the iterator over the answers to a question |
-| `_version_gate` | holds back the calls that need a version of the state machine, and lets it rise |
+| `_version_gate` | holds back the calls that need a version of the state machine, and requests the upgrade |
 | `_starts` | where an iteration "from now on" begins, and the writes that wait for that |
 | `_holder_waits` | the waits for the holders of a lock |
 | `_typed_results` | gives the result of a state machine the type that its caller names |

@@ -147,7 +147,7 @@ class Route(abc.ABC):
 
     @abc.abstractmethod
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
-        """Return whether this version of the state machine is in effect, and otherwise whether it may rise."""
+        """Return whether this version of the state machine is in effect, or else what prevents the upgrade."""
 
     def required_backend(self) -> Backend:
         if self.backend is None:

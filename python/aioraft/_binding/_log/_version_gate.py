@@ -1,6 +1,6 @@
-"""`VersionGate`: holds back the calls that need a version of the state machine, and lets the version rise (rule E18).
+"""`VersionGate`: holds back the calls that need a version of the state machine, and lets the version upgrade (rule E18).
 
-Nodes and clients do the same: they ask a copy whether the members allow the rise, and then propose it. So a client that
+Nodes and clients do the same: they ask a copy whether the members allow the upgrade, and then propose it. So a client that
 may only read cannot end the way back to an older build.
 """
 
@@ -24,9 +24,9 @@ from .._errors import (
 from .._runtime import runtime
 from .._runtime._pacing import Deadline
 from .._runtime._shared_calls import SharedCalls
-from .._wire._entries import RISE
+from .._wire._entries import UPGRADE
 from .._wire._status import NO_LEADER
-from .._wire._versions import VersionReport, encode_rise
+from .._wire._versions import VersionReport, encode_upgrade
 
 _POLL_S: Final = 0.1
 """How often the members' versions are looked up while a call waits. That takes no message between the nodes."""
@@ -34,8 +34,8 @@ _POLL_S: Final = 0.1
 _REPORT_VALID_S: Final = 1.0
 """How long a client relies on a report. An operator can take the version back, by a restore or a repair."""
 
-_RISE_TIMEOUT_S: Final = 1.0
-"""A rise that finds no leader is dropped after this time. Until the next leader, a member may have been rolled back."""
+_UPGRADE_TIMEOUT_S: Final = 1.0
+"""An upgrade that finds no leader is dropped after this time. Until the next leader, a member may have been rolled back."""
 
 
 class Route(Protocol):
@@ -56,7 +56,7 @@ class VersionGate:
         self._reached = 1
         """The version in the last report that has shown a needed one."""
         self._reached_until_s = 0.0
-        self._rises = SharedCalls[None]()
+        self._upgrades = SharedCalls[None]()
         self._obstacles: dict[int, str] = {}
         """Why each version that calls have waited for was not reached."""
 
@@ -70,12 +70,12 @@ class VersionGate:
         """Wait until the version is in effect. Raises `ReadTimeoutError` and `UpgradeError`."""
         try:
             async with asyncio.timeout(deadline.seconds()):
-                await self._rises.run(needed, functools.partial(self._rise_to, needed))
+                await self._upgrades.run(needed, functools.partial(self._upgrade_to, needed))
         except TimeoutError as error:
             obstacle = self._obstacles.get(needed, NO_LEADER)
             raise ReadTimeoutError(f"it has waited for version {needed} of the state machine: {obstacle}") from error
 
-    async def _rise_to(self, needed: int) -> None:
+    async def _upgrade_to(self, needed: int) -> None:
         began_at: int | None = None
         """An index from after the first call. An earlier failure says nothing: its cause may have been removed."""
         while True:
@@ -94,16 +94,16 @@ class VersionGate:
                     f"version {needed} was not made: remove the cause, and call again"
                 ) from report.failure
             if report.obstacle is None and not report.pause_s:
-                await self._propose_rise(report.version + 1, needed)
+                await self._propose_upgrade(report.version + 1, needed)
             else:
                 self._obstacles[needed] = report.obstacle or f"{_describe_failure(report)}, and is tried again soon"
                 await asyncio.sleep(_POLL_S)
 
-    async def _propose_rise(self, version: int, needed: int) -> None:
+    async def _propose_upgrade(self, version: int, needed: int) -> None:
         """The next report tells the outcome. `upgrade` may take longer than this proposal waits."""
-        self._obstacles[needed] = f"the rise to version {version} is under way"
+        self._obstacles[needed] = f"the upgrade to version {version} is under way"
         with contextlib.suppress(ProposalTimeoutError, OutcomeUnknownError, ApplyError, AppliedWithoutResultError):
-            await self._route.running_core().propose(encode_rise(version), _RISE_TIMEOUT_S, RISE)
+            await self._route.running_core().propose(encode_upgrade(version), _UPGRADE_TIMEOUT_S, UPGRADE)
 
 
 def _describe_failure(report: VersionReport) -> str:

@@ -6,7 +6,7 @@
 | `_applier` | the interface of what applies the entries |
 | `_compared_machine` | the applier of an application's state machine |
 | `_result_copies` | encodes its results in time, if it runs beside objects |
-| `_upgrades` | calls its `upgrade`, and says whether the members allow a rise |
+| `_upgrades` | calls its `upgrade`, and says whether the members allow an upgrade |
 | `_schedule` | proposes its scheduled commands |
 | `_machine_health` | collects what the status shows about the state machines of a node |
 | `_watched_questions`, `_refresh_rounds` | keeps its watched answers current; paces that, also for objects |

@@ -187,9 +187,9 @@ class Replica(Route):
         """The newest version of the state machine that this build knows."""
         return self.state_machine.__known_version__
 
-    def upgrade(self, rise: Entry) -> None:
+    def upgrade(self, upgrade: Entry) -> None:
         """Called by the core."""
-        self._upgrades.apply(rise)
+        self._upgrades.apply(upgrade)
 
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
         if needed > self.known_version:  # no wait could help: this process would have to start again

@@ -1,7 +1,7 @@
-"""`Upgrades`: a copy's part in the rises of its state machine's version.
+"""`Upgrades`: a copy's part in the upgrades of its state machine's version.
 
-It says whether the members allow a rise (rule E18), and calls `upgrade` when the core has reached one
-(src/python/bridge/machine/rises.rs). `VersionGate` proposes the rises.
+It says whether the members allow an upgrade (rule E18), and calls `upgrade` when the core has reached one
+(src/python/bridge/machine/upgrades.rs). `VersionGate` proposes the upgrades.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .._state_machine import StateMachine, call_upgrade
 from .._wire._versions import VersionReport
 
 _PAUSE_MAX_S: Final = 4.0
-"""Between two tries of a rise that keeps failing. Each try costs every node a snapshot."""
+"""Between two tries of an upgrade that keeps failing. Each try costs every node a snapshot."""
 
 _log: Final = logging.getLogger("aioraft.apply")
 
@@ -37,20 +37,20 @@ class Upgrades:
         self._failures = 0
         self._retry_at_s = 0.0
 
-    def apply(self, rise: Entry) -> None:
+    def apply(self, upgrade: Entry) -> None:
         """Called by the core, which decides as for `apply` whether an exception stops the node."""
         try:
-            if inspect.isawaitable(returned := call_upgrade(self._machine, rise)):
+            if inspect.isawaitable(returned := call_upgrade(self._machine, upgrade)):
                 if inspect.iscoroutine(returned):
                     returned.close()
                 raise TypeError("upgrade returned an awaitable, which no replica awaits: use a plain def")
         except Exception as error:
-            self._failure, self._failed_at = error, rise.index
+            self._failure, self._failed_at = error, upgrade.index
             self._failures += 1
             self._retry_at_s = runtime.monotonic() + retry_delay_s(self._failures, max_s=_PAUSE_MAX_S)
             message = "upgrade(%d) raised for the entry at index %d, so %s stays at version %d"
-            arguments = rise.version, rise.index, self._name, rise.version - 1
-            _log.error(message, *arguments, exc_info=error, extra={"aioraft": {"index": rise.index}})
+            arguments = upgrade.version, upgrade.index, self._name, upgrade.version - 1
+            _log.error(message, *arguments, exc_info=error, extra={"aioraft": {"index": upgrade.index}})
             raise
         self._failure, self._failed_at, self._failures = None, 0, 0
 
@@ -60,7 +60,7 @@ class Upgrades:
             return VersionReport(core.applied, core.version)
         own = self._node_id, True, self._machine.__known_version__
         obstacle = describe_obstacle(needed, [own, *node_core.peers_versions(self._kind)])
-        if obstacle is None and core.has_failed_rise:
+        if obstacle is None and core.has_failed_upgrade:
             obstacle = self._describe_other_upgrades(node_core)
         pause_s = max(0.0, self._retry_at_s - runtime.monotonic())
         return VersionReport(core.applied, core.version, obstacle, pause_s, self._failed_at, self._failure)

@@ -22,8 +22,8 @@ TIME: Final = 5
 NOTE: Final = TIME
 """The kind of a *note*: a `TIME` entry with data, in which a node sends all others its state digests, or the commands
 that its replicated objects have."""
-RISE: Final = 12
-"""The kind of the entry at which the version of the state machine rises."""
+UPGRADE: Final = 12
+"""The kind of the entry that upgrades the state machine to its next version."""
 
 _DIGEST_BYTES: Final = 16
 

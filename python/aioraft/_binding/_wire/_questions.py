@@ -62,7 +62,7 @@ class FindFirstCall(NamedTuple):
 
 
 class ReportVersion(NamedTuple):
-    """Is this version of the state machine in effect, or may it rise? The host's copy answers by a `VersionReport`."""
+    """Is this version of the state machine in effect, or is the upgrade possible? The answer is a `VersionReport`."""
 
     needed: int
 

@@ -1,4 +1,4 @@
-"""`VersionReport`: what a copy of a log knows about the next rise of its state machine's version."""
+"""`VersionReport`: what a copy of a log knows about the next upgrade of its state machine's version."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ class VersionReport(NamedTuple):
     obstacle: str | None = None
     """Which members keep the version from rising to the one that was asked about; None if none does."""
     pause_s: float = 0.0
-    """How long the next rise should wait, because the last one has failed."""
+    """How long the next upgrade should wait, because the last one has failed."""
     failed_at: int = 0
-    """The index of the last rise, if that has failed; otherwise 0."""
+    """The index of the last upgrade, if that has failed; otherwise 0."""
     failure: BaseException | None = None
     """What `upgrade` has raised there."""
 
@@ -34,6 +34,6 @@ class VersionReport(NamedTuple):
         return cls(applied_index, version, obstacle, pause_s, failed_at, error)
 
 
-def encode_rise(version: int) -> bytes:
+def encode_upgrade(version: int) -> bytes:
     """Return the data of the entry that makes `version` follow the one before it (src/core/engine/versions.rs)."""
     return version.to_bytes(8, "little")

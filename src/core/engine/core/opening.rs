@@ -186,7 +186,7 @@ impl Engine {
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         };
         if let Some((index, _)) = durable.filter(|(index, _)| *index > begin) {
-            engine.decide_rise_by_position(index)?;
+            engine.decide_upgrade_by_position(index)?;
         }
         Ok(engine)
     }

@@ -125,7 +125,7 @@ impl Engine {
             };
             leading.stamper.begin_term(term, log_ns.max(self.applier.state.timestamp_ns), now);
             if stamped_index == self.raw.store().origin {
-                self.append_founding_rises(leading, now);
+                self.append_founding_upgrades(leading, now);
             }
         }
         self.append_forwarded(leading, now);

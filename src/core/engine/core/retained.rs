@@ -43,11 +43,12 @@ impl Engine {
         }
     }
 
-    /// Whether a readable entry is a command that was withheld from the application (rules S1, L5 and E4), or a rise
+    /// Whether a readable entry is a command that was withheld from the application (rules S1, L5 and E4), or an upgrade
     /// that had no effect.
     pub fn has_skipped(&self, entry: &Entry) -> bool {
-        let is_rise = entry.entry_type == EntryType::EntryNormal as i32 && CommandKind::Rise.is_kind_of(&entry.data);
-        is_rise && self.versions().has_risen_at(entry.index) == Some(false)
+        let is_upgrade =
+            entry.entry_type == EntryType::EntryNormal as i32 && CommandKind::Upgrade.is_kind_of(&entry.data);
+        is_upgrade && self.versions().has_succeeded_at(entry.index) == Some(false)
             || self.applier.state.skipped.binary_search(&entry.index).is_ok()
     }
 

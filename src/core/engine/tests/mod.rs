@@ -24,13 +24,13 @@ mod overload;
 mod pipeline;
 mod reading;
 mod replays;
-mod rises;
 mod routes;
 mod snapshots;
 mod starting;
 mod term_fence;
 mod time;
 mod transfer;
+mod upgrades;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -64,7 +64,9 @@ def shelf_command(rng, version):
     ],
     ids=["memory", "sqlite"],
 )
-async def test_it_gives_the_results_that_the_callers_got_across_faults_and_a_rise(old, new, command, seed, tmp_path):
+async def test_it_gives_the_results_that_the_callers_got_across_faults_and_an_upgrade(
+    old, new, command, seed, tmp_path
+):
     rng, got = random.Random(seed), []
 
     async def work(version):
@@ -83,7 +85,7 @@ async def test_it_gives_the_results_that_the_callers_got_across_faults_and_a_ris
         await cluster.nodes[0].propose(sql("SELECT 1") if old is Statements else b"5")
         await back_up(cluster.nodes[0], "base")
         await work(1)
-        before_rise = len(got)
+        before_upgrade = len(got)
         await cluster.deploy(new)
         await cluster.nodes[0].query(b"SELECT 1" if old is Statements else b"", needs=2)
         await work(2)
@@ -97,10 +99,10 @@ async def test_it_gives_the_results_that_the_callers_got_across_faults_and_a_ris
             assert outcomes_in(replay) == expected
             assert (machine.comparable_state() or machine.snapshot()) == state
     with aioraft.replay_backup("moment", old()) as replay:
-        assert [next(replay).entry.version for _ in range(before_rise)] == [1] * before_rise
-        with pytest.raises(aioraft.FatalError, match=r"risen to version 2, and .* knows only version 1"):
+        assert [next(replay).entry.version for _ in range(before_upgrade)] == [1] * before_upgrade
+        with pytest.raises(aioraft.FatalError, match=r"upgraded to version 2, and .* knows only version 1"):
             next(replay)
-    with pytest.raises(aioraft.ConfigError, match="risen to version 2"):
+    with pytest.raises(aioraft.ConfigError, match="upgraded to version 2"):
         aioraft.replay_backup("plain", old())
 
 

@@ -1,4 +1,4 @@
-"""`upgrade` decides whether a rise takes effect, and that outcome survives restarts and backups (rule E19)."""
+"""`upgrade` decides whether an upgrade takes effect, and that outcome survives restarts and backups (rule E19)."""
 
 import asyncio
 import dataclasses
@@ -66,7 +66,7 @@ async def test_the_versions_before_a_failed_one_stay(tmp_path):
 @pytest.mark.asyncio
 @pytest.mark.parametrize("as_built", [lambda kind: kind, without_snapshots], ids=["snapshots", "only a log"])
 @pytest.mark.parametrize("next_build", [Stock, Lenient])
-async def test_a_failed_rise_stays_failed_with_an_older_or_a_mended_build(next_build, as_built, tmp_path):
+async def test_a_failed_upgrade_stays_failed_with_an_older_or_a_mended_build(next_build, as_built, tmp_path):
     async with Deployment(3, as_built(Stock), tmp_path) as cluster:
         await cluster.nodes[0].propose(b"-1")
         await cluster.deploy(as_built(Stock2))
@@ -82,13 +82,13 @@ async def test_a_failed_rise_stays_failed_with_an_older_or_a_mended_build(next_b
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("next_build", [Stock, Lenient])
-async def test_a_new_member_passes_a_failed_rise_by_a_snapshot(next_build, tmp_path):
+async def test_a_new_member_passes_a_failed_upgrade_by_a_snapshot(next_build, tmp_path):
     async with deployed(tmp_path) as cluster:
         await cluster.nodes[0].propose(b"-7")
         with pytest.raises(aioraft.UpgradeError):
             await cluster.nodes[0].query(b"", needs=2)
-        rise = await cluster.wait_agreement()
-        await until(lambda: all(it.status().first_index > rise for it in cluster.nodes), "the compaction")
+        upgrade = await cluster.wait_agreement()
+        await until(lambda: all(it.status().first_index > upgrade for it in cluster.nodes), "the compaction")
         cluster.build = next_build
         await cluster.add()
         assert await versions(cluster) == [(1, [])] * 4
@@ -211,7 +211,7 @@ async def test_a_database_is_upgraded_once_wherever_its_node_ends(end, tmp_path)
             await cluster.deploy(lambda: Killed(rows))
             with pytest.raises(aioraft.FatalError):
                 await cluster.nodes[0].propose(b"", needs=2)
-            with pytest.raises(aioraft.FatalError, match="risen to version 2"):
+            with pytest.raises(aioraft.FatalError, match="upgraded to version 2"):
                 await cluster.deploy(lambda: FirstDatabase(rows))
         else:
             await cluster.deploy(lambda: Database(rows))

@@ -1,4 +1,4 @@
-"""The version of a state machine rises when a call needs it and all members know it (rules E18, E20)."""
+"""The version of a state machine is upgraded when a call needs it and all members know it (rules E18, E20)."""
 
 import asyncio
 import dataclasses
@@ -17,7 +17,7 @@ from warehouses import Deployment, Stock, Stock2, Stock3, deployed
 
 pytestmark = pytest.mark.virtual
 
-TOO_OLD = r"risen to version 2, and .* knows only version 1: start .*version=2"
+TOO_OLD = r"upgraded to version 2, and .* knows only version 1: start .*version=2"
 
 
 def format_of(folder):
@@ -37,7 +37,7 @@ async def test_a_call_that_needs_a_version_is_applied_in_it(way, tmp_path):
         assert await caller.propose(b"double", needs=2) == 10
         assert await caller.propose_many([b"double", b"1"], needs=2) == [20, 21]
         assert await caller.query(b"upgrades", needs=3) == [2, 3]
-        # A new cluster has begun at its founders' version, and a group rises only as far as calls need.
+        # A new cluster has begun at its founders' version, and a group upgrades only as far as calls need.
         expected = [1, 2, 2, 2] if "group" in way else [3, 3, 3, 3]
         assert await first.query(b"versions") == expected
         entries = caller.commits(after=0)
@@ -73,7 +73,7 @@ async def test_a_call_waits_for_the_last_member_while_other_calls_go_on(tmp_path
 
 @pytest.mark.real_time
 @pytest.mark.asyncio
-async def test_only_the_rise_raises_the_format_also_in_a_snapshot(tmp_path):
+async def test_only_the_upgrade_raises_the_format_also_in_a_snapshot(tmp_path):
     async with deployed(tmp_path, n=1, config=dataclasses.replace(TEST_CONFIG, snapshot_trail=0)) as cluster:
         (node,) = cluster.nodes
         await node.snapshot()
@@ -121,7 +121,7 @@ async def test_a_learner_counts_while_it_is_connected_and_cannot_return_with_an_
 
 @pytest.mark.asyncio
 @pytest.mark.parametrize("has_snapshot", [False, True])
-async def test_an_older_build_does_not_start_after_the_rise(has_snapshot, tmp_path):
+async def test_an_older_build_does_not_start_after_the_upgrade(has_snapshot, tmp_path):
     async with deployed(tmp_path) as cluster:
         await cluster.nodes[0].query(b"", needs=2)
         await cluster.wait_agreement()
@@ -136,11 +136,11 @@ async def test_an_older_build_does_not_start_after_the_rise(has_snapshot, tmp_pa
 
 
 @pytest.mark.asyncio
-async def test_a_node_that_is_rolled_back_just_before_the_rise_stops_there(tmp_path):
+async def test_a_node_that_is_rolled_back_just_before_the_upgrade_stops_there(tmp_path):
     async with deployed(tmp_path) as cluster:
         node = await cluster.leader()
         late = next(it for it in cluster.nodes if it is not node)
-        with cluster.pause_loop(late.id):  # it stores the rise, and does not apply it
+        with cluster.pause_loop(late.id):  # it stores the upgrade, and does not apply it
             await node.propose(b"double", needs=2)
             await until(lambda: late.status().commit == node.status().commit, "the commit")
             await cluster.crash(late.id)
@@ -166,7 +166,7 @@ async def test_a_snapshot_brings_the_version_without_an_upgrade(tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_a_new_cluster_rises_to_its_founders_lowest_version(tmp_path):
+async def test_a_new_cluster_upgrades_to_its_founders_lowest_version(tmp_path):
     builds = iter([Stock3, Stock2, Stock3])
     async with Cluster(3, lambda: next(builds)(), data_dir=tmp_path) as cluster:
         assert await asyncio.gather(*(node.query(b"upgrades") for node in cluster.nodes)) == [[2]] * 3
@@ -193,7 +193,7 @@ async def test_callers_on_all_nodes_cause_one_upgrade_for_each_version(tmp_path)
 
 
 @pytest.mark.asyncio
-async def test_a_state_machine_beside_objects_rises_and_the_objects_stay(tmp_path):
+async def test_a_state_machine_beside_objects_upgrades_and_the_objects_stay(tmp_path):
     async with Deployment(2, lambda: Objects({"hits": Counter()}, Stock()), tmp_path) as cluster:
         await cluster.nodes[0].objects["hits"].add(3)
         await cluster.deploy(lambda: Objects({"hits": Counter()}, Stock2()))
@@ -229,7 +229,7 @@ async def test_a_group_waits_for_members_without_a_copy_too(as_given, tmp_path):
 
 
 @pytest.mark.asyncio
-async def test_an_older_build_does_not_apply_a_group_that_has_risen(tmp_path):
+async def test_an_older_build_does_not_apply_a_group_that_was_upgraded(tmp_path):
     async with Cluster(1, data_dir=tmp_path) as cluster:
         shop = await cluster.nodes[0].groups("shops", Stock2).open("north")
         await shop.propose(b"5", needs=2)

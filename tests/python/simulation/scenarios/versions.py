@@ -24,7 +24,7 @@ def without_absent_members(needed, members):
     return describe_obstacle(needed, [it for it in members if it[2] is not None])
 
 
-_GATE, _STOPPED = "aioraft._binding._replica._upgrades.describe_obstacle", "knows only version 1|risen too early"
+_GATE, _STOPPED = "aioraft._binding._replica._upgrades.describe_obstacle", "knows only version 1|upgraded too early"
 
 BUGS = {
     "last-member-not-awaited": (mock.patch(_GATE, without_last_member), _STOPPED),
@@ -146,13 +146,13 @@ def run(seed):
         for _ in range(3):
             await cause_fault()
         await deploy(old, first)
-        assert await last.call(version_of) == 1, "the version has risen too early"
+        assert await last.call(version_of) == 1, "the version was upgraded too early"
         await deploy(new, rng.sample(members, len(members)))
         for _ in range(3):
             await cause_fault()
         await asyncio.sleep(10)
         await world.settle()
-        assert await last.call(version_of) == 2, "the version has not risen"
+        assert await last.call(version_of) == 2, "the version was not upgraded"
         outcomes.check(await last.call(placed))
 
     old, new = build(Orders), build(HeldOrders)

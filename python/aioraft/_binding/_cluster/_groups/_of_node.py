@@ -269,7 +269,7 @@ class Kind(Generic[S]):
         self._has_stated_version = True
 
     def state_version_without_copy(self) -> None:
-        """A group's version rises only once all members know it, also those without a copy."""
+        """A group's version is upgraded only once all members know it, also those without a copy."""
         if self._has_stated_version:
             return
         # If `make` raises, this member counts for version 1. It logs the error once it gets a copy.

@@ -1,4 +1,4 @@
-//! Follows the version of the user's state machine, and calls its `upgrade` at a rise (rules E19, E20).
+//! Follows the version of the user's state machine, and calls its `upgrade` at an upgrade (rules E19, E20).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -17,9 +17,9 @@ pub struct Versions {
     pub known: Version,
     /// That of the state as it is now.
     current: AtomicU64,
-    /// During a replay, this includes rises that the state has yet to reach.
+    /// During a replay, this includes upgrades that the state has yet to reach.
     history: Mutex<VersionHistory>,
-    /// `Replica.upgrade`, which gets the entry of a rise.
+    /// `Replica.upgrade`, which gets the entry of an upgrade.
     pub(super) upgrade: Option<Py<PyAny>>,
 }
 
@@ -50,19 +50,19 @@ impl Versions {
         self.history.lock().encode_for_snapshot(index)
     }
 
-    /// The request to store the outcome of the rise at `index`.
+    /// The request to store the outcome of the upgrade at `index`.
     pub fn report(&self, index: u64, has_failed: bool) -> ReplayRequest {
-        ReplayRequest::Rise { index, versions: self.history.lock().clone(), has_failed }
+        ReplayRequest::Upgrade { index, versions: self.history.lock().clone(), has_failed }
     }
 
-    /// The request to store the outcomes of the rises in a snapshot's tail, if the log has had a rise.
+    /// The request to store the outcomes of the upgrades in a snapshot's tail, if the log has had an upgrade.
     pub fn report_after_tail(&self) -> Option<ReplayRequest> {
         let index = self.history.lock().decided_through();
         (index > 0).then(|| self.report(index, false))
     }
 }
 
-/// What became of a rise.
+/// What became of an upgrade.
 pub struct Decided<'py> {
     /// The outcome for the call that has proposed it.
     pub outcome: ApplyOutcome<'py>,
@@ -80,26 +80,26 @@ impl Machine {
         })
     }
 
-    /// Applies a rise. It has no effect unless it asks for the next version: several nodes may propose the same one.
-    pub fn rise<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<Decided<'py>, ApplyFailed> {
+    /// Applies an upgrade. It has no effect unless it asks for the next version: several nodes may propose the same one.
+    pub fn upgrade<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<Decided<'py>, ApplyFailed> {
         let (index, next) = (applied.index, self.versions.current() + 1);
         let is_next = versions::asked_by(&applied.command) == Some(next);
-        let has_risen_before = self.versions.history.lock().has_risen_at(index);
-        // A rise that has failed is not tried again in a replay: the code may have been mended or rolled back since.
-        let is_tried = is_next && has_risen_before != Some(false);
+        let has_succeeded_before = self.versions.history.lock().has_succeeded_at(index);
+        // An upgrade that has failed is not tried again in a replay: the code may have been mended or rolled back since.
+        let is_tried = is_next && has_succeeded_before != Some(false);
         let outcome = if is_tried { self.upgrade(py, applied, next)? } else { Ok(()) };
-        if let (Err(error), Some(true)) = (&outcome, has_risen_before) {
+        if let (Err(error), Some(true)) = (&outcome, has_succeeded_before) {
             return Err(self.not_repeated_error(py, index, next, error.clone_ref(py)));
         }
-        let has_risen = is_tried && outcome.is_ok();
-        self.versions.history.lock().decide(index, has_risen);
-        if has_risen {
+        let has_succeeded = is_tried && outcome.is_ok();
+        self.versions.history.lock().decide(index, has_succeeded);
+        if has_succeeded {
             self.versions.current.store(next, Relaxed);
         } else if is_next {
             self.versions.history.lock().note_failure(index);
             self.replay.on_raised(py, index)?;
         }
-        Ok(Decided { outcome: outcome.map(|()| py.None().into_bound(py)), has_failed: is_next && !has_risen })
+        Ok(Decided { outcome: outcome.map(|()| py.None().into_bound(py)), has_failed: is_next && !has_succeeded })
     }
 
     /// Calls `upgrade`. Its exceptions count as those of `apply` do.
@@ -117,7 +117,8 @@ impl Machine {
 
     fn unknown_version_error(&self, index: u64, version: Version) -> ApplyFailed {
         let ((stopped, _), known) = (self.stop_phrases(), self.versions.known);
-        let reason = format!("the state machine rises to version {version}, and this build knows only version {known}");
+        let reason =
+            format!("the state machine is upgraded to version {version}, and this build knows only version {known}");
         let message = format!(
             "at entry {index} {reason}, so {stopped}: start a build whose class has version={version}. If `upgrade` \
              has raised on the other nodes, and the version has stayed, take the state of one of them instead: \
