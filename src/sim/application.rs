@@ -138,6 +138,7 @@ impl World {
                 let answers = vec![port::ApplicationAnswer { token, index, answer }];
                 process.queues.inbox.requests.push(Request::ApplicationAnswers(answers));
             }
+            Completion::Upgrade(_) => unreachable!("only the Python simulation proposes upgrades"),
             Completion::Replay { record, .. } => process.application.unchecked = record.check,
             Completion::Restore { file, .. } => self.restore(machine, process, file),
             Completion::Ended(token, CallEnd::Barrier(index)) => {

@@ -170,6 +170,7 @@ impl World {
             has_durable_state: self.plan.has_durable_state,
             takes_bookmarks: self.plan.takes_bookmarks,
             known_version: crate::engine::versions::FIRST,
+            sql: Vec::new(),
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),

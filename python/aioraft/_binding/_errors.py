@@ -243,7 +243,8 @@ class ProposalTooLargeError(NotCommittedError, ValueError):
 class UpgradeError(NotCommittedError):
     """The call `needs` a higher version of the state machine, whose `upgrade` has raised the exception in `__cause__`.
 
-    The version has stayed, and the call was not made. The next such call tries the upgrade again.
+    The version has stayed, and the call was not made. A later call tries again, after a backoff of at least ten times
+    the attempt's duration. If that is more than four seconds, calls raise this error at once until it has ended.
     """
 
 

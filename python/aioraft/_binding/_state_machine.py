@@ -149,6 +149,10 @@ class StateMachine(abc.ABC, Generic[R]):
             if inspect.isdatadescriptor(inherited) and not is_overridden(cls, name):
                 setattr(cls, name, inherited)
 
+    def __sql_digests__(self) -> Sequence[int]:
+        """Return a digest of each version's SQL, which members compare. Only `aioraft.sqlite` has any."""
+        return ()
+
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
         """Change the state by one entry and return the result of its `propose`.

@@ -9,12 +9,13 @@ import sqlite3
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, Final, TypeVar, final
 
-from .. import ConfigError, Entry, FatalError, StateMachine
+from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
 from .._binding._state_machine import fault_check
-from .._core import TrackedEntries
+from .._core import TrackedEntries, inspect
 from ._connections import Reader, Writer, connect
 from ._copies import Copies, content_of, replace_content
-from ._statements import drops_table, normalised
+from ._former import UPGRADE_METHODS
+from ._statements import drops_table, normalised, sql_digest
 
 R = TypeVar("R")
 
@@ -51,6 +52,10 @@ class _BatchUndone(Exception):
         self.error = error
 
 
+class _UnusedDatabase(Exception):
+    """A node that never got an entry has another `schema[1]` now, perhaps because the cluster refused the first one."""
+
+
 class SQLiteStateMachine(StateMachine[R], folder=True):
     """A state machine whose state is a SQLite database. Give it a `schema`, and write `apply` and `query` on `db`.
 
@@ -72,6 +77,8 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
     schema: ClassVar[Mapping[int, str]] = {}
     """The SQL of each version, from 1 on. The last one is the `version` of the class. That of a later version runs at
     its upgrade, in one transaction; if it fails, the version stays. Never edit SQL that has run: add a version."""
+
+    __digested_as__ = UPGRADE_METHODS
 
     __writer: Writer
     __reader: Reader
@@ -95,6 +102,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
                     "position: remove it. The SQL of a new version goes into schema"
                 )
         super().__init_subclass__(version=len(cls.schema) or None, **options)
+
+    def __sql_digests__(self) -> Sequence[int]:
+        return [sql_digest(self.schema[version]) for version in sorted(self.schema)]
 
     @property
     def db(self) -> sqlite3.Connection:
@@ -120,7 +130,11 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         path, self.__folder = folder / _FILE_NAME, folder
         self.__copies = Copies(path)
         try:
-            self.__open(path)
+            try:
+                self.__open(path)
+            except _UnusedDatabase:
+                path.unlink()
+                self.__open(path)
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT):
                 raise
@@ -145,7 +159,12 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
             self.__changes_by_others = self.__count_changes_by_others()
             if not writer.own.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
                 self.__create()
-            self.__check_stored_schema(writer)
+            try:
+                self.__check_stored_schema(writer)
+            except ConfigError:
+                if self.durable_applied() is None and _has_empty_log(self.__folder.parent):
+                    raise _UnusedDatabase from None
+                raise
             reader = self.__reader = connect(path, Reader, is_read_only=True)
             on_failure.callback(reader.close_for_good)
             self.configure(reader)
@@ -177,7 +196,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
             if version in self.schema and normalised(sql.decode()) != normalised(self.schema[version]):
                 raise ConfigError(
                     f"{type(self).__name__}.schema[{version}] is not the SQL that this database has run: put that back "
-                    "(it is in the table aioraft_schema), and make your change in a new version"
+                    "(it is in the table aioraft_schema), and make your change in a new version. If the other members "
+                    "have run this build's SQL, move the folder state-machine away, and take a peer's state: "
+                    "`aioraft replay DATA_DIR --from NODE`"
                 )
 
     # Commands
@@ -398,6 +419,15 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
             return content_of(writer.own)
         finally:
             writer.text_factory = text_factory
+
+
+def _has_empty_log(data_dir: pathlib.Path) -> bool:
+    try:
+        report = inspect(str(data_dir))
+    except RaftError:
+        return False
+    log = None if report["damage"] else report["log"]
+    return log is not None and log["last_index"] <= 1  # a log begins after index 1
 
 
 def _is_full(error: Exception) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import hashlib
 import re
 import sqlite3
 from collections.abc import Iterator
@@ -43,6 +44,11 @@ def normalised(sql: str) -> str:
     """Return `sql` without its comments, its layout and the case of its words."""
     tokens = (it for it in _TOKEN.finditer(sql) if not it["comment"])
     return " ".join(it["quoted"] or it[0].upper() for it in tokens if it[0] != ";")
+
+
+def sql_digest(sql: str) -> int:
+    """Return a digest of the normalized `sql`. It is stored in the log, so it must be the same in every release."""
+    return int.from_bytes(hashlib.blake2b(normalised(sql).encode(errors="surrogatepass"), digest_size=8).digest())
 
 
 def _words(sql: str) -> str:

@@ -365,6 +365,7 @@ class Calls(ReachedProxy, Generic[R]):
 
     drop_object = blocking(_Calls.drop_object)
     read_barrier = blocking(_Calls.read_barrier)
+    upgrade_to = blocking(_Calls.upgrade_to)
     commits = returning_proxy(Commits, _Calls.commits)
 
     leadership = iterating(_Calls.leadership)

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::command::{Command, CommandKind};
 use super::log_view::LogView;
 use super::replicated::ReplicatedState;
-use super::{AppliedCommand, Fault, Token};
+use super::{AppliedCommand, Fault, Token, UpgradeStep};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 
@@ -24,6 +24,8 @@ pub enum ApplicationStep {
     Capture(SnapshotMarker),
     /// Replace the application's state by this snapshot.
     Restore(SnapshotName),
+    /// Prepare for an upgrade entry.
+    Upgrade(Box<UpgradeStep>),
 }
 
 /// The point in the application's queue at which a snapshot is taken.
@@ -78,9 +80,8 @@ pub struct ApplicationQueue {
     restore: PendingRestore,
     /// The indexes of the upgrades in the log, ascending. Each is delivered in a batch of its own.
     upgrades: Vec<u64>,
-    /// A delivered upgrade whose outcome is not stored yet. Nothing else is delivered until then: a durable state that
-    /// went on would not get the upgrade again after a crash, and nothing would tell its version (rule E19).
-    undecided_upgrade: Option<u64>,
+    /// The application knows the outcomes of the upgrades through this index. Delivery stops before a later one.
+    released_through: u64,
 }
 
 /// A snapshot that replaces the application's state.
@@ -124,7 +125,7 @@ impl ApplicationQueue {
     pub fn restart(&mut self, index: u64, snapshot: Option<SnapshotName>) {
         self.buffer.clear();
         self.tokens.clear();
-        (self.applied, self.buffered_bytes, self.alarm_ns, self.undecided_upgrade) = (index, 0, u64::MAX, None);
+        (self.applied, self.buffered_bytes, self.alarm_ns, self.released_through) = (index, 0, u64::MAX, index);
         // A snapshot of another node has replaced the log, but is not durable yet. The new application must wait for
         // that snapshot, and begin with it.
         if let PendingRestore::WhenDurable(name) = self.restore {
@@ -157,7 +158,7 @@ impl ApplicationQueue {
         let lost = buffered.chain(std::mem::take(&mut self.tokens).into_values()).collect();
         self.buffered_bytes = 0;
         self.buffered_through = name.index;
-        (self.marker, self.undecided_upgrade) = (None, None);
+        (self.marker, self.released_through) = (None, name.index);
         self.restore = match mutants::on(Mutant::RestoreTooEarly) {
             true => PendingRestore::Ready(name),
             false => PendingRestore::WhenDurable(name),
@@ -245,23 +246,22 @@ impl ApplicationQueue {
         self.upgrades.retain(|upgrade| *upgrade > index);
     }
 
-    /// Delivers nothing more until the outcome of the upgrade at `index` is stored.
-    pub fn pause_after_upgrade(&mut self, index: u64) {
-        self.undecided_upgrade = Some(index);
+    /// The upgrade entry at which delivery has stopped (rule E19). A durable state may contain it already.
+    pub fn blocking_upgrade(&self) -> Option<u64> {
+        let first = self.upgrades.get(self.upgrades.partition_point(|upgrade| *upgrade <= self.released_through))?;
+        let is_capture_first = self.marker.as_ref().is_some_and(|marker| marker.index < *first);
+        (*first <= self.delivered + 1 && !is_capture_first && self.restore == PendingRestore::None).then_some(*first)
     }
 
-    /// The outcomes of all upgrades through `index` are stored.
-    pub fn continue_after_upgrade(&mut self, index: u64) {
-        self.undecided_upgrade.take_if(|upgrade| *upgrade <= index);
+    /// Continues delivery with the upgrade entry at `index`.
+    pub fn release_upgrade(&mut self, index: u64) {
+        self.released_through = index;
     }
 
     /// Returns where the next batch ends, which is `end` unless there is an upgrade up to there.
-    fn end_at_upgrade(&mut self, end: u64) -> u64 {
-        match self.upgrades.iter().copied().find(|upgrade| *upgrade > self.delivered) {
-            Some(upgrade) if upgrade == self.delivered + 1 => {
-                self.pause_after_upgrade(upgrade);
-                upgrade
-            }
+    fn end_at_upgrade(&self, end: u64) -> u64 {
+        match self.upgrades.get(self.upgrades.partition_point(|upgrade| *upgrade <= self.delivered)).copied() {
+            Some(upgrade) if upgrade == self.delivered + 1 => upgrade,
             Some(upgrade) => end.min(upgrade - 1),
             None => end,
         }
@@ -290,7 +290,7 @@ impl ApplicationQueue {
         max_bytes: usize,
     ) -> Result<Option<ApplicationStep>, Fault> {
         match self.restore {
-            PendingRestore::None if self.undecided_upgrade.is_none() => {}
+            PendingRestore::None if self.blocking_upgrade().is_none() => {}
             PendingRestore::None | PendingRestore::WhenDurable(_) => return Ok(None),
             PendingRestore::Held => {
                 self.restore = PendingRestore::None;

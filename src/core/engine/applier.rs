@@ -333,7 +333,9 @@ impl Applier {
         let command = Command::from_bytes(entry.data).map_err(|source| Fault::Entry { index, source })?;
         let header = command.header();
         let verdict = self.admit(index, &command)?;
-        let takes_effect = verdict == Verdict::Apply && !self.skips.contains(&index);
+        // Skipping an upgrade only counts as a failed attempt. The cluster decides its outcome (rule E19).
+        let is_skipped = self.skips.contains(&index) && header.kind != CommandKind::Upgrade;
+        let takes_effect = verdict == Verdict::Apply && !is_skipped;
         let is_plain = header.kind == CommandKind::Application;
         if takes_effect && (is_plain || self.queue.accepts(header.kind)) {
             if is_plain || header.may_change_state() {
@@ -377,7 +379,7 @@ impl Applier {
         self.applied_bytes += command.as_bytes().len() as u64;
         self.applied_commands += 1;
         self.state.timestamp_ns = self.state.timestamp_ns.max(header.timestamp_ns);
-        // The leader appends time entries and the upgrades of a new cluster by itself, outside of any session.
+        // The leader appends time entries, decisions and the upgrades of a new cluster outside of any session.
         if header.number == 0 && matches!(header.kind, CommandKind::Note | CommandKind::Upgrade) {
             return Ok(Verdict::Apply);
         }

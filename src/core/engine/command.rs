@@ -285,7 +285,7 @@ impl Command {
         Self(bytes)
     }
 
-    /// A command of the same kind and client, with another payload. Its header must not have been filled in yet.
+    /// A command with the same header and client, and another payload.
     pub fn with_payload(&self, payload: &[u8]) -> Self {
         let header_and_extension = &self.0[..self.0.len() - self.payload().len()];
         Self([header_and_extension, payload].concat())

@@ -23,6 +23,7 @@ mod status;
 #[cfg(test)]
 mod tests;
 mod timekeeping;
+mod upgrade_attempts;
 mod upgrades;
 mod waiting;
 
@@ -40,6 +41,7 @@ use self::held::EarlierRuns;
 use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
 use self::retained::RetainedSince;
+use self::upgrades::{is_upgrade_report, Upgrades};
 use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
 use super::applier::{Applier, Origin};
@@ -51,10 +53,10 @@ use super::level::{self, KnownLevels, Level};
 use super::log_view::LogView;
 use super::persist::{PersistQueue, PersistRequest};
 use super::replay::ReplayRecord;
+use super::session::Verdict;
 use super::snapshots::Snapshots;
 use super::time::Now;
 use super::transfer::Transfers;
-use super::versions::Version;
 use super::{epoch, AppliedCommand, CallEnd, Effect, Fault, GroupId, NodeId};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
@@ -68,6 +70,7 @@ pub use self::opening::{preferred_leader, EngineSettings, InitialState};
 pub use self::rest::{lets_leader_rest, SEEKING_ELECTION_TIMEOUTS};
 pub use self::shortening::LogRoom;
 pub use self::status::{EngineStatus, PeerProgress, ReplicaUsage};
+pub use self::upgrade_attempts::UpgradeStep;
 
 /// The most bytes of committed entries in one Ready (raft-rs's batch of work), and in one poll. A starting node replays
 /// its log in steps of this size, so that the application works on one step while the engine applies the next.
@@ -155,8 +158,7 @@ pub struct Engine {
     earlier_runs: Option<EarlierRuns>,
     carried_time: CarriedTime,
     retained_since: RetainedSince,
-    /// See [`Self::set_founding_version`].
-    founding_version: Version,
+    upgrades: Upgrades,
     /// [`APPLIED_BYTES_PER_POLL`], or less in the simulator.
     applied_bytes_per_poll: u64,
     has_more: bool,
@@ -210,6 +212,7 @@ impl Engine {
         self.release_cached_entries();
         self.finish_replay();
         self.continue_repairs(now.boottime_ns);
+        self.continue_upgrades();
         self.request_snapshot_if_due();
         self.publish_leadership();
         if let Some(error) = self.take_read_failure() {
@@ -425,6 +428,9 @@ impl Engine {
                         Some(token)
                     })?;
                     self.end_skipped_call(index, &header, verdict);
+                    if header.kind == CommandKind::Upgrade && verdict == Verdict::Apply {
+                        self.apply_upgrade_entry(index)?;
+                    }
                 }
                 // An empty conf change must be applied too: it ends a joint configuration.
                 Some(EntryType::EntryConfChangeV2) => self.apply_conf_change(&entry)?,
@@ -456,6 +462,10 @@ impl Engine {
         admission::admit(&self.raw, from, &message)?;
         if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && is_of_repair(&message) {
             self.handle_repair_message(from, &message);
+            return Ok(());
+        }
+        if message.msg_type == MessageType::MsgHeartbeatResponse as i32 && is_upgrade_report(&message) {
+            self.handle_upgrade_report(from, &message);
             return Ok(());
         }
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
@@ -496,6 +506,7 @@ impl Engine {
     pub fn handle_disconnected(&mut self, peer: NodeId) {
         self.peers.connected.remove(&peer);
         self.repairs.handle_disconnected(peer);
+        self.upgrades.handle_disconnected(peer);
         self.failures.handle_disconnected(peer, self.raw.raft.leader_id == peer);
         if let Some(leading) = &mut self.leader_state {
             leading.waiting_for_room.remove(&peer);
@@ -533,7 +544,11 @@ impl Engine {
         if self.repairs.is_receiving() {
             return Ok(None);
         }
-        self.applier.queue.next_step(&self.applier.state, self.raw.store(), max_bytes)
+        self.upgrades.attempts.note_application();
+        match self.applier.queue.next_step(&self.applier.state, self.raw.store(), max_bytes)? {
+            None => Ok(self.next_upgrade_step()?.map(ApplicationStep::Upgrade)),
+            step => Ok(step),
+        }
     }
 
     /// Commands after index `after` that the application has applied, and the index through which they are complete. If

@@ -31,6 +31,8 @@ pub struct LeaderState {
     pub broadcast: CommitBroadcast,
     /// The last index of the newest appended batch that contains a command about groups.
     pub last_group_index: u64,
+    /// The index of the last upgrade entry or decision that this leader has appended.
+    pub last_upgrade_index: u64,
     /// Processes of peers that have exited. For each, this leader has appended the command that ends its claims: the
     /// locks that it held or waited for (rule L3).
     pub released: Vec<Origin>,
@@ -69,6 +71,7 @@ impl LeaderState {
             changes: HeldChanges::new(settings.election_ticks),
             broadcast: CommitBroadcast::new(settings.id),
             last_group_index: 0,
+            last_upgrade_index: 0,
             released: Vec::new(),
             lag: Lag::new(settings.election_ticks),
             slow_write: SlowWrite::default(),

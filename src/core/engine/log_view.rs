@@ -54,6 +54,8 @@ pub struct LogView {
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
     pub new_members_get_snapshot: bool,
+    /// The index of the last upgrade that has failed. A member that lacks it counts as new: see [`Self::sent_after`].
+    pub failed_upgrade: u64,
     /// A follower needs a newer snapshot.
     pub needs_newer_snapshot: Cell<bool>,
     /// Why the log could not be read. raft-rs panics on such an error if it needs the entries.
@@ -82,6 +84,7 @@ impl LogView {
             snapshot: None,
             has_bookmark: false,
             new_members_get_snapshot: true,
+            failed_upgrade: 0,
             needs_newer_snapshot: Cell::new(false),
             failure: parking_lot::Mutex::default(),
         }
@@ -131,6 +134,12 @@ impl LogView {
     /// Index of the last compacted entry.
     pub fn truncated_index(&self) -> u64 {
         self.terms.truncated.0
+    }
+
+    /// Followers get only the entries after this index, and otherwise a snapshot. The entries through a failed upgrade
+    /// are kept for readers only, because a member of release 0.3.0 would decide it again (rule E22).
+    pub fn sent_after(&self) -> u64 {
+        self.truncated_index().max(if self.new_members_get_snapshot { self.failed_upgrade } else { 0 })
     }
 
     /// Index of the last entry.
@@ -188,7 +197,9 @@ impl Storage for LogView {
         // instead.
         let is_in_snapshot = low <= self.origin + 1
             && (self.has_bookmark || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
-        if low <= self.terms.truncated.0 || self.new_members_get_snapshot && is_in_snapshot {
+        let is_for_follower = context.can_async();
+        let begin = if is_for_follower { self.sent_after() } else { self.truncated_index() };
+        if low <= begin || self.new_members_get_snapshot && is_in_snapshot {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
         if high > self.terms.last_index + 1 {
@@ -232,7 +243,8 @@ impl Storage for LogView {
             conf.voters.contains(&to) || conf.learners.contains(&to) || conf.voters_outgoing.contains(&to)
         };
         // A receiver refuses a snapshot in which it is not a member (raft-rs #472).
-        let usable = self.snapshot.as_ref().filter(|(name, conf)| name.index >= request_index && is_member(conf));
+        let lowest = request_index.max(self.sent_after());
+        let usable = self.snapshot.as_ref().filter(|(name, conf)| name.index >= lowest && is_member(conf));
         let Some((name, conf_state)) = usable else {
             self.needs_newer_snapshot.set(true);
             // raft-rs repeats the request after this error.

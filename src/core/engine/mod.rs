@@ -23,6 +23,7 @@
 //! | `snapshots`, `snapshot_phase` | when a snapshot is taken, and which one the node uses |
 //! | [`replay`] | what a node remembers to check its next replay, and an operator's orders for it |
 //! | [`versions`] | the versions of the application's state machine, and the entries that upgrade it |
+//! | [`upgrade_ballot`] | how the replicas agree on the outcome of an upgrade |
 //! | [`formation`] | forming a cluster |
 //! | `admission` | checks the messages of peers |
 
@@ -68,6 +69,7 @@ mod tests;
 mod time;
 pub mod tokens;
 mod transfer;
+pub mod upgrade_ballot;
 pub mod versions;
 mod watches;
 
@@ -80,7 +82,7 @@ pub use self::calls::Waiter as Reader;
 pub use self::coordination::LOCK_LOST_REASON;
 pub use self::core::{
     lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, LogRoom, PeerProgress,
-    ReplicaUsage, HUNG_WRITE_ELECTION_TIMEOUTS, SEEKING_ELECTION_TIMEOUTS,
+    ReplicaUsage, UpgradeStep, HUNG_WRITE_ELECTION_TIMEOUTS, SEEKING_ELECTION_TIMEOUTS,
 };
 #[cfg(feature = "sim")]
 pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};
@@ -440,6 +442,15 @@ pub enum Fault {
         peer: NodeId,
         /// Its words.
         reason: String,
+    },
+    /// This node is new, and has created its database with other SQL than the cluster (rule E23).
+    #[error(
+        "schema[1] is not the SQL that the database of node {peer} has run: put that back (it is in the table \
+         aioraft_schema there), and make your change in a new version"
+    )]
+    OtherSchema {
+        /// A member that has entries.
+        peer: NodeId,
     },
     /// No snapshot contains the entries that were removed from the log.
     #[error(

@@ -1,8 +1,10 @@
 //! The versions of the application's state machine (rules E18 to E20).
 //!
-//! Every log begins at version 1. A *upgrade* is an entry that asks for the next version. It takes effect only if the
-//! application's `upgrade` succeeds, so the engine cannot derive the version from the log. The application decides each
-//! upgrade, and reports its [`VersionHistory`], which the node stores in its replay record and in each snapshot.
+//! Every log begins at version 1. An *upgrade entry* asks for the next version. It takes effect only if the
+//! application's `upgrade` succeeds, on which the replicas agree in a [ballot](super::upgrade_ballot). A node stores the
+//! outcomes, its [`VersionHistory`], in its replay record and in each snapshot.
+
+use std::collections::BTreeMap;
 
 use prost::Message;
 
@@ -13,6 +15,14 @@ pub type Version = u64;
 
 /// The version at which every log begins. A build that states no version knows this one.
 pub const FIRST: Version = 1;
+
+/// A digest of the normalized SQL of one version; 0 if it is unknown, or the state machine has no SQL.
+pub type SqlDigest = u64;
+
+/// Whether two builds are not known to have different SQL.
+pub fn is_same_sql(one: SqlDigest, other: SqlDigest) -> bool {
+    one == other || one == 0 || other == 0
+}
 
 /// The entry that makes `version` follow the one before it.
 pub fn upgrade_to(version: Version) -> Command {
@@ -52,7 +62,7 @@ impl OlderBuild {
 }
 
 /// What a node states about one of its state machines (rule E18).
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub struct Build {
     /// The newest version that it knows.
     #[prost(uint64, tag = "1")]
@@ -63,6 +73,9 @@ pub struct Build {
     /// For a kind of groups with objects, once the node is ready with them: a digest of their types (rule E21).
     #[prost(uint64, tag = "3")]
     pub ready_types: u64,
+    /// Its SQL for each version, from the first on. Empty from release 0.3.0.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub sql: Vec<SqlDigest>,
 }
 
 /// What became of the upgrades in one log. All indexes are plain ones.
@@ -77,6 +90,12 @@ pub struct VersionHistory {
     /// The index of the last upgrade for which `upgrade` has raised; 0 without one.
     #[prost(uint64, tag = "3")]
     failed_at: u64,
+    /// The SQL with which the cluster has reached each version. Release 0.3.0 drops this field.
+    #[prost(btree_map = "uint64, fixed64", tag = "4")]
+    sql: BTreeMap<Version, SqlDigest>,
+    /// In a snapshot with a tail: whether all upgrades in the tail are known to have succeeded.
+    #[prost(bool, tag = "5")]
+    pub is_tail_decided: bool,
 }
 
 /// The field of the engine's stored state that has the history. It is `bytes` because a later value of that type
@@ -116,7 +135,24 @@ impl VersionHistory {
         }
     }
 
-    /// Records that `upgrade` has raised for the upgrade at `index`.
+    /// Records the SQL of the newest version.
+    pub fn note_sql(&mut self, sql: SqlDigest) {
+        if sql != 0 {
+            self.sql.insert(self.newest(), sql);
+        }
+    }
+
+    /// The SQL with which the cluster has reached this version, if that is recorded.
+    pub fn sql_of(&self, version: Version) -> Option<SqlDigest> {
+        self.sql.get(&version).copied()
+    }
+
+    /// The index of the last upgrade that has failed; 0 without one.
+    pub fn failed_at(&self) -> u64 {
+        self.failed_at
+    }
+
+    /// Records that the upgrade at `index` has failed.
     pub fn note_failure(&mut self, index: u64) {
         self.failed_at = self.failed_at.max(index);
     }
@@ -139,7 +175,9 @@ impl VersionHistory {
         // A replay knows the outcomes of upgrades that it has yet to reach.
         let upgrades = self.upgrades.iter().copied().filter(|upgrade| *upgrade <= index).collect();
         let failed_at = if self.failed_at <= index { self.failed_at } else { 0 };
-        let versions = Self { upgrades, decided_through: self.decided_through.min(index), failed_at }.encode_to_vec();
+        let sql = self.sql.range(..=self.at(index)).map(|(version, sql)| (*version, *sql)).collect();
+        let decided_through = self.decided_through.min(index);
+        let versions = Self { upgrades, decided_through, failed_at, sql, is_tail_decided: false }.encode_to_vec();
         StoredField { versions }.encode_to_vec()
     }
 

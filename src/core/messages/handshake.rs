@@ -12,7 +12,7 @@ use super::wire::{
     HANDSHAKE_BYTES_MAX, HANDSHAKE_FORMAT, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN,
 };
 use crate::engine::level::{self, KnownLevels, Level};
-use crate::engine::versions::Version;
+use crate::engine::versions::{SqlDigest, Version};
 use crate::engine::NodeId;
 use crate::former;
 use crate::storage::snapshot::SnapshotName;
@@ -50,6 +50,17 @@ pub struct DurableState {
     pub vote: NodeId,
     /// The last index in its log.
     pub last_index: u64,
+}
+
+/// What a node states about the upgrades and the schema of its state machine. Release 0.3.0 states none of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpgradeFacts {
+    /// Whether its release agrees with its peers on the outcome of an upgrade (rule E19).
+    pub joins_ballots: bool,
+    /// The SQL with which it has created its database (rule E23).
+    pub first_sql: SqlDigest,
+    /// Whether it has received entries, so that this SQL counts as the cluster's.
+    pub has_entries: bool,
 }
 
 /// A node's description of itself.
@@ -96,6 +107,8 @@ pub struct Hello {
     pub levels: KnownLevels,
     /// The newest version of the state machine that this run of the sender knows (rule E18); 0 if it states none.
     pub known_version: Version,
+    /// More about that state machine.
+    pub upgrades: UpgradeFacts,
 }
 
 impl Hello {
@@ -354,6 +367,9 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         put_words(buffer, &hello.levels.to_words());
         buffer.extend_from_slice(&former::HAS_CHANNELS_AND_CHECKS);
         buffer.extend_from_slice(&hello.known_version.to_le_bytes());
+        buffer.push(hello.upgrades.joins_ballots.into());
+        buffer.extend_from_slice(&hello.upgrades.first_sql.to_le_bytes());
+        buffer.push(hello.upgrades.has_entries.into());
     })
 }
 
@@ -402,6 +418,11 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 let _has_channels = former::added(&mut fields, Fields::u8)?;
                 let _has_checks = former::added(&mut fields, Fields::u8)?;
                 former::added(&mut fields, Fields::u64)?
+            },
+            upgrades: UpgradeFacts {
+                joins_ballots: former::added(&mut fields, Fields::u8)? != 0,
+                first_sql: former::added(&mut fields, Fields::u64)?,
+                has_entries: former::added(&mut fields, Fields::u8)? != 0,
             },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
@@ -565,6 +586,7 @@ mod tests {
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
                 levels: KnownLevels::from_words(&[from, boot, level::OWN]),
                 known_version: term,
+                upgrades: UpgradeFacts { joins_ballots: true, first_sql: vote, has_entries: true },
             },
         )
     }
@@ -579,7 +601,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 10].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -589,6 +611,7 @@ mod tests {
                 process: None,
                 levels: KnownLevels::default(),
                 known_version: 0,
+                upgrades: UpgradeFacts::default(),
                 ..offer.hello.clone()
             };
             prop_assert_eq!(decode_offer(FrameKind::Hello, &older), Ok(HandshakeOffer { hello: hello.clone(), ..offer }));

@@ -34,9 +34,11 @@ impl Node {
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.inform_each(|replica| {
                     replica.engine.handle_entry_limit(peer, hello.max_entry_bytes);
+                    replica.engine.set_peer_joins_ballots(peer, hello.upgrades.joins_ballots);
                     replica.engine.handle_connected(peer);
                 });
                 self.note_connected(peer);
+                self.warn_of_other_schema(peer, hello.upgrades);
                 self.learn_advertised_address(peer, &hello.advertise, routes);
                 self.remember_dialled_address(peer, routes);
                 self.handle_report(peer, &hello.formation);

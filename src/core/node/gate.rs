@@ -14,6 +14,7 @@ use crate::engine::level::{self, Level};
 use crate::engine::membership::Membership;
 use crate::engine::versions::{self, OlderBuild, Version};
 use crate::engine::{GroupId, NodeId};
+use crate::messages::handshake::UpgradeFacts;
 use crate::messages::wire::printable;
 use crate::messages::{self, Addresses, DurableState, Hello, Refusal, RefusalCode, Role, Source};
 use crate::mutants::{self, Mutant};
@@ -40,7 +41,11 @@ pub struct Members {
     /// The version that a peer's build must know (rule E20).
     pub(super) version_in_effect: Version,
     /// What each peer has stated in its last handshake. This is not stored: a statement counts for one run only.
-    stated_versions: BTreeMap<NodeId, Version>,
+    stated_versions: BTreeMap<NodeId, (Version, UpgradeFacts)>,
+    /// What this node states.
+    pub upgrades: UpgradeFacts,
+    /// The member whose schema has shown that this new node must stop (rule E23).
+    pub(super) other_schema_on: Option<NodeId>,
     /// Whether this is a restored node that has yet to find out that no other cluster runs (rule M8).
     pub withholds_clients: bool,
     /// The nonces of each peer's earlier starts, from its last handshake with this run (rule M9).
@@ -87,6 +92,8 @@ impl Members {
             known_version: versions::FIRST,
             version_in_effect: versions::FIRST,
             stated_versions: BTreeMap::new(),
+            upgrades: UpgradeFacts { joins_ballots: true, ..UpgradeFacts::default() },
+            other_schema_on: None,
             withholds_clients: false,
             earlier_nonces: BTreeMap::new(),
             living_member: None,
@@ -232,8 +239,13 @@ impl Members {
     pub(super) fn stated_version(&self, member: NodeId) -> Version {
         match member == self.record.id {
             true => self.known_version,
-            false => self.stated_versions.get(&member).copied().unwrap_or(versions::FIRST),
+            false => self.stated_versions.get(&member).map_or(versions::FIRST, |(version, _)| *version),
         }
+    }
+
+    /// [`UpgradeFacts::joins_ballots`] in the last handshake of `peer`.
+    pub(super) fn joins_ballots(&self, peer: NodeId) -> bool {
+        self.stated_versions.get(&peer).is_some_and(|(_, facts)| facts.joins_ballots)
     }
 
     /// Why this node no longer belongs to the cluster; `None` if it does.
@@ -298,6 +310,19 @@ impl Members {
         }
     }
 
+    /// A node without entries connects to no peer that has created its database with other SQL (rule E23).
+    fn check_schema(&mut self, hello: &Hello) -> Result<(), Refusal> {
+        if self.upgrades.has_entries || versions::is_same_sql(self.upgrades.first_sql, hello.upgrades.first_sql) {
+            return Ok(());
+        }
+        if hello.upgrades.has_entries {
+            self.other_schema_on = Some(hello.from);
+        }
+        let (me, peer) = (self.record.id, hello.from);
+        let reason = format!("schema[1] on node {me} is not the SQL on node {peer}: give all members the same");
+        Err(Refusal::new(RefusalCode::Formation, reason))
+    }
+
     fn admit(&mut self, hello: &Hello) -> Result<(), Refusal> {
         if hello.level() < self.level_in_use {
             let reason = format!(
@@ -315,9 +340,10 @@ impl Members {
             );
             Refusal::new(RefusalCode::OlderBuild, reason)
         })?;
+        self.check_schema(hello)?;
         let peer_record = self.record.peers.entry(hello.from).or_default();
         peer_record.check(self.record.id, hello)?;
-        self.stated_versions.insert(hello.from, known_version);
+        self.stated_versions.insert(hello.from, (known_version, hello.upgrades));
         self.earlier_nonces.insert(hello.from, hello.earlier_nonces.clone());
         let (levels, retired) = (&mut self.record.levels, &self.formation.membership().retired);
         let mut heard = hello.levels.clone();
@@ -380,6 +406,7 @@ impl messages::Gate for Gate {
             found_batches: record.found_batches.clone(),
             levels,
             known_version: members.known_version,
+            upgrades: members.upgrades,
         }
     }
 

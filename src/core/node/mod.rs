@@ -458,12 +458,14 @@ impl Node {
         self.polled.clear();
         // The first group comes first, because its table may add, wake and remove the others.
         self.poll_group(self.replica.group, routes)?;
+        self.log_upgrades(self.replica.group);
         self.begin_turns(routes);
         let due = self.groups.take_due(now.clock.boottime_ns);
         self.groups_in_round = due.len();
         for &group in &due {
             self.groups.prepare_poll(group, due.len());
             self.poll_group(group, routes)?;
+            self.log_upgrades(group);
         }
         self.keep_log_budget();
         self.continue_survey(routes);

@@ -180,6 +180,7 @@ mod tests {
     fn hello(boot: u64, nonce: u64, durable_state: DurableState) -> Hello {
         Hello {
             known_version: 1,
+            upgrades: Default::default(),
             cluster: "shop".into(),
             lineage: 1,
             incarnation: 1,

@@ -10,6 +10,7 @@ use super::last_checkpoints::CATCH_UP_TOKEN;
 use super::open_spans::OpenSpans;
 use super::{Output, Packet, Tuning, WriteTask};
 use crate::engine::membership::Change;
+use crate::engine::versions::Version;
 use crate::engine::{
     ApplicationStep, AppliedBatch, CallEnd, Effect, Engine, Failure, Fault, GroupId, NodeId, Reader, Rejection, Token,
 };
@@ -64,6 +65,8 @@ pub struct Replica {
     pub snapshots: SnapshotCounts,
     /// The index of the last snapshot that a peer has sent, and that peer.
     pub(super) last_received: Option<(u64, NodeId)>,
+    /// The last version of the state machine that was logged, or the one at the start.
+    pub(super) logged_version: Version,
 }
 
 /// The application of a group on this node.
@@ -88,6 +91,7 @@ impl Replica {
     pub fn new(engine: Engine, results: Arc<Results>, apply_bytes: usize) -> Self {
         Self {
             group: engine.group(),
+            logged_version: engine.versions().newest(),
             engine,
             application: Application::Missing,
             failure_cause: None,
@@ -119,7 +123,7 @@ impl Replica {
         outputs: &mut VecDeque<Output>,
     ) -> Result<usize, Fault> {
         let mut unapplied = queued;
-        self.has_more = self.engine.has_more();
+        self.has_more = false;
         while unapplied < room.queue_bytes_max {
             // Entries may have to be read from the log, which takes time. Messages to peers must not wait for that.
             if unapplied - queued > APPLY_BYTES_PER_ROUND {
@@ -136,12 +140,16 @@ impl Replica {
                 Some(ApplicationStep::Capture(marker)) => {
                     outputs.push_back(Output::Capture { group: self.group, marker })
                 }
+                Some(ApplicationStep::Upgrade(step)) => {
+                    outputs.push_back(Output::Deliver(self.group, Completion::Upgrade(step)))
+                }
                 Some(ApplicationStep::Restore(name)) => {
                     self.delivered_through = name.index;
                     outputs.push_back(Output::Restore(name));
                 }
             }
         }
+        self.has_more |= self.engine.has_more();
         let through = self.delivered_through;
         self.answer_overtaken(|it| it.index <= through, outputs);
         Ok(unapplied)
@@ -171,7 +179,9 @@ impl Replica {
     pub(super) fn announce_replay(&self, outputs: &mut VecDeque<Output>) {
         let (record, snapshot) = (Box::new(self.engine.replay_record().clone()), self.engine.pending_restore());
         let version = self.engine.delivered_version();
-        outputs.push_back(Output::Deliver(self.group, Completion::Replay { record, snapshot, version }));
+        let unconfirmed_upgrade = self.engine.unconfirmed_upgrade().unwrap_or(0);
+        let replay = Completion::Replay { record, snapshot, version, unconfirmed_upgrade };
+        outputs.push_back(Output::Deliver(self.group, replay));
     }
 
     /// Removes the results of clients whose sessions have ended.
@@ -228,17 +238,10 @@ impl Replica {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }
             Request::Replay(ReplayRequest::Memo { name, memo }) => self.engine.handle_memo(name, memo),
-            Request::Replay(ReplayRequest::Upgrade { index, versions, has_failed }) => {
-                let (group, version) = (self.group, versions.newest());
-                if version > self.engine.versions().newest() {
-                    tracing::info!(
-                        group,
-                        index,
-                        "the state machine was upgraded to version {version} at entry {index}"
-                    );
-                }
-                self.engine.handle_upgrade(index, &versions, has_failed);
+            Request::Replay(ReplayRequest::UpgradeAttempted { index, result, failure }) => {
+                self.engine.handle_upgrade_attempt(index, result, failure)
             }
+            Request::Replay(ReplayRequest::TailUpgrades(history)) => self.engine.handle_tail_upgrades(&history),
             Request::Replay(ReplayRequest::Stopped(stop)) => self.engine.handle_application_stop(stop),
             Request::Replay(ReplayRequest::Failed { cause }) => self.failure_cause = Some(cause),
             Request::TransferLeader { token, to, deadline_ns } => {

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use super::{Node, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::versions::{self, Build, Version};
-use crate::engine::{GroupId, NodeId, FIRST_GROUP};
+use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
+use crate::messages::handshake::UpgradeFacts;
 
 impl Node {
     /// The newest version that the build of `member`, which may be this node, knows for the state machine of `group`.
@@ -29,11 +30,57 @@ impl Node {
         self.groups.survey.builds((member != self.id).then_some(member))
     }
 
-    /// Lets the gate refuse builds that are older than the cluster's version, and the engine found the log.
+    /// Lets the gate refuse builds that do not fit the cluster's version or schema, and the engine found the log.
     pub(super) fn share_versions(&mut self) {
         let (mut members, engine) = (self.members.borrow_mut(), &mut self.replica.engine);
         members.version_in_effect = engine.versions().newest();
         // This node may have gone back to an older build since the cluster was formed.
         engine.set_founding_version(members.record.founding_version.min(members.known_version));
+        members.upgrades.has_entries = engine.log_end().last_index > BOOTSTRAP.0;
+        if let Some(peer) = members.other_schema_on.take().filter(|_| !members.upgrades.has_entries) {
+            self.fault = Some(Fault::OtherSchema { peer });
+        }
+    }
+
+    /// Release 0.3.0 has let members with other SQL join. Neither side can tell which one is right.
+    pub(super) fn warn_of_other_schema(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        let own_sql = self.members.borrow().upgrades.first_sql;
+        if !versions::is_same_sql(own_sql, stated.first_sql) && self.may_log(("schema", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} has created its database with another schema[1] than this node, so their rows may differ: \
+                 replace the member whose SQL was edited"
+            );
+        }
+    }
+
+    /// Logs a new version of a group that was just polled, and why its application waits at an upgrade entry.
+    pub(super) fn log_upgrades(&mut self, group: GroupId) {
+        let node = self.id;
+        let Some((replica, _)) = self.replica_and_outputs(group) else { return };
+        let version = replica.engine.versions().newest();
+        if std::mem::replace(&mut replica.logged_version, version) < version {
+            tracing::info!(node, group, "the state machine was upgraded to version {version}");
+        }
+        let (outvoted, overdue) = (replica.engine.outvoted_at(), replica.engine.overdue_upgrade());
+        if let Some(index) = outvoted.filter(|_| self.may_log("outvoted")) {
+            tracing::warn!(
+                node,
+                group,
+                index,
+                "the upgrade at entry {index} has succeeded on this node, but has failed in the cluster: this node \
+                 waits for a peer's state. Check that all members have the same build"
+            );
+        }
+        if let Some((index, peers)) = overdue.filter(|_| self.may_log("overdue upgrade")) {
+            tracing::warn!(
+                node,
+                group,
+                index,
+                "the upgrade at entry {index} is still running on nodes {peers:?}, and later entries wait for it. If it \
+                 cannot end, restart these nodes with a fixed build, or with the previous one"
+            );
+        }
     }
 }

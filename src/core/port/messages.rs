@@ -15,7 +15,9 @@ use crate::engine::coordination::{ClaimId, HeldClaim, ListedTimer};
 use crate::engine::membership::Change;
 use crate::engine::policy::Departure;
 use crate::engine::replay::{ReplayRecord, Stop};
+use crate::engine::upgrade_ballot::{AttemptFailure, Stage};
 use crate::engine::versions::{Build, Version, VersionHistory};
+use crate::engine::UpgradeStep;
 use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token, WatchUntil};
 use crate::ids::DRIVER_TOKEN;
 use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
@@ -335,15 +337,17 @@ pub enum ReplayRequest {
         /// Its content.
         memo: Vec<u8>,
     },
-    /// Store what became of an upgrade. The application gets further entries only after that (rule E19).
-    Upgrade {
+    /// The answer to [`UpgradeStep::Attempt`].
+    UpgradeAttempted {
         /// The index of its entry.
         index: u64,
-        /// The outcomes of all upgrades so far.
-        versions: VersionHistory,
-        /// Whether `upgrade` has raised.
-        has_failed: bool,
+        /// How the attempt has ended.
+        result: Stage,
+        /// Set if `upgrade` has raised.
+        failure: Option<AttemptFailure>,
     },
+    /// Store the outcomes of the upgrades in a snapshot's tail.
+    TailUpgrades(VersionHistory),
     /// Store where and why the application has stopped.
     Stopped(Stop),
     /// The application has failed, and closes next.
@@ -417,7 +421,11 @@ pub enum Completion {
         snapshot: u64,
         /// The version of the state with which it begins.
         version: Version,
+        /// The undecided upgrade entry with which that state ends; 0 for none.
+        unconfirmed_upgrade: u64,
     },
+    /// Prepare for an upgrade entry (rule E19).
+    Upgrade(Box<UpgradeStep>),
     /// Apply these commands in order, then set the application's cursor to `through` ([`Cursor::set_applied`]). Indexes
     /// without a command belong to entries of the engine or to duplicates. An upgrade comes alone.
     Apply {

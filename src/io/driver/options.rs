@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::faults::InjectedFaults;
 use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
-use crate::engine::versions::Version;
+use crate::engine::versions::{SqlDigest, Version};
 use crate::engine::NodeId;
 use crate::node::{NodeSettings, Tuning, LOAD_WARM_UP, SESSION_TTL_MIN};
 use crate::transport::tls::TlsFiles;
@@ -45,6 +45,8 @@ pub struct NodeOptions {
     pub takes_bookmarks: bool,
     /// The newest version of the state machine that this build knows (rule E18).
     pub known_version: Version,
+    /// Its SQL for each version, from the first on; empty if it has none (rules E19, E23).
+    pub sql: Vec<SqlDigest>,
     /// See [`NodeSettings::checks_replays`].
     pub checks_replays: bool,
     /// The logger of raft-rs.

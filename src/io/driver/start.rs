@@ -249,6 +249,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let mut engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     OlderBuild::check(options.known_version, engine.versions().newest()).map_err(Fault::from)?;
     engine.admit_application(options.takes_bookmarks)?;
+    engine.set_own_sql(options.sql.clone());
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
     let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -257,6 +258,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let mut members = Members::new(record, held, advertise.unwrap_or_default(), options.members.clone());
     members.max_entry_bytes = options.tuning.max_entry_bytes;
     members.known_version = options.known_version;
+    members.upgrades.first_sql = options.sql.first().copied().unwrap_or(0);
     members.keepalive_interval = options.tuning.keepalive_interval();
     members.groups.insert(engine.group());
     if members.formation.is_formed() {

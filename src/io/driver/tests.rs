@@ -148,7 +148,7 @@ impl TestNode {
                 Completion::Ended(token, CallEnd::Answered { .. }) => self.answered.push(token),
                 Completion::Stopped { fatal } => self.stopped = Some(fatal),
                 Completion::Capture(capture) => self.captures.push(capture),
-                Completion::Replay { .. } => {}
+                Completion::Replay { .. } | Completion::Upgrade(_) => {}
                 Completion::Restore { .. }
                 | Completion::Ended(_, CallEnd::Snapshot(_) | CallEnd::Transferred(_))
                 | Completion::Check { .. }
@@ -217,6 +217,7 @@ pub(super) fn options(
         has_durable_state: false,
         takes_bookmarks: false,
         known_version: 1,
+        sql: Vec::new(),
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

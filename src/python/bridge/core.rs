@@ -203,6 +203,7 @@ impl Core {
             has_durable_state: durable,
             takes_bookmarks: bookmarks,
             known_version: core.machine.versions.known,
+            sql: core.machine.versions.sql.clone(),
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),
@@ -832,12 +833,23 @@ impl Core {
         Ok(self.last_status().peers.iter().map(row).collect())
     }
 
-    /// For each connected peer: its id, and the digest of `upgrade` that it has stated, as for `peers_versions`.
+    /// For each connected peer: its id, and the digests of its `upgrade` and of each version's SQL, as for
+    /// `peers_versions`. The first digest is None until the peer has stated its build.
     #[pyo3(signature = (kind: "str | None"))]
-    fn peers_upgrade_digests(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, Option<u64>)>> {
+    #[allow(clippy::type_complexity)]
+    fn peers_upgrade_digests(&self, kind: Option<&str>) -> PyResult<Vec<(NodeId, Option<u64>, Vec<u64>)>> {
         self.check_process()?;
-        let row = |peer: &PeerStatus| (peer.id, peer.builds.get(kind.unwrap_or("")).map(|build| build.upgrade_digest));
+        let row = |peer: &PeerStatus| match peer.builds.get(kind.unwrap_or("")) {
+            Some(build) => (peer.id, Some(build.upgrade_digest), build.sql.clone()),
+            None => (peer.id, None, Vec::new()),
+        };
         Ok(self.last_status().peers.iter().filter(|peer| peer.known_version.is_some()).map(row).collect())
+    }
+
+    /// Whether `upgrade` has changed the state, and the cluster has yet to confirm that. It must not be shown meanwhile.
+    #[getter]
+    fn has_unconfirmed_upgrade(&self) -> bool {
+        self.machine.versions.unconfirmed() != 0
     }
 
     /// Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release

@@ -36,8 +36,8 @@ use super::slow_commands::SlowCommand;
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
 use super::task_future::{Resolver, TaskFuture};
 use crate::engine::command::Key;
-use crate::engine::epoch;
 use crate::engine::versions::VersionHistory;
+use crate::engine::{epoch, UpgradeStep};
 use crate::messages::client::answers::CommandRange;
 use crate::port::capture::Capture;
 use crate::port::{
@@ -282,7 +282,7 @@ impl Drain<'_> {
     fn handle(&mut self, this: &Bound<'_, Core>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
         let (py, replay) = (this.py(), &self.core.machine.replay);
         loop {
-            if !backlog.held.is_empty() && !replay.is_pending() {
+            if !backlog.held.is_empty() && !self.is_state_hidden() {
                 // They keep their order: the end of a wait must not overtake its beginning.
                 backlog.held.drain(..).rev().for_each(|held| backlog.completions.push_front(held));
             }
@@ -352,14 +352,15 @@ impl Drain<'_> {
                         self.core.futures.resolve(py, future.bind(py), address.to_string());
                     }
                 }
-                Completion::Replay { record, snapshot, version } => {
-                    self.core.machine.check_version(&record.versions)?;
-                    self.core.machine.versions.continue_with(&record.versions, version);
+                Completion::Upgrade(step) => self.take_upgrade_step(py, step, backlog)?,
+                Completion::Replay { record, snapshot, version, unconfirmed_upgrade } => {
+                    self.core.machine.check_version(record.versions.newest())?;
+                    self.core.machine.versions.continue_with(&record.versions, version, unconfirmed_upgrade);
                     self.core.state.lock().last_skip = record.skips.iter().copied().max().unwrap_or(0);
                     replay.begin(py, *record, snapshot)?;
                 }
                 query @ (Completion::Query { .. } | Completion::Check { .. } | Completion::Wait { .. })
-                    if replay.is_pending() =>
+                    if self.is_state_hidden() =>
                 {
                     backlog.held.push(query)
                 }
@@ -479,15 +480,46 @@ impl Drain<'_> {
     fn apply_upgrade(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
         let Some(applied) = batch.entries.next() else { return Ok(()) };
         let apply_guard = self.enter_apply(Work::Upgrade(applied.index));
-        let decided = self.core.machine.upgrade(py, &applied)?;
+        self.core.machine.apply_upgrade(py, &applied)?;
         drop(apply_guard);
         let slow = self.slice.time_entries(applied.index, applied.index);
         self.warn_of_slow_commands(slow);
         self.port.cursor.set_applied(applied.index);
-        self.port.inbox.request(Request::Replay(self.core.machine.versions.report(applied.index, decided.has_failed)));
-        // Its outcome is no part of the check of a replay, which does not try a failed upgrade again.
-        self.answer_caller(py, &applied, decided.outcome, None);
+        // The caller reads the outcome from the version.
+        self.answer_caller(py, &applied, Ok(py.None().into_bound(py)), None);
         Ok(())
+    }
+
+    fn take_upgrade_step(
+        &mut self,
+        py: Python<'_>,
+        step: Box<UpgradeStep>,
+        backlog: &mut Backlog,
+    ) -> Result<(), ApplyFailed> {
+        if self.core.has_stopped_applying() {
+            return Ok(());
+        }
+        let UpgradeStep::Attempt { entry: AppliedCommand { index, .. }, .. } = *step else {
+            return self.core.machine.take_upgrade_step(py, *step).map(drop);
+        };
+        if !std::mem::take(&mut backlog.has_yielded) {
+            // Tasks whose read barriers have ended must run first, or they would see a state that may be undone.
+            (backlog.has_yielded, self.ends_turn, self.slice.is_over) = (true, true, true);
+            backlog.completions.push_front(Completion::Upgrade(step));
+            return Ok(());
+        }
+        let apply_guard = self.enter_apply(Work::Upgrade(index));
+        let answer = self.core.machine.take_upgrade_step(py, *step)?;
+        drop(apply_guard);
+        let slow = self.slice.time_entries(index, index);
+        self.warn_of_slow_commands(slow);
+        answer.into_iter().for_each(|answer| self.port.inbox.request(Request::Replay(answer)));
+        Ok(())
+    }
+
+    /// Whether clients' reads must wait: for the check of a replay, or for the decision about an upgrade.
+    fn is_state_hidden(&self) -> bool {
+        self.core.machine.replay.is_pending() || self.core.machine.versions.unconfirmed() != 0
     }
 
     fn apply_next_batch(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
@@ -769,6 +801,7 @@ impl Drain<'_> {
 
     /// Resolves a read barrier with its read `index`, or lets it wait until the application has applied that index.
     fn handle_read_index(&mut self, py: Python<'_>, token: Token, index: u64) {
+        let index = index.max(self.core.machine.versions.unconfirmed());
         let is_reached = self.port.cursor.applied() >= index;
         let waiter = self.core.state.lock().calls.take(token);
         let Some(Waiter::Call(future, Call::Barrier(deadline_ns, begun_ns))) = waiter else { return };
@@ -939,8 +972,7 @@ impl Core {
     /// Logs that `apply` raised for an entry whose result no caller on this node receives, unless that is a declared
     /// refusal.
     fn log_apply_error(&self, py: Python<'_>, applied: &AppliedCommand, error: &PyErr) {
-        // `Replica.upgrade` logs for an upgrade.
-        if applied.is_upgrade() || self.machine.is_refusal(py, applied, error) {
+        if self.machine.is_refusal(py, applied, error) {
             return;
         }
         let index = applied.index;

@@ -198,7 +198,8 @@ impl Groups {
     /// `upgrade`. The empty kind stands for the cluster's own log.
     #[pyo3(signature = (kind: "str", version: "int", upgrade_digest: "int"))]
     fn state_build(&self, py: Python<'_>, kind: String, version: u64, upgrade_digest: u64) -> PyResult<()> {
-        let build = Build { version, upgrade_digest, ready_types: 0 };
+        let sql = if kind.is_empty() { self.core.get().machine.versions.sql.clone() } else { Vec::new() };
+        let build = Build { version, upgrade_digest, ready_types: 0, sql };
         self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
         Ok(())
     }
@@ -206,7 +207,7 @@ impl Groups {
     /// State to the other members that this node is ready with these types of the objects in groups of this kind.
     #[pyo3(signature = (kind: "str", ready_types: "int"))]
     fn state_ready(&self, py: Python<'_>, kind: String, ready_types: u64) -> PyResult<()> {
-        let build = Build { version: versions::FIRST, upgrade_digest: 0, ready_types };
+        let build = Build { version: versions::FIRST, ready_types, ..Build::default() };
         self.core.get().running_port(py)?.inbox.request(Request::StateBuild { kind, build });
         Ok(())
     }

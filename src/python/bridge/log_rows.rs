@@ -6,6 +6,7 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 use super::payload::to_bytes;
 use crate::engine::command::{Command, CommandKind};
+use crate::engine::upgrade_ballot::Decision;
 use crate::engine::NodeId;
 use crate::messages::admin::log::LogPage;
 
@@ -20,7 +21,9 @@ pub fn rows(py: Python<'_>, mut page: LogPage) -> PyResult<Vec<EntryRow<'_>>> {
         let header = command.header();
         let payload = header.kind.is_for_objects().then(|| to_bytes(py, command.payload())).transpose()?;
         let client = header.client_header.map(|it| it.client);
-        Ok((index, header.wall_ns, header.origin, client, kind_name(header.kind), page.is_skipped(index), payload))
+        let is_decision = header.kind == CommandKind::Upgrade && Decision::of(&command).is_some();
+        let kind = kind_name(if is_decision { CommandKind::Note } else { header.kind });
+        Ok((index, header.wall_ns, header.origin, client, kind, page.is_skipped(index) && !is_decision, payload))
     };
     commands.map(row).collect()
 }

@@ -29,7 +29,6 @@ use super::tail::Tail;
 use crate::engine::command::CommandKind;
 use crate::engine::epoch;
 use crate::engine::replay::Stop;
-use crate::engine::versions;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::once::{intern, FirstValue};
 use crate::port::capture;
@@ -155,9 +154,8 @@ impl Machine {
             Some(replica) => PyResult::Ok(optional_attribute(replica, name)?.map(Bound::unbind)),
             None => Ok(None),
         };
-        let known_version = of_replica("known_version")?.map(|known| known.extract(object.py())).transpose()?;
         Ok(Self {
-            versions: Versions::new(known_version.unwrap_or(versions::FIRST), of_replica("upgrade")?),
+            versions: Versions::new(object.py(), of_replica("upgrades")?)?,
             result_copies: ResultCopies::of(object)?,
             has_schedule: of_replica("schedule")?.is_some(),
             is_fault: of_replica("is_fault")?,
@@ -496,7 +494,7 @@ impl Machine {
         }
         let index = restoring.file.head().index;
         // `restore` must not get the state of a version that it does not know.
-        self.check_version(&restoring.versions)?;
+        self.check_version(restoring.versions.newest())?;
         let error = match restoring.step(self.snapshots.bind(py), &self.object) {
             Ok(false) => return Ok(false),
             ended => ended.err(),
@@ -506,7 +504,7 @@ impl Machine {
         let (stopped, to_restart) = self.stop_phrases();
         let (message, cause) = match restored {
             (None, None) => {
-                self.versions.continue_with(&restoring.versions, restoring.versions.newest());
+                self.versions.continue_with(&restoring.versions, restoring.versions.newest(), 0);
                 restoring.tail = Tail::of(&restoring.file);
                 return Ok(restoring.tail.is_none());
             }
@@ -538,7 +536,7 @@ impl Machine {
         let Some(first) = commands.first() else { return Ok(true) };
         let before_upgrade = commands.iter().take(BATCH).take_while(|applied| !applied.is_upgrade()).count();
         let applied_count = match self.is_batch {
-            _ if first.is_upgrade() => self.upgrade(py, first).map(|_| 1),
+            _ if first.is_upgrade() => self.apply_upgrade_of_tail(py, first).map(|()| 1),
             true => self.apply_batch(py, within_batch_bytes(&commands[..before_upgrade])).map(|it| it.len()),
             false => self.apply(py, first).map(|_| 1),
         };
@@ -584,7 +582,7 @@ impl Machine {
         visit.call(self.fast_path.as_ref().map(|fast_path| &fast_path.apply))?;
         self.result_copies.iter().try_for_each(|copies| copies.traverse(&visit))?;
         visit.call(&self.is_fault)?;
-        visit.call(&self.versions.upgrade)?;
+        visit.call(&self.versions.upgrades)?;
         visit.call(&self.keep_outcome)?;
         visit.call(&self.on_exception)?;
         visit.call(&self.on_end)?;

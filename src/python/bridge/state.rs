@@ -55,6 +55,8 @@ pub enum CursorResult {
 /// Completions, the messages of the driver's thread to the event loop, that were received and are not handled yet.
 #[derive(Default)]
 pub struct Backlog {
+    /// Whether the event loop has had a turn since the next attempt of an upgrade became due.
+    pub has_yielded: bool,
     /// The completions, in order.
     pub completions: VecDeque<Completion>,
     /// The rest of a `Completion::Apply`, if [`super::drain`] used up its time slice before it had applied all entries.

@@ -48,6 +48,16 @@ class Stock3(Stock2, version=3):
     pass
 
 
+class Lenient(Stock2):
+    def upgrade(self, version):
+        self.upgrades.append(version)
+
+
+def without_snapshots(kind):
+    methods = {name: getattr(aioraft.StateMachine, name) for name in ("snapshot", "restore")}
+    return type(kind.__name__, (kind,), methods)
+
+
 class Deployment(Cluster):
     """Each node starts with the state machine that `build` makes at that time."""
 

@@ -42,7 +42,7 @@ from .._runtime import runtime
 from .._runtime._other_loops import on_loop
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
 from .._runtime._tracing import tracing
-from .._state_machine import StateMachine
+from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data
 from .._wire._metrics import LockMetrics, Metrics
 from .._wire._metrics import from_core as metrics_from_core
@@ -607,6 +607,28 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         `NodeClosedError` or `FatalError` at once if the node is not running.
         """
         return AnswerWatch[Any](self._running_log(), _copy_of("watch", question), result, needs)
+
+    async def upgrade_to(self, version: int, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
+        """Wait until the state machine is at `version` or a later one, and upgrade it as soon as all members know it.
+
+        This is what `needs=` does, without a command. End a deployment with it if the new build changes an existing
+        command (docs/guide/growing.md). An older build no longer starts afterwards. The call may be repeated.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever.
+
+        Raises:
+        - `ConfigError`: `version` is not a version, or this node's build does not know it.
+        - `UpgradeError`: `upgrade` has raised the exception in `__cause__`.
+        - `ProposalTimeoutError`: the message names the members that the call has waited for.
+        - `NodeClosedError`, `FatalError`.
+
+        Neither a timeout nor a cancellation stops an upgrade that is in progress.
+        """
+        version, seconds = check_version("version", version), resolve_timeout(timeout, self._config.propose_timeout)
+        try:
+            await self._running_log().wait_for_version(version, seconds)
+        except ReadTimeoutError as error:
+            raise ProposalTimeoutError(f"upgrade_to({version}) has timed out; {error}") from error
 
     async def read_barrier(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> int:
         """Wait until this node has applied everything committed before this call; return the read index.

@@ -1,14 +1,16 @@
-"""`VersionGate`: holds back the calls that need a version of the state machine, and lets the version upgrade (rule E18).
+"""`VersionGate`: holds back the calls that need a version of the state machine, and requests the upgrade (rule E18).
 
-Nodes and clients do the same: they ask a copy whether the members allow the upgrade, and then propose it. So a client that
-may only read cannot end the way back to an older build.
+Nodes and clients do the same: they ask a replica whether the members allow the upgrade, and then propose it. So a
+read-only client cannot make a rollback impossible. The leader merges simultaneous requests (rule E22).
 """
 
 from __future__ import annotations
 
 import asyncio
+import collections
 import contextlib
 import functools
+import math
 from typing import Final, Protocol
 
 from ..._core import Core
@@ -26,7 +28,7 @@ from .._runtime._pacing import Deadline
 from .._runtime._shared_calls import SharedCalls
 from .._wire._entries import UPGRADE
 from .._wire._status import NO_LEADER
-from .._wire._versions import VersionReport, encode_upgrade
+from .._wire._versions import STILL_FAILING, VersionReport, encode_upgrade
 
 _POLL_S: Final = 0.1
 """How often the members' versions are looked up while a call waits. That takes no message between the nodes."""
@@ -35,7 +37,10 @@ _REPORT_VALID_S: Final = 1.0
 """How long a client relies on a report. An operator can take the version back, by a restore or a repair."""
 
 _UPGRADE_TIMEOUT_S: Final = 1.0
-"""An upgrade that finds no leader is dropped after this time. Until the next leader, a member may have been rolled back."""
+"""A request that finds no leader is dropped after this time, because a member may be rolled back meanwhile."""
+
+_REPEAT_MAX_S: Final = 1.0
+"""The longest pause before a request that has had no effect is repeated."""
 
 
 class Route(Protocol):
@@ -49,7 +54,7 @@ class Route(Protocol):
 
 
 class VersionGate:
-    """That of one route. All calls that need the same version share one wait."""
+    """The gate of one route. All calls that need the same version share one wait."""
 
     def __init__(self, route: Route) -> None:
         self._route = route
@@ -72,38 +77,54 @@ class VersionGate:
             async with asyncio.timeout(deadline.seconds()):
                 await self._upgrades.run(needed, functools.partial(self._upgrade_to, needed))
         except TimeoutError as error:
-            obstacle = self._obstacles.get(needed, NO_LEADER)
+            obstacle = self._obstacles.get(needed) or self._describe_silence()
             raise ReadTimeoutError(f"it has waited for version {needed} of the state machine: {obstacle}") from error
+
+    def _describe_silence(self) -> str:
+        """Say why no replica has reported an obstacle."""
+        if not self._route.started_core().status()["leader"]:
+            return NO_LEADER
+        return "the upgrade is in progress, or a member must catch up first"
 
     async def _upgrade_to(self, needed: int) -> None:
         began_at: int | None = None
         """An index from after the first call. An earlier failure says nothing: its cause may have been removed."""
+        requests = collections.Counter[int]()
         while True:
             # A stale report needs no majority, and lets a group rest while a deployment goes on.
             report = await self._route.report_version(needed, stale=True)
             if report.version < needed and report.obstacle is None:
                 self._obstacles.pop(needed, None)
+                if (repeats := requests[report.version] - 1) > 0:
+                    await asyncio.sleep(min(_POLL_S * repeats, _REPEAT_MAX_S))
                 report = await self._route.report_version(needed, stale=False)
                 began_at = report.applied_index if began_at is None else began_at
             if report.version >= needed:
                 self._reached, self._reached_until_s = report.version, runtime.monotonic() + _REPORT_VALID_S
                 return
             if began_at is not None and report.failed_at > began_at:
-                raise UpgradeError(
-                    f"{_describe_failure(report)}, so the version stays {report.version}, and the call that needs "
-                    f"version {needed} was not made: remove the cause, and call again"
-                ) from report.failure
+                raise _upgrade_error(report, needed) from report.failure
             if report.obstacle is None and not report.pause_s:
-                await self._propose_upgrade(report.version + 1, needed)
+                requests[report.version] += 1
+                await self._request(report.version + 1)
             else:
                 self._obstacles[needed] = report.obstacle or f"{_describe_failure(report)}, and is tried again soon"
                 await asyncio.sleep(_POLL_S)
 
-    async def _propose_upgrade(self, version: int, needed: int) -> None:
+    async def _request(self, version: int) -> None:
         """The next report tells the outcome. `upgrade` may take longer than this proposal waits."""
-        self._obstacles[needed] = f"the upgrade to version {version} is under way"
         with contextlib.suppress(ProposalTimeoutError, OutcomeUnknownError, ApplyError, AppliedWithoutResultError):
             await self._route.running_core().propose(encode_upgrade(version), _UPGRADE_TIMEOUT_S, UPGRADE)
+
+
+def _upgrade_error(report: VersionReport, needed: int) -> UpgradeError:
+    message = (
+        f"{_describe_failure(report)}, so the version stays {report.version}, and the call that needs version "
+        f"{needed} was not made: remove the cause, and call again"
+    )
+    if report.failed_at == STILL_FAILING:
+        message += f" in {math.ceil(report.pause_s)} s. The attempt was slow, so only a new build is tried earlier"
+    return UpgradeError(message)
 
 
 def _describe_failure(report: VersionReport) -> str:

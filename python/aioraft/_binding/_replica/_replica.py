@@ -8,7 +8,7 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from ..._core import Core, Entry
+from ..._core import Core
 from .._config import Config
 from .._errors import ConfigError, FatalError, NodeClosedError, ReadTimeoutError
 from .._log._claims import Leftovers
@@ -76,6 +76,8 @@ class Replica(Route):
     node: NodeParts
     copies: StateComparison
     site: CopySite
+    upgrades: Upgrades
+    """Also used by the core."""
 
     def __init__(
         self,
@@ -138,7 +140,7 @@ class Replica(Route):
             if node.is_in_test and _overrides(self.state_machine, "state_digest"):
                 snapshot_check = SnapshotCheck(self.state_machine)
             self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
-        self._upgrades = Upgrades(self.state_machine, self.name, node.id, None if group is None else group.kind)
+        self.upgrades = Upgrades(self.state_machine, self.name, node.id, None if group is None else group.kind)
         if has_schedule(self.state_machine):
             self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
         for_core = applier.open(self, self.replay, self.copies.raised)
@@ -187,15 +189,11 @@ class Replica(Route):
         """The newest version of the state machine that this build knows."""
         return self.state_machine.__known_version__
 
-    def upgrade(self, upgrade: Entry) -> None:
-        """Called by the core."""
-        self._upgrades.apply(upgrade)
-
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
         if needed > self.known_version:  # no wait could help: this process would have to start again
             raise ConfigError(
-                f"needs = {needed}, but {type(self.state_machine).__name__} knows only version {self.known_version}: "
-                f"give its class the keyword version={needed}"
+                f"the call needs version {needed}, but {type(self.state_machine).__name__} knows only version "
+                f"{self.known_version}: give its class the keyword version={needed}"
             )
         self.running_core()
         await self.wait_until_readable(stale, None)
@@ -203,7 +201,7 @@ class Replica(Route):
 
     def _report_version(self, needed: int) -> VersionReport:
         first = self if self._group is None else self._group.first
-        return self._upgrades.report(needed, self.started_core(), first.started_core())
+        return self.upgrades.report(needed, self.started_core(), first.started_core())
 
     # The calls of this node
 
@@ -244,25 +242,27 @@ class Replica(Route):
             await self.started_core().read_barrier_in_task(seconds)
         elif self.replay is not None:
             await self.replay.wait()
-        if self.applier.is_midway:
+        if self.applier.is_midway or (self.core is not None and self.core.has_unconfirmed_upgrade):
             await self._wait_until_whole(seconds)
         if self._is_outdated:  # the wait has ended just before the copy
             raise CopyMovedError(f"this node's copy of {self.name} was replaced", False)
 
     async def _wait_until_whole(self, seconds: float | None) -> None:
+        is_upgrading = self.started_core().has_unconfirmed_upgrade
         try:
-            async with asyncio.timeout(None if self.applier.restored is None else seconds):
+            async with asyncio.timeout(seconds if is_upgrading or self.applier.restored is not None else None):
                 await self.entry_ended()
         except TimeoutError:
-            raise ReadTimeoutError(f"{self.name} is restoring a snapshot: read again, or on another node") from None
+            cause = "waiting for the outcome of an upgrade" if is_upgrading else "restoring a snapshot"
+            raise ReadTimeoutError(f"{self.name} is {cause}: read again, or on another node") from None
 
     @property
     def is_midway(self) -> bool:
-        return self.applier.is_midway
+        return self.applier.is_midway or (self.core is not None and self.core.has_unconfirmed_upgrade)
 
     async def entry_ended(self) -> None:
-        """Wait until no entry is applied only in part (rule C8), and no snapshot either (rule C9)."""
-        while self.applier.is_midway:
+        """Wait until no entry (rule C8), snapshot (rule C9) or upgrade (rule E19) is applied only in part."""
+        while self.is_midway:
             core = self.started_core()
             if self.applier.restored is None:
                 await core.wait_applied(core.applied)

@@ -1,7 +1,8 @@
-"""`Upgrades`: a copy's part in the upgrades of its state machine's version.
+"""`Upgrades`: a replica's part in the upgrades of its state machine.
 
-It says whether the members allow an upgrade (rule E18), and calls `upgrade` when the core has reached one
-(src/python/bridge/machine/upgrades.rs). `VersionGate` proposes the upgrades.
+It says whether the members allow an upgrade (rule E18), calls `upgrade` for the core
+(src/python/bridge/machine/upgrades.rs), and keeps the backoff after a failure (rule E22). `VersionGate` requests the
+upgrades, and the engine decides their outcomes (rule E19).
 """
 
 from __future__ import annotations
@@ -9,7 +10,8 @@ from __future__ import annotations
 import functools
 import inspect
 import logging
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ..._core import Core, Entry
@@ -18,57 +20,131 @@ from .._errors import name_nodes
 from .._runtime import runtime
 from .._runtime._code_digest import digest_of_method
 from .._state_machine import StateMachine, call_upgrade
-from .._wire._versions import VersionReport
+from .._wire._entries import plain_index
+from .._wire._versions import STILL_FAILING, VersionReport, decode_failure, encode_failure
 
-_PAUSE_MAX_S: Final = 4.0
-"""Between two tries of an upgrade that keeps failing. Each try costs every node a snapshot."""
+_SHORT_BACKOFF_MAX_S: Final = 4.0
+"""The longest backoff after a quick attempt. Callers wait for the end of such a backoff, but not of a longer one."""
+
+_BACKOFF_PER_ATTEMPT: Final = 10
+"""The backoff is at least this many times the failed attempt's duration."""
 
 _log: Final = logging.getLogger("aioraft.apply")
 
 
 class Upgrades:
-    __slots__ = ("_failed_at", "_failure", "_failures", "_kind", "_machine", "_name", "_node_id", "_retry_at_s")
+    __slots__ = (
+        "_backoff_s",
+        "_duration_ms",
+        "_failed_at",
+        "_failed_version",
+        "_failure",
+        "_failures",
+        "_kind",
+        "_machine",
+        "_name",
+        "_node_id",
+        "_ran_at",
+        "_retry_at_s",
+        "own_error",
+        "sql",
+    )
 
     def __init__(self, machine: StateMachine[Any], name: str, node_id: int, kind: str | None) -> None:
-        """`name` is that of the copy in errors. `kind` is None for the cluster's own log."""
+        """`name` is that of the replica in errors. `kind` is None for the cluster's own log."""
         self._machine, self._name, self._node_id, self._kind = machine, name, node_id, kind
-        self._failure: Exception | None = None
+        self.sql = machine.__sql_digests__()
+        # This replica's last call of `upgrade`.
+        self._ran_at = 0
+        self._duration_ms = 0
+        self.own_error: Exception | None = None
+        # The cluster's last failed upgrade.
         self._failed_at = 0
+        self._failed_version = 0
+        self._failure: BaseException | None = None
         self._failures = 0
+        self._backoff_s = 0.0
         self._retry_at_s = 0.0
 
-    def apply(self, upgrade: Entry) -> None:
-        """Called by the core, which decides as for `apply` whether an exception stops the node."""
+    # What the core calls. Its indexes are plain ones.
+
+    @property
+    def known_version(self) -> int:
+        return self._machine.__known_version__
+
+    def run(self, entry: Entry) -> None:
+        """Call `upgrade`. The core decides as for `apply` whether an exception stops the node."""
+        self._ran_at, self.own_error, began_s = plain_index(entry.index), None, runtime.monotonic()
         try:
-            if inspect.isawaitable(returned := call_upgrade(self._machine, upgrade)):
+            if inspect.isawaitable(returned := call_upgrade(self._machine, entry)):
                 if inspect.iscoroutine(returned):
                     returned.close()
                 raise TypeError("upgrade returned an awaitable, which no replica awaits: use a plain def")
         except Exception as error:
-            self._failure, self._failed_at = error, upgrade.index
-            self._failures += 1
-            self._retry_at_s = runtime.monotonic() + retry_delay_s(self._failures, max_s=_PAUSE_MAX_S)
+            self.own_error = error
             message = "upgrade(%d) raised for the entry at index %d, so %s stays at version %d"
-            arguments = upgrade.version, upgrade.index, self._name, upgrade.version - 1
-            _log.error(message, *arguments, exc_info=error, extra={"aioraft": {"index": upgrade.index}})
+            arguments = entry.version, entry.index, self._name, entry.version - 1
+            _log.error(message, *arguments, exc_info=error, extra={"aioraft": {"index": entry.index}})
             raise
-        self._failure, self._failed_at, self._failures = None, 0, 0
+        finally:
+            self._duration_ms = math.ceil((runtime.monotonic() - began_s) * 1000)
+
+    def encode_failure(self) -> tuple[int, bytes]:
+        """Describe the last `run`, which has raised, for `on_failed` on all replicas."""
+        code = upgrade_digest(type(self._machine))
+        return self._duration_ms, b"" if self.own_error is None else encode_failure(code, self.own_error)
+
+    def on_failed(self, index: int, version: int, duration_ms: int, details: bytes) -> None:
+        """The cluster has decided that an upgrade has failed. `details` is empty if no exception is known."""
+        code, failure = decode_failure(details)
+        if self._ran_at == index:
+            failure, duration_ms = self.own_error or failure, max(duration_ms, self._duration_ms)
+        if failure is None:
+            message = "the upgrade at entry %d was abandoned, so %s stays at version %d: do the members' builds differ?"
+            _log.warning(message, index, self._name, version - 1)
+            return
+        if self._ran_at != index and code != upgrade_digest(type(self._machine)):
+            return  # this build's code has not been tried
+        self._failures = self._failures + 1 if version == self._failed_version else 1
+        self._failed_at, self._failed_version, self._failure = index, version, failure
+        growing_s = retry_delay_s(self._failures, max_s=_SHORT_BACKOFF_MAX_S)
+        self._backoff_s = max(growing_s, _BACKOFF_PER_ATTEMPT * duration_ms / 1000)
+        self._retry_at_s = runtime.monotonic() + self._backoff_s
+
+    # What `VersionGate` asks
 
     def report(self, needed: int, core: Core, node_core: Core) -> VersionReport:
-        """`node_core` has all members of the cluster. They count for a group too: any of them may get a copy."""
+        """`node_core` has all members of the cluster. They count for a group too: any of them may get a replica."""
         if core.version >= needed:
             return VersionReport(core.applied, core.version)
-        own = self._node_id, True, self._machine.__known_version__
+        own = self._node_id, True, self.known_version
         obstacle = describe_obstacle(needed, [own, *node_core.peers_versions(self._kind)])
-        if obstacle is None and core.has_failed_upgrade:
-            obstacle = self._describe_other_upgrades(node_core)
+        report = VersionReport(
+            core.applied, core.version, obstacle or self._describe_other_code(needed, core, node_core)
+        )
+        if self._failed_version != core.version + 1:
+            return report
         pause_s = max(0.0, self._retry_at_s - runtime.monotonic())
-        return VersionReport(core.applied, core.version, obstacle, pause_s, self._failed_at, self._failure)
+        # Callers compare this index with `applied_index`, so it needs the same epoch.
+        failed_at = self._failed_at + core.applied - plain_index(core.applied)
+        is_long = pause_s > 0 and self._backoff_s > _SHORT_BACKOFF_MAX_S
+        return report._replace(
+            pause_s=pause_s, failed_at=STILL_FAILING if is_long else failed_at, failure=self._failure
+        )
 
-    def _describe_other_upgrades(self, node_core: Core) -> str | None:
-        """A mended `upgrade` is deployed under the same version. Half-way, it would succeed on some nodes only."""
+    def _describe_other_code(self, needed: int, core: Core, node_core: Core) -> str | None:
+        """Name the connected members whose migration differs. It may be edited for as long as it has not succeeded."""
+        peers = node_core.peers_upgrade_digests(self._kind)
+        if self.sql:
+            if silent := [peer for peer, code, _ in peers if code is None]:
+                return f"the schema on {name_nodes(silent)} is not known yet"
+            stated = {peer: sql for peer, _, sql in peers if sql}  # release 0.3.0 states none
+            obstacle = describe_other_sql(range(core.version + 1, needed + 1), {self._node_id: self.sql, **stated})
+            if obstacle is not None or len(stated) == len(peers):
+                return obstacle
+        # A digest of Python code can differ between equal builds, so it never prevents a first attempt.
         own = upgrade_digest(type(self._machine))
-        if not (others := [peer for peer, digest in node_core.peers_upgrade_digests(self._kind) if digest != own]):
+        if not core.has_failed_upgrade or not (others := [peer for peer, code, _ in peers if code != own]):
             return None
         return (
             f"upgrade() has raised before, and now its code on node {self._node_id} is not that on "
@@ -82,8 +158,20 @@ def upgrade_digest(kind: type) -> int:
     return int(digest_of_method(kind, "upgrade"), 16)
 
 
+def describe_other_sql(versions: Iterable[int], members: Mapping[int, Sequence[int]]) -> str | None:
+    """Name the members that have different SQL for one of these versions. Each has its digests, from version 1 on."""
+    for version in versions:
+        by_digest: dict[tuple[int, ...], list[int]] = {}
+        for member, digests in sorted(members.items()):
+            by_digest.setdefault(tuple(digests[version - 1 : version]), []).append(member)
+        if len(by_digest) > 1:
+            first, *others = map(name_nodes, by_digest.values())
+            return f"schema[{version}] on {first} is not the SQL on {', or on '.join(others)}: finish the deployment"
+    return None
+
+
 def describe_obstacle(needed: int, members: Iterable[tuple[int, bool, int | None]]) -> str | None:
-    """Name the members that keep the version from rising. Each has its id, its vote, and its version if connected.
+    """Name the members that prevent the upgrade. Each has its id, its vote, and its version if connected.
 
     A learner that is away does not count, or any forgotten one would stop all deployments. It cannot return with an
     older build, and the cluster does not depend on it.

@@ -48,10 +48,14 @@ def digest_of(make: object, *arguments: object) -> str:
 
 
 def digest_of_method(kind: type, name: str) -> str:
-    """As `digest_of`, for one method, with the methods and attributes of its class that it names."""
+    """As `digest_of`, for one method, with the methods and attributes of its class that it names.
+
+    Releases compare this value. So a class of ours lists in `__digested_as__` the methods that it has changed since.
+    """
+    spaces = [{**vars(base), **vars(base).get("__digested_as__", {})} for base in kind.__mro__[:-1]]
     names, values = [name], list[object]()
     for wanted in names:
-        for value in (vars(base)[wanted] for base in kind.__mro__[:-1] if wanted in vars(base)):
+        for value in (space[wanted] for space in spaces if wanted in space):
             values.append(value)
             if type(value) is types.FunctionType:
                 names += [it for it in dict.fromkeys(_names(inspect.unwrap(value).__code__)) if it not in names]

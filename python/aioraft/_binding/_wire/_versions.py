@@ -1,13 +1,20 @@
-"""`VersionReport`: what a copy of a log knows about the next upgrade of its state machine's version."""
+"""`VersionReport`: what a replica knows about the next upgrade of its state machine."""
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
+from .._errors import safe_repr
 from ._declared_errors import revive_refusal
 from ._outcomes import error_of, of_error
 
 EncodedReport: TypeAlias = tuple[int, int, str | None, float, int, bytes | None]
+
+STILL_FAILING: Final = 2**63 - 1
+"""A `failed_at` that is later than any call. It makes every caller raise the failure, also a client of 0.3.0."""
+
+_FAILURE_BYTES_MAX: Final = 4096
+"""An encoded failure is repeated in the replicas' reports, and is stored in the log."""
 
 
 class VersionReport(NamedTuple):
@@ -15,11 +22,11 @@ class VersionReport(NamedTuple):
     version: int
     """The version at that index."""
     obstacle: str | None = None
-    """Which members keep the version from rising to the one that was asked about; None if none does."""
+    """Which members prevent the upgrade to the version that was asked about; None if none does."""
     pause_s: float = 0.0
     """How long the next upgrade should wait, because the last one has failed."""
     failed_at: int = 0
-    """The index of the last upgrade, if that has failed; otherwise 0."""
+    """The index of the last upgrade, if that has failed; otherwise 0. `STILL_FAILING` during a long backoff."""
     failure: BaseException | None = None
     """What `upgrade` has raised there."""
 
@@ -37,3 +44,18 @@ class VersionReport(NamedTuple):
 def encode_upgrade(version: int) -> bytes:
     """Return the data of the entry that makes `version` follow the one before it (src/core/engine/versions.rs)."""
     return version.to_bytes(8, "little")
+
+
+def encode_failure(code_digest: int, error: Exception) -> bytes:
+    """Encode what `upgrade` has raised, with the digest of its code. This is stored in the log, so it is a format."""
+    if len(encoded := of_error(error)) > _FAILURE_BYTES_MAX:
+        encoded = of_error(RuntimeError(f"{safe_repr(error)[:150]}..."))
+    return code_digest.to_bytes(8, "little") + encoded
+
+
+def decode_failure(details: bytes) -> tuple[int, BaseException | None]:
+    """Undo `encode_failure`. No outcome depends on the exception, so one that cannot be read is None."""
+    try:
+        return int.from_bytes(details[:8], "little"), revive_refusal(error_of(details[8:]))
+    except (ValueError, TypeError):
+        return 0, None

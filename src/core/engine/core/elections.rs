@@ -65,6 +65,7 @@ impl Engine {
         self.tick_candidacy();
         self.tick_rest();
         self.tick_repairs();
+        self.tick_upgrades();
         self.forget_passed_stop();
         if self.writes.is_commit_unsaved {
             self.writes.is_commit_unsaved = false;

@@ -47,6 +47,9 @@ impl Engine {
     /// Records whether this replica's application has failed.
     pub fn set_application_failed(&mut self, has_failed: bool) {
         self.failures.has_failed = has_failed;
+        if has_failed {
+            self.upgrades.attempts.reset(self.raw.store().end());
+        }
         self.report_failure_to(self.raw.raft.leader_id);
     }
 

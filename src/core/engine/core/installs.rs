@@ -163,6 +163,7 @@ impl Engine {
         let snapshot = if self.writes.snapshot_ready.is_some() { self.snapshots.recorded } else { newest };
         let begin = snapshot.map_or(self.raw.store().origin, |name| name.index);
         self.applier.queue.restart(begin, snapshot);
+        self.upgrades.attempts.reset(self.raw.store().end());
         self.applier.queue.checked = self.replay.checked_index();
     }
 
@@ -173,7 +174,7 @@ impl Engine {
         let (name, state) = arrived.ok_or(Fault::StraySnapshot { index: log_id.0 })?;
         let conf_state = state.conf_state.clone();
         let changed = self.applier.state.groups.difference(&state.groups);
-        self.replay.versions.adopt(&state.versions);
+        self.upgrades.handle_snapshot(name.index, &state.versions);
         let undelivered = self.applier.install(name, *state)?;
         self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
         self.raw.mut_store().install(name.index, name.term);

@@ -9,6 +9,7 @@ use super::elections::Elections;
 use super::exports::Exports;
 use super::repairs::Repairs;
 use super::rest::Rest;
+use super::upgrades::Upgrades;
 use super::{Engine, Peers, Writes, APPLIED_BYTES_PER_POLL};
 use crate::engine::applier::{Applier, Origin};
 use crate::engine::bookmark::Bookmark;
@@ -25,7 +26,7 @@ use crate::engine::send_budget::{SendBudget, BUDGET_BYTES_MIN};
 use crate::engine::snapshot_phase::SnapshotPhase;
 use crate::engine::snapshots::{SnapshotPolicy, Snapshots};
 use crate::engine::transfer::Transfers;
-use crate::engine::{versions, Effect, Fault, GroupId, NodeId, FIRST_GROUP};
+use crate::engine::{Effect, Fault, GroupId, NodeId, FIRST_GROUP};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::{GroupState, LogReader};
@@ -172,6 +173,7 @@ impl Engine {
             snapshots,
             exports: bookmark.map(|it| Box::new(Exports::new(check_bookmark(it, durable, begin).err()))),
             repairs: Repairs::new(replay.source),
+            upgrades: Upgrades::new(replay.versions.clone(), last),
             replay,
             writes: Writes { replays_until: Some(commit), ..Writes::default() },
             peers: Peers::default(),
@@ -180,13 +182,12 @@ impl Engine {
             earlier_runs: None,
             carried_time: CarriedTime::default(),
             retained_since: super::RetainedSince::default(),
-            founding_version: versions::FIRST,
             applied_bytes_per_poll: APPLIED_BYTES_PER_POLL,
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         };
         if let Some((index, _)) = durable.filter(|(index, _)| *index > begin) {
-            engine.decide_upgrade_by_position(index)?;
+            engine.recover_upgrade_attempt(index)?;
         }
         Ok(engine)
     }

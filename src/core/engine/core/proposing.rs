@@ -134,6 +134,7 @@ impl Engine {
             self.report_room(leading);
         }
         self.release_exited(leading, now);
+        self.append_upgrade_decision(leading, now);
         self.append_time_entry(leading, now);
         self.append_changes(leading, now);
         self.carried_time.set_as_leader((self.raw.raft.raft_log.last_index(), term), leading.stamper.stamp(now));
@@ -254,8 +255,8 @@ impl Engine {
     }
 
     /// The followers that need a snapshot, because they lack entries that are no longer in the log.
-    fn followers_needing_snapshot(&self) -> Vec<NodeId> {
-        let (members, begin) = (self.raw.raft.prs(), self.raw.store().truncated_index());
+    pub(super) fn followers_needing_snapshot(&self) -> Vec<NodeId> {
+        let (members, begin) = (self.raw.raft.prs(), self.raw.store().sent_after());
         let needs_snapshot = |id: &NodeId, progress: &Progress| {
             // A new leader does not know yet which entries the voters have. They probably have all.
             let is_known = progress.matched > 0 || members.conf().learners().contains(id);
@@ -292,7 +293,10 @@ impl Engine {
     }
 
     /// Appends commands as the leader, all at once: raft-rs sends one message to each peer.
-    pub(super) fn append(&mut self, leading: &mut LeaderState, commands: Vec<Command>, now: Now) -> bool {
+    pub(super) fn append(&mut self, leading: &mut LeaderState, mut commands: Vec<Command>, now: Now) -> bool {
+        if commands.iter().any(|command| CommandKind::Upgrade.is_kind_of(command.as_bytes())) {
+            self.merge_upgrade_requests(leading, &mut commands);
+        }
         let stamp_ns = leading.stamper.stamp(now);
         let is_about_groups = commands.iter().any(|command| CommandKind::Group.is_kind_of(command.as_bytes()));
         let entries = commands.into_iter().map(|mut command| {

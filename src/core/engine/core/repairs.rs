@@ -182,6 +182,11 @@ impl Engine {
         }
     }
 
+    /// Begins to take the state of `source`. That ends like an order, unless this call is repeated.
+    pub(super) fn take_state_of(&mut self, source: NodeId) {
+        self.handle_order(self.id, source);
+    }
+
     fn handle_order(&mut self, from: NodeId, source: NodeId) {
         let order = Some((from, self.repairs.ticks + ORDER_ELECTION_TIMEOUTS * self.settings.election_ticks));
         match &mut self.repairs.incoming {
@@ -218,7 +223,9 @@ impl Engine {
         if mutants::on(Mutant::RepairGoesBack) {
             return stored;
         }
-        stored.max(self.applier.queue.delivered())
+        // An attempted upgrade may have moved a durable state to its entry, and a restart restores only a newer snapshot.
+        let after_attempt = self.upgrades.attempts.current_index().map_or(0, |index| index + 1);
+        stored.max(self.applier.queue.delivered()).max(after_attempt)
     }
 
     /// Repeats orders and requests, and gives up those that were not repeated.
@@ -302,7 +309,7 @@ impl Engine {
         self.repairs.adopted = order.map(|(node, _)| (node, name.index));
         let undelivered = self.applier.queue.replace_state(name);
         self.end_undelivered_calls(undelivered, name.index);
-        self.replay.versions.adopt(&state.versions);
+        self.upgrades.handle_snapshot(name.index, &state.versions);
         self.snapshots.handle_installed(name, state.conf_state, self.applier.applied_bytes);
         self.discard_exports();
         self.compact_up_to_foreign(name);

@@ -13,6 +13,7 @@ use raft::{StateRole, INVALID_ID};
 
 use super::repairs::is_of_repair;
 use super::timekeeping::TIME_CONTEXT;
+use super::upgrades::is_upgrade_report;
 use super::{preferred_leader, send_effect, Engine};
 use crate::engine::NodeId;
 use crate::mutants::{self, Mutant};
@@ -64,7 +65,10 @@ pub fn lets_leader_rest(message: &Message, is_resting: bool) -> bool {
     let is_answer = message.msg_type == MessageType::MsgHeartbeatResponse as i32;
     is_answer
         && (message.context[..] == *REST_CONTEXT
-            || is_resting && ![WAKE_CONTEXT, TIME_CONTEXT].contains(&&message.context[..]) && !is_of_repair(message))
+            || is_resting
+                && ![WAKE_CONTEXT, TIME_CONTEXT].contains(&&message.context[..])
+                && !is_of_repair(message)
+                && !is_upgrade_report(message))
 }
 
 impl Engine {
@@ -94,7 +98,7 @@ impl Engine {
     pub(super) fn poll_at_rest(&mut self) {
         if self.rest.is_dormant {
             self.forget_passed_stop();
-            if self.has_pending_calls() {
+            if self.has_pending_calls() || !self.upgrades.is_idle() {
                 self.seek_leader();
             }
         }
@@ -255,6 +259,7 @@ impl Engine {
             || self.leader_state.as_ref().is_some_and(|leading| !leading.waiting_for_room.is_empty())
             || self.snapshots.catch_up.is_deferring()
             || !self.repairs.is_idle()
+            || !self.upgrades.is_idle()
             || self.has_pending_calls()
             || !self.peers.forwarded.is_empty()
     }

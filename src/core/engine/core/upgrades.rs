@@ -1,67 +1,373 @@
-//! The engine's part in an upgrade of the state machine's version ([`crate::engine::versions`]): it begins the log of a new
-//! cluster with upgrades, and stores what the application has made of each upgrade (rule E19).
+//! Derives the cluster's outcome of each upgrade entry (rule E19): from a decision in the log, or from a peer that knows
+//! it. [`crate::engine::upgrade_ballot`] has the rules, and [`super::upgrade_attempts`] the application's part.
+//!
+//! Release 0.3.0 sends no reports, and takes its own result for the outcome. While such a member is connected, the
+//! other replicas do the same, unless a peer knows the outcome.
 
-use raft::eraftpb::MessageType;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use prost::Message as _;
+use raft::eraftpb::{Message, MessageType};
+
+use super::upgrade_attempts::Attempts;
 use super::Engine;
-use crate::engine::command::Command;
+use crate::engine::command::{Command, CommandKind};
 use crate::engine::leader_state::LeaderState;
 use crate::engine::time::Now;
-use crate::engine::versions::{self, Version, VersionHistory};
-use crate::engine::Fault;
+use crate::engine::upgrade_ballot::{Ballot, Decision, Report, Stage};
+use crate::engine::versions::{self, SqlDigest, Version, VersionHistory};
+use crate::engine::{AppliedCommand, Fault, NodeId};
+
+/// A [`Report`] has the type of a heartbeat's answer. Its `Message::context` begins with this.
+const REPORT_PREFIX: &[u8] = b"upgrade report: ";
+
+/// How many election timeouts a decision waits for a connected voter that is [`Stage::Behind`], or does not begin.
+const PATIENCE_TIMEOUTS: usize = 10;
+
+/// Whether a message that has the type of a heartbeat's answer is a [`Report`].
+pub(super) fn is_upgrade_report(message: &Message) -> bool {
+    message.context.starts_with(REPORT_PREFIX)
+}
+
+/// The upgrades of one log.
+#[derive(Default)]
+pub(super) struct Upgrades {
+    /// The cluster's outcomes. The replay record gets them once they cannot contradict the application's state.
+    pub history: VersionHistory,
+    /// Whether the replay record lacks a part of `history`.
+    is_unrecorded: bool,
+    /// The applied entries of the upgrade kind that `history` does not cover yet.
+    undecided: VecDeque<(u64, Command)>,
+    /// Set while the first of them waits for its decision.
+    pending: Option<Box<Pending>>,
+    /// The last decision of this run, if it was a failure.
+    last_failure: Option<Box<Decision>>,
+    /// This build's SQL, from version 1 on.
+    own_sql: Vec<SqlDigest>,
+    /// The peers that run release 0.3.0 or an older one.
+    former_peers: BTreeSet<NodeId>,
+    /// See [`Engine::set_founding_version`].
+    founding_version: Version,
+    pub attempts: Attempts,
+}
+
+/// An entry that asks for the next version, and has no decision yet.
+#[derive(Default)]
+struct Pending {
+    index: u64,
+    /// The last report of each connected peer, and the last one that this replica has sent.
+    reports: BTreeMap<NodeId, Report>,
+    /// Ticks in which there was a leader.
+    ticks: usize,
+    /// The term in which this replica, as the leader, has appended a decision.
+    decided_in_term: u64,
+}
+
+impl Upgrades {
+    /// Continues with the stored outcomes. The log ends at `last_index`.
+    pub fn new(history: VersionHistory, last_index: u64) -> Self {
+        Self { attempts: Attempts::new(history.decided_through(), last_index), history, ..Self::default() }
+    }
+
+    /// Whether no upgrade is in progress, in the cluster or in the application.
+    pub fn is_idle(&self) -> bool {
+        self.pending.is_none() && self.attempts.current_index().is_none()
+    }
+
+    /// This build's SQL for a version.
+    pub fn own_sql(&self, version: Version) -> SqlDigest {
+        let position = version.checked_sub(versions::FIRST).and_then(|position| usize::try_from(position).ok());
+        position.and_then(|position| self.own_sql.get(position)).copied().unwrap_or(0)
+    }
+
+    /// The peer may return with another build.
+    pub fn handle_disconnected(&mut self, peer: NodeId) {
+        if let Some(pending) = &mut self.pending {
+            pending.reports.remove(&peer);
+        }
+    }
+
+    /// Takes the outcomes in a snapshot that replaces the application's state at `index`.
+    pub fn handle_snapshot(&mut self, index: u64, history: &VersionHistory) {
+        self.is_unrecorded |= history.decided_through() > 0;
+        self.history.adopt(history);
+        self.undecided.retain(|(entry, _)| *entry > index);
+        self.attempts.end_through(index);
+        self.settle();
+    }
+
+    /// Decides the entries whose outcomes follow from the log, up to the first one that needs a ballot.
+    fn settle(&mut self) {
+        while let Some((index, command)) = self.undecided.front() {
+            let index = *index;
+            if versions::asked_by(command) == Some(self.history.newest() + 1) {
+                let mut decisions = self.undecided.iter().filter_map(|(_, command)| Decision::of(command));
+                let Some(decision) = decisions.find(|decision| decision.index == index) else { break };
+                self.record(decision);
+            } else {
+                self.history.decide(index, false);
+                self.undecided.pop_front();
+                self.is_unrecorded = true;
+            }
+        }
+        let next = self.undecided.front().map(|(index, _)| *index);
+        if self.pending.as_ref().map(|pending| pending.index) != next {
+            self.pending = next.map(|index| Box::new(Pending { index, ..Pending::default() }));
+        }
+    }
+
+    /// Records the decision for the first undecided entry.
+    fn record(&mut self, decision: Decision) {
+        self.undecided.pop_front();
+        self.is_unrecorded = true;
+        self.history.decide(decision.index, decision.has_succeeded);
+        if decision.has_succeeded {
+            self.history.note_sql(decision.sql);
+            self.last_failure = None;
+        } else {
+            self.history.note_failure(decision.index);
+            self.attempts.announce_failure(self.history.newest() + 1, &decision);
+            self.last_failure = Some(Box::new(decision));
+        }
+    }
+
+    /// Decides the pending entry without an entry in the log.
+    fn accept(&mut self, decision: Decision) {
+        self.record(decision);
+        self.settle();
+    }
+}
 
 impl Engine {
-    /// What became of the upgrades in this log, as far as this node knows. Its application may not have come that far.
+    /// The outcomes of the upgrades in this log, as far as this node knows. Its application may not have come that far.
     pub fn versions(&self) -> &VersionHistory {
-        &self.replay.versions
+        &self.upgrades.history
     }
 
-    /// The version of the state to which the application has been led so far.
-    pub fn delivered_version(&self) -> Version {
-        self.versions().at(self.applier.queue.delivered())
+    /// The index of the first applied upgrade entry whose outcome this node does not know.
+    pub fn undecided_upgrade(&self) -> Option<u64> {
+        self.upgrades.pending.as_ref().map(|pending| pending.index)
     }
 
-    /// Sets the version to which the log upgrades before its first command, if this node becomes its first leader.
+    /// Sets the version to which the log is upgraded before its first command, if this node becomes its first leader.
     pub fn set_founding_version(&mut self, version: Version) {
-        self.founding_version = version;
+        self.upgrades.founding_version = version;
     }
 
-    /// The application has decided the upgrade at `index`. It gets no further entry until that is stored.
-    pub fn handle_upgrade(&mut self, index: u64, versions: &VersionHistory, has_failed: bool) {
-        self.replay.versions.adopt(versions);
-        self.store_replay_record();
-        if has_failed && index > self.raw.store().truncated_index() {
-            // A member that is away must not get this entry. An older build would stop there, and one with a mended
-            // `upgrade` would upgrade alone.
-            self.snapshots.shortened_through = self.snapshots.shortened_through.max(index);
-            self.snapshots.is_shortening = true;
-        }
+    /// Sets this build's SQL for each version, from the first on.
+    pub fn set_own_sql(&mut self, digests: Vec<SqlDigest>) {
+        self.upgrades.own_sql = digests;
     }
 
-    /// The log durably has the outcomes of all upgrades through `index`.
-    pub fn handle_upgrades_stored(&mut self, index: u64) {
-        self.applier.queue.continue_after_upgrade(index);
+    /// Records whether the release of this peer takes part in ballots.
+    pub fn set_peer_joins_ballots(&mut self, peer: NodeId, joins: bool) {
+        match joins {
+            true => self.upgrades.former_peers.remove(&peer),
+            false => self.upgrades.former_peers.insert(peer),
+        };
     }
 
-    /// A durable state ends with the entry at `index`. If that is an upgrade, `upgrade` has stored its position, so it has
-    /// succeeded. The last run may have ended before it could record that.
-    pub(super) fn decide_upgrade_by_position(&mut self, index: u64) -> Result<(), Fault> {
-        if index <= self.versions().decided_through().max(self.snapshots.newest_index()) {
+    /// The application has applied these upgrades from the tail of a restored backup (rule A3).
+    pub fn handle_tail_upgrades(&mut self, history: &VersionHistory) {
+        self.upgrades.handle_snapshot(history.decided_through(), history);
+    }
+
+    /// The entry at `index`, which was just applied, is of the upgrade kind.
+    pub(super) fn apply_upgrade_entry(&mut self, index: u64) -> Result<(), Fault> {
+        if index <= self.versions().decided_through() {
             return Ok(());
         }
-        let entry = self.raw.store().read(index, index + 1, 0)?.pop();
-        let command = entry.and_then(|entry| Command::from_bytes(entry.data).ok());
-        if command.as_ref().and_then(versions::asked_by) == Some(self.versions().newest() + 1) {
-            self.replay.versions.decide(index, true);
-            self.store_replay_record();
-            self.applier.queue.pause_after_upgrade(index);
+        let command = self.read_command(index)?.map(|entry| (index, entry.command));
+        self.upgrades.undecided.extend(command);
+        self.upgrades.settle();
+        // Release 0.3.0 has recorded no outcome for an entry that an operator skipped.
+        let is_passed = self.applier.queue.delivered() > index || self.replay.checked_index() >= index;
+        if is_passed && self.undecided_upgrade() == Some(index) {
+            self.upgrades.accept(Decision { index, ..Decision::default() });
         }
         Ok(())
     }
 
-    /// As the leader of a log without any command: appends the upgrades to the founders' version.
+    /// Reads an entry from the log; `None` if it is no command.
+    pub(super) fn read_command(&self, index: u64) -> Result<Option<AppliedCommand>, Fault> {
+        let Some(entry) = self.raw.store().read(index, index + 1, 0)?.pop() else { return Ok(None) };
+        let command = Command::from_bytes(entry.data).ok();
+        Ok(command.map(|command| AppliedCommand { index, term: entry.term, command, token: None }))
+    }
+
+    /// Reports this replica's progress, and stores new outcomes. Each poll ends with this.
+    pub(super) fn continue_upgrades(&mut self) {
+        while let Some(index) = self.undecided_upgrade() {
+            let (id, own) = (self.id, self.upgrade_report(index, self.versions().newest() + 1));
+            if matches!(own.stage(), Stage::Succeeded | Stage::Failed) && self.decides_upgrade_alone() {
+                self.upgrades.accept(own.as_decision());
+                continue;
+            }
+            let sent = self.upgrades.pending.as_mut().and_then(|pending| pending.reports.insert(id, own.clone()));
+            if sent.as_ref() != Some(&own) {
+                self.broadcast_upgrade_report(own);
+                self.has_more = true; // a leader counts its own report in the next poll
+            }
+            break;
+        }
+        if self.upgrades.is_unrecorded && !self.upgrades.attempts.may_contradict(self.versions()) {
+            self.upgrades.is_unrecorded = false;
+            self.replay.versions.clone_from(&self.upgrades.history);
+            self.store_replay_record();
+        }
+        // An application that waits for a decision takes no snapshot, and the decision may need the lagging voter.
+        let failed_at = if self.upgrades.is_idle() { self.versions().failed_at() } else { 0 };
+        self.raw.mut_store().failed_upgrade = failed_at;
+    }
+
+    /// Repeats this replica's reports, which also ask for those of its peers.
+    pub(super) fn tick_upgrades(&mut self) {
+        let has_leader = self.leader().0.is_some();
+        if let Some(pending) = &mut self.upgrades.pending {
+            pending.ticks = if has_leader { pending.ticks + 1 } else { 0 };
+        }
+        for index in self.undecided_upgrade().into_iter().chain(self.outvoted_at()) {
+            self.broadcast_upgrade_report(self.upgrade_report(index, self.versions().at(index - 1) + 1));
+        }
+    }
+
+    /// Handles a message for which [`is_upgrade_report`] holds.
+    pub(super) fn handle_upgrade_report(&mut self, from: NodeId, message: &Message) {
+        let encoded = message.context.strip_prefix(REPORT_PREFIX);
+        let Some(report) = encoded.and_then(|encoded| Report::decode(encoded).ok()) else { return };
+        let index = report.index;
+        if report.wants_reply && (index <= self.versions().decided_through() || self.has_applied_earlier_terms()) {
+            self.send_upgrade_report(from, &self.upgrade_report(index, report.version));
+        }
+        if report.offers_state && self.outvoted_at() == Some(index) {
+            self.take_state_of(from);
+        }
+        let Some(pending) = self.upgrades.pending.as_mut().filter(|pending| pending.index == index) else { return };
+        match report.decision {
+            Some(decision) => self.upgrades.accept(Decision { index, ..decision }),
+            None => _ = pending.reports.insert(from, report),
+        }
+    }
+
+    fn upgrade_report(&self, index: u64, version: Version) -> Report {
+        let Upgrades { history, last_failure, attempts, .. } = &self.upgrades;
+        let own_sql = self.upgrades.own_sql(version);
+        let is_applied = self.applier.queue.applied >= index && attempts.current_index() != Some(index);
+        let decision = history.has_succeeded_at(index).map(|has_succeeded| {
+            // Release 0.3.0 has recorded no SQL, but a database that has run other SQL than its build's does not open.
+            let sql = history.sql_of(version).or(is_applied.then_some(own_sql)).unwrap_or(0);
+            let failure =
+                last_failure.as_ref().filter(|last| last.index == index).and_then(|last| last.failure.clone());
+            Decision { index, has_succeeded, sql, failure }
+        });
+        let offers_state = is_applied && self.are_snapshots_possible() && !self.repairs.is_receiving();
+        let needs_state = self.repairs.is_receiving() || self.outvoted_at().is_some();
+        let can_deliver = self.undecided_upgrade() == Some(index) && !needs_state;
+        Report { version, sql: own_sql, decision, offers_state, ..attempts.report(index, can_deliver) }
+    }
+
+    fn broadcast_upgrade_report(&mut self, report: Report) {
+        let report = Report { wants_reply: true, ..report };
+        for peer in self.reporting_peers() {
+            self.send_upgrade_report(peer, &report);
+        }
+    }
+
+    fn send_upgrade_report(&mut self, to: NodeId, report: &Report) {
+        self.send_to(to, MessageType::MsgHeartbeatResponse, &[REPORT_PREFIX, &report.encode_to_vec()].concat());
+    }
+
+    fn connected_members(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.peers.connected.iter().copied().filter(|id| self.raw.raft.prs().get(*id).is_some())
+    }
+
+    fn reporting_peers(&self) -> Vec<NodeId> {
+        self.connected_members().filter(|id| !self.upgrades.former_peers.contains(id)).collect()
+    }
+
+    fn is_beside_former_release(&self) -> bool {
+        self.connected_members().any(|id| self.upgrades.former_peers.contains(&id))
+    }
+
+    /// Whether this replica has applied an entry of the present leader, and so the decisions of all earlier ones.
+    fn has_applied_earlier_terms(&self) -> bool {
+        self.leader().0.is_some() && self.applied_term() == self.raw.raft.term
+    }
+
+    /// The ballot for the pending entry, unless its decision may be among the entries that are yet to be applied.
+    fn ballot(&self) -> Option<Ballot<'_>> {
+        let pending = self.upgrades.pending.as_ref().filter(|_| self.has_applied_earlier_terms())?;
+        Some(Ballot {
+            conf: self.conf_state(),
+            connected: self.connected_members().chain([self.id]).collect(),
+            reports: &pending.reports,
+            is_overdue: pending.ticks > PATIENCE_TIMEOUTS * self.settings.election_ticks,
+        })
+    }
+
+    /// Whether this replica's own result is the outcome of the pending entry: a member runs release 0.3.0, and no other
+    /// peer knows the outcome.
+    pub(super) fn decides_upgrade_alone(&self) -> bool {
+        self.is_beside_former_release()
+            && self.ballot().is_some_and(|ballot| {
+                ballot.is_overdue || self.reporting_peers().iter().all(|peer| ballot.reports.contains_key(peer))
+            })
+    }
+
+    /// Whether the application should run `upgrade` for the pending entry now.
+    pub(super) fn should_attempt_upgrade(&self) -> bool {
+        if self.is_beside_former_release() {
+            return self.decides_upgrade_alone();
+        }
+        // A replica that is catching up must not run an upgrade whose outcome the leader knows.
+        let ballot = self.ballot().filter(|ballot| ballot.reports.contains_key(&self.raw.raft.leader_id));
+        ballot.is_some_and(|ballot| ballot.reports.get(&self.id).is_some_and(|own| ballot.should_attempt(own)))
+    }
+
+    /// The pending entry and the peers whose results it needs, if this replica has long been waiting for them.
+    pub fn overdue_upgrade(&self) -> Option<(u64, Vec<NodeId>)> {
+        let awaited = self.ballot().filter(|ballot| ballot.is_overdue)?.awaited();
+        let index = self.undecided_upgrade()?;
+        (!awaited.is_empty() && !awaited.contains(&self.id)).then_some((index, awaited))
+    }
+
+    /// As the leader: appends the decision for the pending entry, once the reports allow one.
+    pub(super) fn append_upgrade_decision(&mut self, leading: &mut LeaderState, now: Now) {
+        let term = self.raw.raft.term;
+        let is_due = self.upgrades.pending.as_ref().is_some_and(|pending| pending.decided_in_term != term);
+        if !is_due || self.is_beside_former_release() {
+            return;
+        }
+        let Some(decision) = self.ballot().and_then(|ballot| ballot.decision()) else { return };
+        if self.append(leading, vec![decision.to_command()], now) {
+            self.upgrades.pending.iter_mut().for_each(|pending| pending.decided_in_term = term);
+        }
+    }
+
+    /// As the leader: lets only one of the callers' requests become an attempt (rule E22). The others are changed to ask
+    /// for version 0, which has no effect in any release. Their callers then look at the version, and may ask again.
+    pub(super) fn merge_upgrade_requests(&self, leading: &mut LeaderState, commands: &mut [Command]) {
+        // The decision may need that voter, and no snapshot can be taken for it until the decision.
+        let is_needed = |id: &NodeId| self.has_vote(*id) && self.peers.connected.contains(id);
+        let has_voter_without_state = self.followers_needing_snapshot().iter().any(is_needed);
+        for (index, command) in (self.raw.raft.raft_log.last_index() + 1..).zip(commands) {
+            if !CommandKind::Upgrade.is_kind_of(command.as_bytes()) {
+                continue;
+            }
+            let is_in_progress = self.upgrades.pending.is_some() || leading.last_upgrade_index > self.applied();
+            if command.header().number != 0 && (is_in_progress || has_voter_without_state) {
+                *command = command.with_payload(versions::upgrade_to(0).payload());
+            } else {
+                leading.last_upgrade_index = index;
+                leading.broadcast.record_forwarded(index..=index); // all applications wait for its commit
+            }
+        }
+    }
+
+    /// As the leader of a log without any command: appends the upgrades to the initial members' version.
     pub(super) fn append_founding_upgrades(&mut self, leading: &mut LeaderState, now: Now) {
-        let upgrades = (versions::FIRST + 1..=self.founding_version).map(versions::upgrade_to).collect::<Vec<_>>();
+        let later_versions = versions::FIRST + 1..=self.upgrades.founding_version;
+        let upgrades = later_versions.map(versions::upgrade_to).collect::<Vec<_>>();
         if upgrades.is_empty() || !self.append(leading, upgrades, now) {
             return;
         }

@@ -71,6 +71,8 @@ pub(super) struct Machine {
     pub captures_stalled: bool,
     pub captured: Vec<SnapshotName>,
     pub restored: Vec<u64>,
+    /// The test carries these out itself.
+    pub upgrade_steps: Vec<UpgradeStep>,
     pub snapshots: Vec<(Token, u64)>,
     pub transferred: Vec<(Token, NodeId)>,
     pub changed: Vec<(Token, Vec<NodeId>)>,
@@ -198,6 +200,7 @@ fn machine_with(
         captures_stalled: false,
         captured: Vec::new(),
         restored: Vec::new(),
+        upgrade_steps: Vec::new(),
         snapshots: Vec::new(),
         transferred: Vec::new(),
         changed: Vec::new(),
@@ -328,6 +331,10 @@ impl TestCluster {
                     let state = if is_bookmark { Vec::new() } else { machine.applied.clone() };
                     machine.files.insert(name, (meta.encode(), state));
                     machine.captured.push(name);
+                    continue;
+                }
+                Some(ApplicationStep::Upgrade(step)) => {
+                    machine.upgrade_steps.push(*step);
                     continue;
                 }
                 Some(ApplicationStep::Restore(name)) => {

@@ -1,28 +1,98 @@
 //! The engine's part in the upgrades of a state machine's version (rules E18, E19).
 
 use super::*;
-use crate::engine::versions::{self, VersionHistory};
+use crate::engine::upgrade_ballot::Stage;
+use crate::engine::versions;
+
+/// Requests version 2 on node 1, and returns the index of that node's attempt.
+fn request_upgrade(world: &mut TestCluster, token: Token) -> Option<u64> {
+    world.machine(1).engine.handle_proposal(token, versions::upgrade_to(2), u64::MAX);
+    world.tick(5);
+    world.machine(1).upgrade_steps.iter().find_map(|step| match step {
+        UpgradeStep::Attempt { entry, .. } => Some(entry.index),
+        _ => None,
+    })
+}
+
+fn end_attempts(world: &mut TestCluster, index: u64, results: &[(NodeId, Stage)]) {
+    results.iter().for_each(|(id, result)| world.machine(*id).engine.handle_upgrade_attempt(index, *result, None));
+    world.tick(5);
+}
 
 #[test]
 fn e19_the_application_gets_nothing_after_an_upgrade_until_its_outcome_is_stored() {
     let mut world = TestCluster::led_by(1, 1);
     world.propose(1, 1, b"before");
-    world.machine(1).engine.handle_proposal(2, versions::upgrade_to(2), u64::MAX);
+    let index = request_upgrade(&mut world, 2).unwrap();
     world.propose(1, 3, b"after");
-    world.settle();
-    assert_eq!(world.machine(1).resolved.keys().collect::<Vec<_>>(), [&1, &2]);
-
-    let (index, mut history) = (world.machine(1).resolved[&2], VersionHistory::default());
-    history.decide(index, true);
-    world.machine(1).engine.handle_upgrade(index, &history, false);
-    world.settle();
-    assert!(!world.machine(1).resolved.contains_key(&3), "the log has not reported the outcome as durable");
+    end_attempts(&mut world, index, &[(1, Stage::Succeeded)]);
+    assert_eq!(world.machine(1).resolved.keys().collect::<Vec<_>>(), [&1], "the outcome is not durable yet");
     world.machine(1).engine.handle_upgrades_stored(index);
     world.settle();
     assert!(world.machine(1).resolved.contains_key(&3));
 
     world.restart(1);
     assert_eq!(world.machine(1).engine.versions().newest(), 2);
+}
+
+#[test]
+fn e19_a_leader_without_a_quorum_decides_nothing_and_follows_its_successor() {
+    let mut world = TestCluster::led_by(1, 3);
+    let index = request_upgrade(&mut world, 1).unwrap();
+    end_attempts(&mut world, index, &[(2, Stage::Succeeded)]);
+    world.isolate(1);
+    end_attempts(&mut world, index, &[(1, Stage::Succeeded), (3, Stage::Failed)]);
+    for (id, peer) in [(2, 1), (3, 1)] {
+        world.machine(id).engine.handle_disconnected(peer);
+    }
+    world.tick(100);
+    assert_eq!(world.machine(1).engine.versions().has_succeeded_at(index), None);
+    world.heal();
+    world.tick(20);
+    assert_eq!([1, 2, 3].map(|id| world.machine(id).engine.versions().has_succeeded_at(index)), [Some(false); 3]);
+    assert_eq!(world.machine(1).engine.outvoted_at(), Some(index));
+}
+
+#[test]
+fn e19_a_failure_is_not_stored_while_the_own_attempt_may_succeed() {
+    let mut world = TestCluster::led_by(1, 3);
+    let index = request_upgrade(&mut world, 1).unwrap();
+    end_attempts(&mut world, index, &[(1, Stage::Failed), (2, Stage::Failed)]);
+    let term = world.machine(3).leadership.term;
+    world.restart_with(3, Some((index, term)));
+    world.tick(5);
+    assert_eq!(world.machine(3).engine.outvoted_at(), Some(index));
+}
+
+#[test]
+fn e19_an_outcome_without_a_decision_in_the_log_is_learned_from_a_peer() {
+    let mut world = TestCluster::led_by(1, 3);
+    world.machine(1).engine.set_peer_joins_ballots(2, false);
+    world.isolate(3);
+    world.machine(1).engine.handle_disconnected(3);
+    let index = request_upgrade(&mut world, 1).unwrap();
+    end_attempts(&mut world, index, &[(1, Stage::Failed)]);
+    assert_eq!(world.machine(1).engine.applied(), index, "beside 0.3.0, no decision is appended");
+    world.heal();
+    world.tick(20);
+    assert_eq!(world.machine(3).engine.versions().has_succeeded_at(index), Some(false));
+    assert!(!world.machine(3).upgrade_steps.iter().any(|step| matches!(step, UpgradeStep::Attempt { .. })));
+}
+
+#[test]
+fn e22_no_upgrade_begins_while_a_connected_voter_needs_a_snapshot() {
+    let mut world = TestCluster::with(3, SnapshotPolicy { is_supported: true, entries: 2, bytes: u64::MAX, trail: 0 });
+    world.elect(1);
+    world.isolate(3);
+    (1..6).for_each(|token| world.propose(1, token, b"command"));
+    world.tick(5);
+    world.machine(1).engine.handle_connected(3);
+    request_upgrade(&mut world, 9);
+    assert_eq!(world.machine(1).engine.undecided_upgrade(), None);
+    world.heal();
+    world.tick(20);
+    request_upgrade(&mut world, 10);
+    assert!(world.machine(1).engine.undecided_upgrade().is_some());
 }
 
 #[test]

@@ -92,6 +92,9 @@ pub struct LogPage {
     /// Whether the page has only a part of one long entry, whose data goes on ([`ReadLog::offset`]).
     #[prost(bool, tag = "3")]
     pub is_continued: bool,
+    /// The first upgrade entry whose outcome the node does not know yet, which need not be on this page (rule E19).
+    #[prost(uint64, optional, tag = "4")]
+    pub undecided_upgrade: Option<u64>,
 }
 
 impl LogPage {

@@ -90,6 +90,6 @@ impl Node {
             is_continued = rest.len() > PAGE_BYTES;
             only.data = rest[..rest.len().min(PAGE_BYTES)].to_vec();
         }
-        Ok(LogPage { entries, skipped, is_continued })
+        Ok(LogPage { entries, skipped, is_continued, undecided_upgrade: engine.undecided_upgrade() })
     }
 }

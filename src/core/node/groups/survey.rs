@@ -140,6 +140,9 @@ impl Survey {
         stated.version = stated.version.max(build.version);
         stated.upgrade_digest = stated.upgrade_digest.max(build.upgrade_digest);
         stated.ready_types = stated.ready_types.max(build.ready_types);
+        if !build.sql.is_empty() {
+            stated.sql = build.sql;
+        }
         self.request();
     }
 

@@ -74,7 +74,10 @@ impl Node {
         replica.engine.set_hung_nodes(self.hung_nodes());
         replica.engine.set_stalled_nodes(&self.stalls.members());
         self.disk.inform(&mut replica.engine);
-        routes.connected_peers().into_iter().for_each(|peer| replica.engine.handle_connected(peer));
+        for peer in routes.connected_peers() {
+            replica.engine.set_peer_joins_ballots(peer, self.members.borrow().joins_ballots(peer));
+            replica.engine.handle_connected(peer);
+        }
         let added = GroupReplica {
             load: Load::new(replica.engine.status().commit),
             log_size: Default::default(),

@@ -13,7 +13,7 @@ use crate::engine::command::{self, CommandKind};
 use crate::engine::formation::{Identities, Identity};
 use crate::engine::group_table::{Group, GroupStart};
 use crate::engine::{epoch, GroupId, InitialState, NodeId, ReplicatedState};
-use crate::messages::admin::log::LogRange;
+use crate::messages::admin::log::{LogPage, LogRange};
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::backup::BackupError;
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotWriter};
@@ -308,12 +308,16 @@ impl Cut {
         let (mut after, through) = (self.state.index, last_index.min(log.range.end));
         let (mut step, mut step_bytes, mut has_found_later) = (Vec::new(), 0, false);
         while after < through && !has_found_later {
-            let mut entries = log.read(after, through)?.entries;
+            let LogPage { mut entries, undecided_upgrade, .. } = log.read(after, through)?;
             if let Some(first_later) = entries.iter().position(is_later) {
                 entries.truncate(first_later);
                 has_found_later = true;
             }
             after += entries.len() as u64;
+            if let Some(index) = undecided_upgrade.filter(|index| *index <= after) {
+                let reason = format!("the upgrade at entry {index} is in progress: wait, or choose an earlier moment");
+                return Err(out_of_reach(log, reason));
+            }
             step_bytes += entries.iter().map(|entry| size_of::<Entry>() + entry.data.len()).sum::<usize>();
             step.append(&mut entries);
             if step_bytes >= STEP_BYTES {
@@ -351,6 +355,7 @@ impl Cut {
         self.state = replay_committed((NO_MEMBER, 0), &voters, opening, log.reader).map_err(replay_error)?;
         // This list serves readers of the log, and the snapshot comes without one.
         self.state.skipped.clear();
+        self.state.versions.is_tail_decided = true;
         self.term = last_term;
         Ok(())
     }

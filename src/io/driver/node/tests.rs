@@ -138,6 +138,7 @@ impl Rig {
             max_entry_bytes: u64::MAX,
             levels: KnownLevels::from_words(&[id, 1, level::OWN]),
             known_version: 1,
+            upgrades: Default::default(),
             process: None,
             found_batches: Vec::new(),
         })

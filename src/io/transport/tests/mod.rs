@@ -77,6 +77,7 @@ fn hello(from: NodeId, to: NodeId, boot: u64) -> Hello {
         durable_state: DurableState { term: 4, vote: 5, last_index: 6 },
         levels: KnownLevels::from_words(&[from, boot, level::OWN]),
         known_version: 1,
+        upgrades: Default::default(),
         ..Hello::default()
     }
 }

@@ -1,43 +1,67 @@
-//! Follows the version of the user's state machine, and calls its `upgrade` at an upgrade (rules E19, E20).
+//! Follows the version of the user's state machine, and calls its `upgrade` as the engine directs (rules E19, E20).
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 
-use super::{describe, ApplyFailed, ApplyOutcome, Machine};
+use super::{describe, ApplyFailed, Machine};
 use crate::bridge::entry::Entry;
 use crate::engine::replay::Stop;
-use crate::engine::versions::{self, OlderBuild, Version, VersionHistory};
+use crate::engine::upgrade_ballot::{AttemptFailure, Decision, Stage};
+use crate::engine::versions::{self, OlderBuild, SqlDigest, Version, VersionHistory};
+use crate::engine::UpgradeStep;
 use crate::port::{AppliedCommand, ReplayRequest};
+
+const TAKE_STATE: &str = "take a peer's state: `aioraft replay DATA_DIR --from NODE`";
 
 /// The versions of one state machine.
 pub struct Versions {
     /// The newest one that this build knows.
     pub known: Version,
-    /// That of the state as it is now.
+    /// This build's SQL for each version; empty unless it is a `SQLiteStateMachine`.
+    pub sql: Vec<SqlDigest>,
+    /// The version after the last applied entry.
     current: AtomicU64,
+    /// See [`Self::unconfirmed`].
+    unconfirmed: AtomicU64,
+    /// The entry of the last attempt that has raised; 0 for none.
+    raised_at: AtomicU64,
     /// During a replay, this includes upgrades that the state has yet to reach.
     history: Mutex<VersionHistory>,
-    /// `Replica.upgrade`, which gets the entry of an upgrade.
-    pub(super) upgrade: Option<Py<PyAny>>,
+    /// `aioraft._binding._replica._upgrades.Upgrades`; `None` on a client.
+    pub(super) upgrades: Option<Py<PyAny>>,
 }
 
 impl Versions {
-    pub(super) fn new(known: Version, upgrade: Option<Py<PyAny>>) -> Self {
-        Self { known, current: AtomicU64::new(versions::FIRST), history: Mutex::default(), upgrade }
+    pub(super) fn new(py: Python<'_>, upgrades: Option<Py<PyAny>>) -> PyResult<Self> {
+        let (known, sql) = match upgrades.as_ref().map(|upgrades| upgrades.bind(py)) {
+            Some(upgrades) => (upgrades.getattr("known_version")?.extract()?, upgrades.getattr("sql")?.extract()?),
+            None => (versions::FIRST, Vec::new()),
+        };
+        let [current, unconfirmed, raised_at] = [versions::FIRST, 0, 0].map(AtomicU64::new);
+        Ok(Self { known, sql, current, unconfirmed, raised_at, history: Mutex::default(), upgrades })
     }
 
-    /// The version of the state as it is now.
+    /// The version after the last applied entry.
     #[inline]
     pub fn current(&self) -> Version {
         self.current.load(Relaxed)
     }
 
+    /// The entry for which `upgrade` has changed the state, until the cluster has confirmed that; otherwise 0. No read
+    /// is answered meanwhile.
+    #[inline]
+    pub fn unconfirmed(&self) -> u64 {
+        self.unconfirmed.load(Relaxed)
+    }
+
     /// The state has this `version` from now on, because the node has started or has restored a snapshot.
-    pub fn continue_with(&self, history: &VersionHistory, version: Version) {
+    pub fn continue_with(&self, history: &VersionHistory, version: Version, unconfirmed: u64) {
         self.history.lock().adopt(history);
         self.current.store(version, Relaxed);
+        self.unconfirmed.store(unconfirmed, Relaxed);
     }
 
     /// See [`VersionHistory::has_failed`].
@@ -50,100 +74,163 @@ impl Versions {
         self.history.lock().encode_for_snapshot(index)
     }
 
-    /// The request to store the outcome of the upgrade at `index`.
-    pub fn report(&self, index: u64, has_failed: bool) -> ReplayRequest {
-        ReplayRequest::Upgrade { index, versions: self.history.lock().clone(), has_failed }
-    }
-
     /// The request to store the outcomes of the upgrades in a snapshot's tail, if the log has had an upgrade.
     pub fn report_after_tail(&self) -> Option<ReplayRequest> {
-        let index = self.history.lock().decided_through();
-        (index > 0).then(|| self.report(index, false))
+        let history = self.history.lock();
+        (history.decided_through() > 0).then(|| ReplayRequest::TailUpgrades(history.clone()))
     }
-}
-
-/// What became of an upgrade.
-pub struct Decided<'py> {
-    /// The outcome for the call that has proposed it.
-    pub outcome: ApplyOutcome<'py>,
-    /// Whether `upgrade` has raised for it, now or in an earlier run.
-    pub has_failed: bool,
 }
 
 impl Machine {
-    /// Fails if this build is too old for a log with this `history`.
-    pub fn check_version(&self, history: &VersionHistory) -> Result<(), ApplyFailed> {
-        OlderBuild::check(self.versions.known, history.newest()).map_err(|older| ApplyFailed {
-            message: older.to_string(),
-            cause: None,
-            stop: None,
-        })
+    /// Fails if this build is too old for this version.
+    pub fn check_version(&self, version: Version) -> Result<(), ApplyFailed> {
+        let checked = OlderBuild::check(self.versions.known, version);
+        checked.map_err(|older| ApplyFailed { message: older.to_string(), cause: None, stop: None })
     }
 
-    /// Applies an upgrade. It has no effect unless it asks for the next version: several nodes may propose the same one.
-    pub fn upgrade<'py>(&self, py: Python<'py>, applied: &AppliedCommand) -> Result<Decided<'py>, ApplyFailed> {
-        let (index, next) = (applied.index, self.versions.current() + 1);
-        let is_next = versions::asked_by(&applied.command) == Some(next);
-        let has_succeeded_before = self.versions.history.lock().has_succeeded_at(index);
-        // An upgrade that has failed is not tried again in a replay: the code may have been mended or rolled back since.
-        let is_tried = is_next && has_succeeded_before != Some(false);
-        let outcome = if is_tried { self.upgrade(py, applied, next)? } else { Ok(()) };
-        if let (Err(error), Some(true)) = (&outcome, has_succeeded_before) {
-            return Err(self.not_repeated_error(py, index, next, error.clone_ref(py)));
+    /// Carries out a step, and returns the answer to the engine.
+    pub fn take_upgrade_step(&self, py: Python<'_>, step: UpgradeStep) -> Result<Option<ReplayRequest>, ApplyFailed> {
+        match step {
+            UpgradeStep::Attempt { entry, decides_alone } => self.attempt_upgrade(py, &entry, decides_alone).map(Some),
+            UpgradeStep::Outcomes { history, delivered } => {
+                let (version, unconfirmed) = (history.at(delivered), self.versions.unconfirmed());
+                self.check_version(version)?;
+                let is_confirmed = unconfirmed <= delivered.min(history.decided_through());
+                self.versions.continue_with(&history, version, if is_confirmed { 0 } else { unconfirmed });
+                Ok(None)
+            }
+            UpgradeStep::Failed { version, decision: Decision { index, failure, .. } } => {
+                let AttemptFailure { duration_ms, details } = failure.unwrap_or_default();
+                let arguments = (index, version, duration_ms, PyBytes::new(py, &details));
+                self.with_upgrades(py, index, |upgrades| upgrades.call_method1("on_failed", arguments)).map(|_| None)
+            }
+            UpgradeStep::StopForOtherSql { index, version } => {
+                let reason = format!("schema[{version}] is not the SQL that the cluster has run");
+                let advice = format!(
+                    "put that back (it is in the table aioraft_schema of the other members), and make your change in a \
+                     new version. If this node's database has run its own text, move the folder state-machine away, \
+                     and {TAKE_STATE}"
+                );
+                Err(self.stop_at_upgrade(index, reason, &advice, None))
+            }
+            UpgradeStep::StopOutvoted { index } => {
+                let reason = "upgrade() has succeeded on this node, but has failed in the cluster".to_owned();
+                let advice =
+                    "no peer can send a snapshot to undo it. A restart rebuilds a state that is kept in memory. \
+                              For a durable one, replace this member, or restore a backup";
+                Err(self.stop_at_upgrade(index, reason, advice, None))
+            }
         }
-        let has_succeeded = is_tried && outcome.is_ok();
-        self.versions.history.lock().decide(index, has_succeeded);
-        if has_succeeded {
-            self.versions.current.store(next, Relaxed);
-        } else if is_next {
-            self.versions.history.lock().note_failure(index);
-            self.replay.on_raised(py, index)?;
+    }
+
+    fn attempt_upgrade(
+        &self,
+        py: Python<'_>,
+        entry: &AppliedCommand,
+        decides_alone: bool,
+    ) -> Result<ReplayRequest, ApplyFailed> {
+        let (index, next) = (entry.index, self.versions.current() + 1);
+        let answer = |result, failure| Ok(ReplayRequest::UpgradeAttempted { index, result, failure });
+        if next > self.versions.known && !decides_alone {
+            return answer(Stage::Unable, None);
         }
-        Ok(Decided { outcome: outcome.map(|()| py.None().into_bound(py)), has_failed: is_next && !has_succeeded })
+        if self.call_upgrade(py, entry, next)?.is_ok() {
+            self.versions.unconfirmed.store(index, Relaxed);
+            return answer(Stage::Succeeded, None);
+        }
+        self.versions.raised_at.store(index, Relaxed);
+        let failure = self.with_upgrades(py, index, |upgrades| upgrades.call_method0("encode_failure")?.extract())?;
+        answer(Stage::Failed, failure.map(|(duration_ms, details)| AttemptFailure { duration_ms, details }))
+    }
+
+    /// Applies an entry of the upgrade kind, with the outcome that the engine has announced for it.
+    pub fn apply_upgrade(&self, py: Python<'_>, entry: &AppliedCommand) -> Result<(), ApplyFailed> {
+        let (index, next) = (entry.index, self.versions.current() + 1);
+        if versions::asked_by(&entry.command) != Some(next) {
+            return Ok(());
+        }
+        if self.versions.history.lock().has_succeeded_at(index) != Some(true) {
+            return self.replay.on_raised(py, index);
+        }
+        let error = if self.versions.unconfirmed.swap(0, Relaxed) == index {
+            None
+        } else if self.versions.raised_at.load(Relaxed) == index {
+            self.with_upgrades(py, index, |upgrades| upgrades.getattr("own_error").map(PyErr::from_value))?
+        } else {
+            self.call_upgrade(py, entry, next)?.err()
+        };
+        if let Some(error) = error {
+            let reason = format!("upgrade({next}) raised on this node, but has succeeded in the cluster");
+            let advice = format!(
+                "it raised {}. This node has other code or data, or a durable state has not stored the entry's \
+                 position when it succeeded before. Fix the code, or {TAKE_STATE}",
+                describe(py, &error)
+            );
+            return Err(self.stop_at_upgrade(index, reason, &advice, Some(error)));
+        }
+        self.versions.current.store(next, Relaxed);
+        Ok(())
+    }
+
+    /// Applies an upgrade from the tail of a restored backup, which has only those that took effect. In a backup of
+    /// release 0.3.0, the last one may instead have been in progress, so there it may fail.
+    pub(super) fn apply_upgrade_of_tail(&self, py: Python<'_>, entry: &AppliedCommand) -> Result<(), ApplyFailed> {
+        let history = self.versions.history.lock().clone();
+        if history.has_succeeded_at(entry.index).is_none() {
+            let is_next = versions::asked_by(&entry.command) == Some(self.versions.current() + 1);
+            if is_next && !history.is_tail_decided {
+                self.attempt_upgrade(py, entry, true)?;
+            }
+            let has_raised = self.versions.raised_at.load(Relaxed) == entry.index;
+            self.versions.history.lock().decide(entry.index, is_next && !has_raised);
+        }
+        self.apply_upgrade(py, entry)
     }
 
     /// Calls `upgrade`. Its exceptions count as those of `apply` do.
-    fn upgrade(&self, py: Python<'_>, applied: &AppliedCommand, version: Version) -> Result<PyResult<()>, ApplyFailed> {
-        let upgrade = self.versions.upgrade.as_ref().filter(|_| version <= self.versions.known);
-        let upgrade = upgrade.ok_or_else(|| self.unknown_version_error(applied.index, version))?;
+    fn call_upgrade(
+        &self,
+        py: Python<'_>,
+        applied: &AppliedCommand,
+        version: Version,
+    ) -> Result<PyResult<()>, ApplyFailed> {
+        let upgrades = self.versions.upgrades.as_ref().filter(|_| version <= self.versions.known);
+        let upgrades = upgrades.ok_or_else(|| self.unknown_version_error(applied.index, version))?;
         let entry = Entry::from_applied(py, applied, version);
         let entry = entry.map_err(|error| self.not_converted_error(applied.index, error))?;
-        match upgrade.bind(py).call1((entry,)) {
+        match upgrades.bind(py).call_method1("run", (entry,)) {
             Ok(_) => Ok(Ok(())),
             Err(error) if self.is_result(py, applied, &error) => Ok(Err(error)),
             Err(error) => Err(self.not_applied_error(py, "upgrade", std::slice::from_ref(applied), error)),
         }
     }
 
-    fn unknown_version_error(&self, index: u64, version: Version) -> ApplyFailed {
-        let ((stopped, _), known) = (self.stop_phrases(), self.versions.known);
-        let reason =
-            format!("the state machine is upgraded to version {version}, and this build knows only version {known}");
-        let message = format!(
-            "at entry {index} {reason}, so {stopped}: start a build whose class has version={version}. If `upgrade` \
-             has raised on the other nodes, and the version has stayed, take the state of one of them instead: \
-             `aioraft replay DATA_DIR --from NODE`"
-        );
-        ApplyFailed {
-            message,
-            cause: None,
-            stop: Some(Box::new(Stop { index, is_check: false, reason, batch_end: 0 })),
-        }
+    /// Uses the Python side, which fails only if memory is exhausted or a signal handler raises.
+    fn with_upgrades<'py, T>(
+        &self,
+        py: Python<'py>,
+        index: u64,
+        action: impl FnOnce(&Bound<'py, PyAny>) -> PyResult<T>,
+    ) -> Result<Option<T>, ApplyFailed> {
+        let result = self.versions.upgrades.as_ref().map(|upgrades| action(upgrades.bind(py))).transpose();
+        result.map_err(|error| self.not_converted_error(index, error))
     }
 
-    fn not_repeated_error(&self, py: Python<'_>, index: u64, version: Version, error: PyErr) -> ApplyFailed {
-        let (stopped, _) = self.stop_phrases();
-        let message = format!(
-            "upgrade({version}) raised {} in the replay of entry {index}, at which it has succeeded before, so \
-             {stopped}. Its code was changed since, or a durable state has not stored the entry's position with it. \
-             Mend the code, or take a peer's state: `aioraft replay DATA_DIR --from NODE`",
-            describe(py, &error)
+    fn unknown_version_error(&self, index: u64, version: Version) -> ApplyFailed {
+        let known = self.versions.known;
+        let reason =
+            format!("the state machine is upgraded to version {version}, and this build knows only version {known}");
+        let advice = format!(
+            "start a build whose class has version={version}. If `upgrade` has raised on the other nodes, and the \
+             version has stayed, {TAKE_STATE}"
         );
-        let reason = format!("upgrade({version}) raised in a replay");
-        ApplyFailed {
-            message,
-            cause: Some(error),
-            stop: Some(Box::new(Stop { index, is_check: false, reason, batch_end: 0 })),
-        }
+        self.stop_at_upgrade(index, reason, &advice, None)
+    }
+
+    /// `reason` is stored for `aioraft inspect`, so it quotes no exception.
+    fn stop_at_upgrade(&self, index: u64, reason: String, advice: &str, cause: Option<PyErr>) -> ApplyFailed {
+        let (stopped, _) = self.stop_phrases();
+        let message = format!("at entry {index} {reason}, so {stopped}: {advice}");
+        ApplyFailed { message, cause, stop: Some(Box::new(Stop { index, is_check: false, reason, batch_end: 0 })) }
     }
 }

@@ -10,20 +10,9 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft.testing import TEST_CONFIG, Cluster, Simulation
-from waiting import until
-from warehouses import Deployment, Stock, Stock2, Stock3, deployed
+from warehouses import Deployment, Lenient, Stock, Stock2, Stock3, deployed, without_snapshots
 
 pytestmark = pytest.mark.virtual
-
-
-class Lenient(Stock2):
-    def upgrade(self, version):
-        self.upgrades.append(version)
-
-
-def without_snapshots(kind):
-    methods = {name: getattr(aioraft.StateMachine, name) for name in ("snapshot", "restore")}
-    return type(kind.__name__, (kind,), methods)
 
 
 async def versions(cluster):
@@ -81,15 +70,15 @@ async def test_a_failed_upgrade_stays_failed_with_an_older_or_a_mended_build(nex
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize("as_built", [lambda kind: kind, without_snapshots], ids=["snapshots", "only a log"])
 @pytest.mark.parametrize("next_build", [Stock, Lenient])
-async def test_a_new_member_passes_a_failed_upgrade_by_a_snapshot(next_build, tmp_path):
-    async with deployed(tmp_path) as cluster:
+async def test_a_new_member_passes_a_failed_upgrade(next_build, as_built, tmp_path):
+    async with Deployment(3, as_built(Stock), tmp_path) as cluster:
         await cluster.nodes[0].propose(b"-7")
+        await cluster.deploy(as_built(Stock2))
         with pytest.raises(aioraft.UpgradeError):
             await cluster.nodes[0].query(b"", needs=2)
-        upgrade = await cluster.wait_agreement()
-        await until(lambda: all(it.status().first_index > upgrade for it in cluster.nodes), "the compaction")
-        cluster.build = next_build
+        cluster.build = as_built(next_build)
         await cluster.add()
         assert await versions(cluster) == [(1, [])] * 4
 

@@ -146,7 +146,7 @@ async def test_a_node_that_is_rolled_back_just_before_the_upgrade_stops_there(tm
             await cluster.crash(late.id)
         cluster.isolate(late.id)
         cluster.build = Stock
-        with pytest.raises(aioraft.FatalError, match="rises to version 2, and this build knows only version 1"):
+        with pytest.raises(aioraft.FatalError, match=TOO_OLD):
             await (await cluster.restart(late.id)).read_barrier()
         cluster.heal()
         await cluster.deploy(Stock2, late.id)

@@ -270,7 +270,7 @@ class ReplayCheck:
 
     def store(self) -> None:
         """Store a check of the present state."""
-        if self._core is None or not self._is_passed or self._machine.is_midway:
+        if self._core is None or not self._is_passed or self._machine.is_midway or self._core.has_unconfirmed_upgrade:
             if not self.has_ended:
                 self._schedule.add(self)
             return

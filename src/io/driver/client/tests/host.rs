@@ -86,6 +86,7 @@ impl Gate for ClientsOnlyGate {
             max_entry_bytes: 0,
             levels: KnownLevels::from_words(&[self.0, 1, level::OLDEST_PEER - u64::from(self.1.is_too_old.get())]),
             known_version: 1,
+            upgrades: Default::default(),
             process: None,
             found_batches: Vec::new(),
         }

@@ -39,6 +39,7 @@ async fn handshake(stream: &mut TcpStream) -> std::io::Result<()> {
         max_entry_bytes: 0,
         levels: KnownLevels::from_words(&[66, 1, level::OWN]),
         known_version: 1,
+        upgrades: Default::default(),
         process: None,
         found_batches: Vec::new(),
     };
