@@ -29,6 +29,7 @@ FIELDS = {
     "second version": {"count": (int, ...)},
     "database": {"count": (int, ...)},
     "database 2": {"count": (int, ...)},
+    "database unique": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
@@ -115,7 +116,10 @@ if BUILD.startswith("database"):
     from aioraft.sqlite import SQLiteStateMachine
 
     objects = {}
-    MIGRATIONS = {2: "ALTER TABLE term ADD note"} if BUILD == "database 2" else {}
+    MIGRATIONS = {
+        "database 2": {2: "ALTER TABLE term ADD note"},
+        "database unique": {2: "CREATE UNIQUE INDEX once ON term (value)"},
+    }.get(BUILD, {})
 
     class Sum(SQLiteStateMachine):
         schema = {1: "CREATE TABLE term (value)"} | MIGRATIONS
@@ -123,7 +127,13 @@ if BUILD.startswith("database"):
         def apply(self, entry):
             if entry.data == b"cursor":
                 return self.db.cursor()
-            self.db.execute("INSERT INTO term (value) VALUES (?)", [int(entry.data)])
+            if entry.data == b"dedup":
+                return self.execute("DELETE FROM term WHERE rowid NOT IN (SELECT min(rowid) FROM term GROUP BY value)")
+            return self.execute("INSERT INTO term (value) VALUES (?)", int(entry.data))
+
+        def execute(self, sql, *values):
+            """In 0.3.0, a method of this name counts for the digest of `upgrade`."""
+            self.db.execute(sql, values)
             return self.query(b"")
 
         def query(self, question):
@@ -256,7 +266,7 @@ async def main(addresses, number=None, data_dir=None, address=None):
     elif int(number) in members:
         make = aioraft.Node.from_env if BUILD.endswith("from_env") else aioraft.Node
         config = {"config": aioraft.Config(log_retention=3600, snapshot_trail=0)} if BUILD == "retaining" else {}
-        machine = Sum() if BUILD in ("state machine", "second version", "database", "database 2") else None
+        machine = Sum() if BUILD.startswith(("state machine", "second version", "database")) else None
         calls = make(
             id=int(number), members=members, data_dir=data_dir, objects=objects or None, state_machine=machine, **config
         )

@@ -24,6 +24,40 @@ async def test_a_mixed_cluster_migrates_its_schema_and_rolls_back(run):
         assert await run(number, "await calls.query(b''), calls.status().machine_version") == [7, 2]
 
 
+UPGRADE = "await refusal(calls.query(b'', needs=2, timeout=30))"
+STATE = "await calls.query(b''), calls.status().machine_version, calls.status().difference"
+
+
+@pytest.mark.parametrize(
+    "releases", [(FORMER, FORMER, FORMER), (THIS, FORMER, THIS), (THIS, THIS, THIS)], ids=["former", "mixed", "this"]
+)
+async def test_failed_and_successful_upgrades_keep_their_outcomes_in_both_releases(run, releases):
+    await run.start(NODES, FORMER, "database")
+    await run.start(["client"], FORMER, "database")
+    await run(1, "await calls.propose_many([b'3', b'3'])")
+    for number, release in zip(NODES, releases, strict=True):
+        await run.start([number], release, "database unique")
+    for caller in 1, 2, "client":  # a retry needs equal digests
+        assert "UNIQUE constraint failed" in await run(caller, UPGRADE)
+    await run(1, "await calls.propose(b'dedup')")
+    assert await run(2, UPGRADE) == 3
+
+    for release in FORMER, THIS:
+        await run.roll(release, "database unique")
+        assert [await run(number, STATE) for number in NODES] == [[3, 2, None]] * 3
+
+
+async def test_a_cluster_rolls_back_after_a_failed_upgrade_and_upgrades_there(run):
+    await run.start(NODES, THIS, "database")
+    await run(1, "await calls.propose_many([b'3', b'3'])")
+    await run.roll(THIS, "database unique")
+    assert "UNIQUE constraint failed" in await run(1, UPGRADE)
+    assert [await run(number, STATE) for number in NODES] == [[6, 1, None]] * 3
+    await run.roll(FORMER, "database 2")
+    assert [await run(number, STATE) for number in NODES] == [[6, 1, None]] * 3
+    assert await run(2, UPGRADE) == 6
+
+
 async def test_groups_need_no_switch_and_roll_back(run):
     old, new = (f"(await desks.open('{name}')).state" for name in ("old", "new"))
     await run.start(NODES, FORMER, "database")

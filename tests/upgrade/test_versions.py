@@ -18,7 +18,7 @@ def formats(run):
     return {int((run.folder / str(it) / "FORMAT").read_text().split()[-1]) for it in NODES}
 
 
-async def test_the_former_release_holds_the_rise_back_and_is_refused_after_it(run):
+async def test_the_former_release_holds_the_upgrade_back_and_is_refused_after_it(run):
     await run.start([*NODES, "former"], FORMER, OLD)
     await run.start(["client"], THIS, NEW)
     assert await run("former", "await calls.propose(b'5')") == 5

@@ -1,9 +1,13 @@
 """A state machine's next version goes out to all machines but one, back, and then out to all, while machines lose power,
 are cut off and are suspended. The new build keeps asking for its new command. No node stops, no copy differs, every
 outcome is true, the version stays until the last member knows it, and no watcher goes back.
+
+Then a third version is deployed whose upgrade fails. Machines are killed in it, and return with a fixed one. Each entry
+is applied in the same version on all replicas, and in every replay.
 """
 
 import asyncio
+import contextlib
 import itertools
 import json
 import random
@@ -76,6 +80,19 @@ class HeldOrders(Orders, version=2):
         return (self.held[0][0], b"place %d" % self.held[0][1]) if self.held else None
 
 
+class BrokenOrders(HeldOrders, version=3):
+    def upgrade(self, version):
+        if version == 3:
+            raise LookupError("this upgrade always fails")
+        super().upgrade(version)
+
+
+class FixedOrders(HeldOrders, version=3):
+    def upgrade(self, version):
+        if version < 3:
+            super().upgrade(version)
+
+
 def run(seed):
     outcomes, rng, numbers = Outcomes(), random.Random(seed), itertools.count()
 
@@ -90,15 +107,26 @@ def run(seed):
             assert count > seen, "a watch has gone back, or has repeated an answer"
             seen = count
 
+    version_at = {}
+
+    def observed(kind):
+        class Observed(kind):
+            def apply(self, entry):
+                if version_at.setdefault(entry.index, entry.version) != entry.version:
+                    raise OSError(f"an upgrade has two outcomes, as entry {entry.index} shows")
+                return super().apply(entry)
+
+        return Observed()
+
     def build(kind):
         async def main(process):
             if process.machine.is_client:
                 calls = aioraft.connect(process.seeds, config=config_of(seed))
             else:
-                calls = aioraft.Node(**process.settings, state_machine=kind(), config=config_of(seed))
+                calls = aioraft.Node(**process.settings, state_machine=observed(kind), config=config_of(seed))
             async with calls, asyncio.TaskGroup() as tasks:
                 tasks.create_task(order(process, calls, b"%d", None))
-                if kind is HeldOrders:
+                if kind is not Orders:
                     tasks.create_task(order(process, calls, b"hold %d", 2))
                 await watch(calls)
 
@@ -138,6 +166,24 @@ def run(seed):
         assert node.state_machine.held == [], "a scheduled command has not come"
         return node.state_machine.numbers
 
+    async def upgrade(node):
+        with contextlib.suppress(aioraft.UpgradeError):
+            await node.query(b"", needs=3, timeout=60)
+
+    async def fix_upgrade(members):
+        await deploy(build(BrokenOrders), members)
+        caller, victim, other = rng.sample(members, len(members))
+        await asyncio.gather(*(member.call(version_of) for member in members))
+        victim.processes[0].block(600)  # it stores the entry, and does not get to the end of `upgrade`
+        other.processes[0].block(rng.choice((0.01, 5)))
+        await caller.call(upgrade)
+        victim.cut_power()
+        victim.start(fixed := build(FixedOrders))
+        await cause_fault()
+        assert await victim.call(version_of) == 2, "a fixed build has changed the outcome"
+        await deploy(fixed, [caller, other])
+        await caller.call(lambda node: node.upgrade_to(3, timeout=60))
+
     async def script():
         *members, client = world.machines
         await members[0].call(version_of)
@@ -151,8 +197,9 @@ def run(seed):
         for _ in range(3):
             await cause_fault()
         await asyncio.sleep(10)
-        await world.settle()
         assert await last.call(version_of) == 2, "the version was not upgraded"
+        await fix_upgrade(members)
+        await world.settle()
         outcomes.check(await last.call(placed))
 
     old, new = build(Orders), build(HeldOrders)
