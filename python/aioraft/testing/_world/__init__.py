@@ -5,6 +5,7 @@
 | `_world` | `World`: a run from its start to its report |
 | `_machines` | `Machine` and `Process`: how they start, fail and end |
 | `_faults` | the faults and deployments that a seed draws |
+| `_rollbacks` | which builds a version upgrade has ruled out |
 | `_calls`, `_places`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |
 | `_story` | what a failure tells |
 | `_verdict` | what must hold after the last fault |

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from typing import Final
 
 from ._machines import Machine, Main
+from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 
 _MEAN_PAUSES_S: Final = (2.0, 4.0, 8.0)
@@ -43,9 +44,12 @@ def cut_off(
 
 
 class BadDay:
-    def __init__(self, scheduler: Scheduler, machines: Sequence[Machine], spares: Sequence[Machine]) -> None:
+    def __init__(
+        self, scheduler: Scheduler, machines: Sequence[Machine], spares: Sequence[Machine], rollbacks: Rollbacks
+    ) -> None:
         self.counts = collections.Counter[str]()
         self._scheduler, self._machines, self._spares = scheduler, machines, spares
+        self._rollbacks = rollbacks
         self._random = random.Random(scheduler.random.getrandbits(64))
         self._turns = {machine: asyncio.Lock() for machine in machines}
         """Held by the one fault that keeps a machine's processes down."""
@@ -55,7 +59,7 @@ class BadDay:
         self._tasks = asyncio.TaskGroup()
 
     async def run(self, seconds: float, kinds: Collection[str], builds: Sequence[Main]) -> None:
-        """Return when all faults have ended, and all machines have the last build."""
+        """Return when all faults have ended, and all machines have the last build that the cluster's version allows."""
         rng, self._end_s = self._random, self._scheduler.director.time() + seconds
         self._kinds = rng.sample(sorted(kinds), rng.randint(min(2, len(kinds)), len(kinds)))
         mean_s = rng.choice(_MEAN_PAUSES_S)
@@ -158,14 +162,25 @@ class BadDay:
         for number, build in enumerate(builds):
             await self._sleep(rng.uniform(0.2, 0.8) * self._left_s() / (len(builds) - number))
             machines = [it for it in rng.sample(self._machines, len(self._machines)) if it.main is not build]
-            if history[number + 2 : number + 3] == [history[number]] and rng.random() < 0.5:
+            previous = history[number]
+            needs_rollback = history[number + 2 : number + 3] == [previous]
+            if needs_rollback and rng.random() < 0.5:
                 del machines[rng.randint(1, len(machines) or 1) :]  # it is rolled back half-way
             for machine in machines:
                 await self._replace(machine, build)
                 await self._sleep(rng.uniform(0, 3))
+                if needs_rollback and machine.node is not None and self._rollbacks.is_older(previous, build):
+                    # An upgrade may rule out the planned rollback, so roll one node back while that is possible.
+                    needs_rollback = False
+                    await self._replace(machine, previous)
+                    await self._sleep(rng.uniform(0, 3))
+                    await self._replace(machine, build)
 
     async def _replace(self, machine: Machine, build: Main) -> None:
         async with self._turns[machine]:
+            if self._rollbacks.is_outdated(build):
+                self._scheduler.tell(f"{machine} is not rolled back: the version upgrade has begun")
+                return
             machine.main = build
             if machine in self._away:
                 return

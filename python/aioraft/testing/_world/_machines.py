@@ -159,7 +159,9 @@ class Process:
         self._rounds = weakref.WeakKeyDictionary[_Rounds, None]()
         self._state_folder: StateFolder | None = None
         self._compacting: asyncio.Task[None] | None = None
+        self._main = machine.main
         self._is_stopping = False
+        self._is_retired = False
         self._ended = scheduler.director.create_future()
         site.processes[self.pid] = self
         build = getattr(machine.main, "func", machine.main)  # of `functools.partial`
@@ -249,6 +251,18 @@ class Process:
             cancel = asyncio.Handle(self._task.cancel, (), self._loop)
             self._loop.ready.append(self._loop.signal_handlers.get(signal.SIGTERM, cancel))
 
+    def _retire(self) -> None:
+        """Replace this process, whose build is too old for the cluster. It may be in the middle of its turn."""
+
+        def replace() -> None:
+            self._end()
+            self.machine._restart(is_removed=False)
+
+        if not self._is_retired:
+            self._is_retired = True
+            self._scheduler.tell(f"{self} is replaced: its build is too old for the version upgrade")
+            self._scheduler.director.call_soon(replace)
+
     async def _run(self, main: Any) -> None:
         try:
             if not inspect.isawaitable(work := main() if takes_arguments(main, 0) else main(self)):
@@ -270,6 +284,8 @@ class Process:
     def _judge(self, error: BaseException) -> None:
         """A call that fails on a bad day may end a process, and a supervisor then starts the next."""
         if self._ended.done() or (self._is_stopping and isinstance(error, asyncio.CancelledError | SystemExit)):
+            return
+        if self._is_retired:
             return
         errors, node = leaves(error), self._node()
         if node and node._running and isinstance(removal := node._running.stopped, RemovedError):

@@ -24,6 +24,7 @@ from ._call_faults import CALL_FAULTS
 from ._calls import Calls
 from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
+from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, waiting_place
 from ._visits import Visitor, Visits, advice_for
@@ -118,6 +119,7 @@ class World:
         self._repeat_command = f"World({seed}, ...)"
         self._faults: Mapping[str, int] = {}
         self._calls: Calls
+        self._rollbacks: Rollbacks
 
     def run(
         self,
@@ -133,7 +135,8 @@ class World:
         - `visitor`: for an `app`, a coroutine function that takes a `WebClient`, and sends the requests of one visit.
           Three tasks call it again and again. After the faults, answers with a status from 500 on must cease.
         - `deploy`: builds that replace `main` meanwhile, in this order, on one machine after the other. One that is
-          followed by its predecessor may be rolled back half-way.
+          followed by its predecessor may be rolled back half-way. Until a state machine's version is upgraded, the
+          builds must restore each other's snapshots. After that, a rollback to an older version is skipped.
         - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
           called with each `Node`, in that one's process. It also fails by returning False.
         - `faults`: the kinds from which the seed chooses; by default all.
@@ -156,7 +159,8 @@ class World:
             _check_function("check", check, "a Node")
 
         async def script() -> None:
-            day = BadDay(self._site.scheduler, self.machines, self.machines[self._founders + self._clients :])
+            spares = self.machines[self._founders + self._clients :]
+            day = BadDay(self._site.scheduler, self.machines, spares, self._rollbacks)
             visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
             self._calls.faults.begin(self.seed, seconds, kinds)
             await day.run(seconds, kinds & FAULTS.keys(), builds)
@@ -168,7 +172,7 @@ class World:
                 await wait_for_jobs(self.machines, self._calls.faults.longest_lease_s or LIMIT_S)
                 await self._check(check)
 
-        return self._play(script, 1e9 - 1)
+        return self._play(script, 1e9 - 1, deploys=bool(builds))
 
     def play(self, script: Callable[[], Awaitable[object]], *, timeout: Duration = 3600.0) -> WorldReport:
         """Run a coroutine function that causes the faults itself, through `machines`. Raises `SimulationError`.
@@ -233,7 +237,7 @@ class World:
         except ViolationError as violation:
             self._site.scheduler.fail(violation.args[0], violation.args[1], violation.__cause__)
 
-    def _play(self, script: Callable[[], Awaitable[object]], timeout: float) -> WorldReport:
+    def _play(self, script: Callable[[], Awaitable[object]], timeout: float, *, deploys: bool = False) -> WorldReport:
         __tracebackhide__ = True
         if asyncio._get_running_loop() is not None:  # pyright: ignore[reportUnnecessaryComparison]
             raise RuntimeError("a world has its own event loops: run it in a plain function, not in an `async def`")
@@ -248,12 +252,15 @@ class World:
             if self._applications:
                 modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
                 scheduler.on_enter = modules.enter
-            self._calls = Calls(site)
+            self._calls, self._rollbacks = Calls(site), Rollbacks(site, self.machines)
             with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
-                scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
+                with contextlib.ExitStack() as watchers:
+                    if deploys:
+                        watchers.enter_context(self._rollbacks.watched())
+                    scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
                 failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
-                del self._calls  # what it refers to must be freed inside the simulation
+                del self._calls, self._rollbacks  # what they refer to must be freed inside the simulation
                 if failure is None:
                     directing.result()
         if failure is not None:

@@ -1,0 +1,91 @@
+"""`Rollbacks`: keeps a deployment from running a build that is too old for the cluster's version.
+
+Such a build refuses to start, or stops at the upgrade's entry. That is no bug of the application: an operator would
+skip the rollback, or start the newer build again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator, Sequence
+from typing import Any
+
+from ..._binding._replica._replica import Replica
+from ..._binding._wire._versions import VersionReport
+from ..._core import Entry
+from ._borders import on_this_thread
+from ._machines import Machine, Main, Site
+
+
+def group_kind(replica: Replica) -> str | None:
+    """Return None for the cluster's own log."""
+    return None if replica._group is None else replica._group.kind
+
+
+class Rollbacks:
+    def __init__(self, site: Site, machines: Sequence[Machine]) -> None:
+        self._site, self._scheduler = site, site.scheduler
+        self._members = [machine for machine in machines if not machine.is_client]
+        self._initial_build = self._upgrading_build = machines[0].main
+        self._known: dict[int, dict[str | None, int]] = {}
+        """The versions that each build has shown so far, by its `id` and the kind of group."""
+        self._required: dict[str | None, int] = {}
+        """For each kind of group, the highest version whose upgrade may be in a log."""
+
+    @contextlib.contextmanager
+    def watched(self) -> Generator[None]:
+        real_init, real_report, real_upgrade = Replica.__init__, Replica._report_version, Replica.upgrade
+
+        def init(replica: Replica, *args: Any, **keywords: Any) -> None:
+            real_init(replica, *args, **keywords)
+            if (process := self._site.processes.get(self._scheduler.current.pid)) is not None:
+                self._versions(process._main)[group_kind(replica)] = replica.known_version
+                self._retire_outdated_builds()
+
+        def report(replica: Replica, needed: int) -> VersionReport:
+            result = real_report(replica, needed)
+            # The caller now proposes the upgrade. Its entry may commit at any later time, even after a full rollback.
+            if result.obstacle is None:
+                self._require(replica, needed)
+            return result
+
+        def upgrade(replica: Replica, entry: Entry) -> None:
+            # A cluster that forms only after the deployment upgrades without a report.
+            self._require(replica, entry.version)
+            real_upgrade(replica, entry)
+
+        with (
+            on_this_thread(Replica, "__init__", init),
+            on_this_thread(Replica, "_report_version", report),
+            on_this_thread(Replica, "upgrade", upgrade),
+        ):
+            yield
+
+    def is_outdated(self, build: Main) -> bool:
+        """Whether an upgrade has ruled this build out. False for one that has not run yet."""
+        return self._lacks(build, self._required)
+
+    def is_older(self, build: Main, other: Main) -> bool:
+        return self._lacks(build, self._versions(other))
+
+    def _lacks(self, build: Main, versions: dict[str | None, int]) -> bool:
+        return any(known < versions.get(kind, 1) for kind, known in self._versions(build).items())
+
+    def _versions(self, build: Main) -> dict[str | None, int]:
+        return self._known.setdefault(id(build), {})
+
+    def _require(self, replica: Replica, version: int) -> None:
+        kind = group_kind(replica)
+        # Going below the initial build's version is no rollback, but a mistake that must fail the test.
+        if version > self._required.get(kind, self._versions(self._initial_build).get(kind, 1)):
+            self._required[kind] = version
+            self._upgrading_build = self._site.processes[self._scheduler.current.pid]._main
+            self._retire_outdated_builds()
+
+    def _retire_outdated_builds(self) -> None:
+        for machine in self._members:
+            if self.is_outdated(machine.main):
+                machine.main = self._upgrading_build
+            for process in machine.processes:
+                if self.is_outdated(process._main) and process._main is not self._upgrading_build:
+                    process._retire()
