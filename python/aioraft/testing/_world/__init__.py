@@ -6,6 +6,7 @@
 | `_machines` | `Machine` and `Process`: how they start, fail and end |
 | `_faults` | the faults and deployments that a seed draws |
 | `_rollbacks` | which builds a version upgrade has ruled out |
+| `_snapshot_exchange`, `_templates` | the check that builds restore each other's snapshots, and its scratch instances |
 | `_calls`, `_places`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |
 | `_story` | what a failure tells |
 | `_verdict` | what must hold after the last fault |

@@ -26,6 +26,7 @@ from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
+from ._snapshot_exchange import SnapshotExchange
 from ._verdict import LIMIT_S, ViolationError, settle, stop_all, wait_for_jobs, waiting_place
 from ._visits import Visitor, Visits, advice_for
 from ._web_client import WebClient
@@ -257,6 +258,7 @@ class World:
                 with contextlib.ExitStack() as watchers:
                     if deploys:
                         watchers.enter_context(self._rollbacks.watched())
+                        watchers.enter_context(SnapshotExchange(site).watched())
                     scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
                 failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
