@@ -11,6 +11,7 @@ from collections.abc import Generator, Sequence
 from typing import Any
 
 from ..._binding._replica._replica import Replica
+from ..._binding._replica._upgrades import Upgrades
 from ..._binding._wire._versions import VersionReport
 from ..._core import Entry
 from ._borders import on_this_thread
@@ -34,7 +35,7 @@ class Rollbacks:
 
     @contextlib.contextmanager
     def watched(self) -> Generator[None]:
-        real_init, real_report, real_upgrade = Replica.__init__, Replica._report_version, Replica.upgrade
+        real_init, real_report, real_upgrade = Replica.__init__, Replica._report_version, Upgrades.run
 
         def init(replica: Replica, *args: Any, **keywords: Any) -> None:
             real_init(replica, *args, **keywords)
@@ -46,18 +47,18 @@ class Rollbacks:
             result = real_report(replica, needed)
             # The caller now proposes the upgrade. Its entry may commit at any later time, even after a full rollback.
             if result.obstacle is None:
-                self._require(replica, needed)
+                self._require(group_kind(replica), needed)
             return result
 
-        def upgrade(replica: Replica, entry: Entry) -> None:
+        def upgrade(upgrades: Upgrades, entry: Entry) -> None:
             # A cluster that forms only after the deployment upgrades without a report.
-            self._require(replica, entry.version)
-            real_upgrade(replica, entry)
+            self._require(upgrades._kind, entry.version)
+            real_upgrade(upgrades, entry)
 
         with (
             on_this_thread(Replica, "__init__", init),
             on_this_thread(Replica, "_report_version", report),
-            on_this_thread(Replica, "upgrade", upgrade),
+            on_this_thread(Upgrades, "run", upgrade),
         ):
             yield
 
@@ -74,8 +75,7 @@ class Rollbacks:
     def _versions(self, build: Main) -> dict[str | None, int]:
         return self._known.setdefault(id(build), {})
 
-    def _require(self, replica: Replica, version: int) -> None:
-        kind = group_kind(replica)
+    def _require(self, kind: str | None, version: int) -> None:
         # Going below the initial build's version is no rollback, but a mistake that must fail the test.
         if version > self._required.get(kind, self._versions(self._initial_build).get(kind, 1)):
             self._required[kind] = version
