@@ -11,7 +11,6 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
 from ._connections import connect
-from ._statements import normalised
 
 _CHUNK_BYTES: Final = 1 << 20
 
@@ -75,14 +74,12 @@ def content_of(cursor: sqlite3.Cursor) -> bytes:
     schema = cursor.execute("SELECT type, name, sql FROM sqlite_master ORDER BY type, name").fetchall()
     # The tables behind a full-text index do depend on them. Its rows are compared instead.
     shadows = {row[1] for row in cursor.execute("PRAGMA table_list").fetchall() if row[2] == "shadow"}
-    # Members may have run the same SQL in another layout.
-    lines = [repr((kind, name, normalised(sql or ""))) for kind, name, sql in schema]
+    lines = [repr(row) for row in schema]
     for name in (name for kind, name, _ in schema if kind == "table" and name not in shadows):
         quoted = '"' + name.replace('"', '""') + '"'
         try:
             cursor.execute(f"SELECT _rowid_, * FROM {quoted} ORDER BY 1")  # noqa: S608
         except sqlite3.OperationalError:  # WITHOUT ROWID
             cursor.execute(f"SELECT * FROM {quoted} NOT INDEXED")  # noqa: S608
-        rows = ((*row[:-1], normalised(row[-1])) for row in cursor) if name == "aioraft_schema" else cursor
-        lines += (f"{name} {row!r}" for row in rows)
+        lines += (f"{name} {row!r}" for row in cursor)
     return "\n".join(lines).encode()

@@ -642,8 +642,8 @@ mod tests {
     #[test]
     fn a_hello_has_the_flags_that_clients_of_earlier_releases_look_for() {
         let frame = encode_offer(FrameKind::Welcome, &HandshakeOffer::new(peer_hello(1, 0))).unwrap();
-        // Groups; no batches, no process and no levels; channels, and checks. The version follows them.
-        assert!(frame[..frame.len() - 8].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
+        // Groups; no batches, no process and no levels; channels, and checks. The version and `UpgradeFacts` follow.
+        assert!(frame[..frame.len() - 8 - 10].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
     }
 
     #[test]

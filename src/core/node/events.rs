@@ -49,7 +49,11 @@ impl Node {
                 self.replica.engine.handle_levels(self.members.borrow().record.levels.clone());
                 self.remember_dialled_address(peer, routes);
                 if lost {
-                    self.inform_each(|replica| replica.engine.handle_connected(peer));
+                    let joins_ballots = self.members.borrow().joins_ballots(peer);
+                    self.inform_each(|replica| {
+                        replica.engine.set_peer_joins_ballots(peer, joins_ballots);
+                        replica.engine.handle_connected(peer);
+                    });
                     self.note_connected(peer);
                     self.send_reports(peer);
                 }

@@ -472,6 +472,11 @@ class Core:
         Whether a connected peer has stated that it is ready with other `types` for the groups of this kind. A release
         that states nothing counts while it works. Never waits.
         """
+    @property
+    def has_unconfirmed_upgrade(self, /) -> bool:
+        """
+        Whether `upgrade` has changed the state, and the cluster has yet to confirm that. It must not be shown meanwhile.
+        """
     def hung_peers(self, /) -> list[int]:
         """
         Return the peers whose event loop hangs. Never waits.
@@ -532,9 +537,10 @@ class Core:
         Return for each peer a dict with "id", "votes", "connected" and "memory": the fields of the
         `aioraft.MemoryStatus` that it has reported last, or None. Never waits.
         """
-    def peers_upgrade_digests(self, /, kind: "str | None") -> list[tuple[int, int | None]]:
+    def peers_upgrade_digests(self, /, kind: "str | None") -> list[tuple[int, int | None, list[int]]]:
         """
-        For each connected peer: its id, and the digest of `upgrade` that it has stated, as for `peers_versions`.
+        For each connected peer: its id, and the digests of its `upgrade` and of each version's SQL, as for
+        `peers_versions`. The first digest is None until the peer has stated its build.
         """
     def peers_versions(self, /, kind: "str | None") -> list[tuple[int, bool, int | None]]:
         """

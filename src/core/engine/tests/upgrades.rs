@@ -80,6 +80,18 @@ fn e19_an_outcome_without_a_decision_in_the_log_is_learned_from_a_peer() {
 }
 
 #[test]
+fn e19_an_upgrade_that_was_skipped_without_a_recorded_outcome_stays_without_effect() {
+    let mut world = TestCluster::led_by(1, 1);
+    let index = request_upgrade(&mut world, 1).unwrap();
+    world.propose(1, 2, b"release 0.3.0 has gone on with this");
+    world.tick(5);
+    let term = world.machine(1).leadership.term;
+    world.restart_with(1, Some((index + 1, term)));
+    world.tick(5);
+    assert_eq!(world.machine(1).engine.versions().has_succeeded_at(index), Some(false));
+}
+
+#[test]
 fn e22_no_upgrade_begins_while_a_connected_voter_needs_a_snapshot() {
     let mut world = TestCluster::with(3, SnapshotPolicy { is_supported: true, entries: 2, bytes: u64::MAX, trail: 0 });
     world.elect(1);
@@ -89,6 +101,8 @@ fn e22_no_upgrade_begins_while_a_connected_voter_needs_a_snapshot() {
     world.machine(1).engine.handle_connected(3);
     request_upgrade(&mut world, 9);
     assert_eq!(world.machine(1).engine.undecided_upgrade(), None);
+    (1..=3).for_each(|id| world.machine(id).engine.handle_upgrades_stored(u64::MAX));
+    world.machine(1).engine.handle_snapshot_sent(3, false);
     world.heal();
     world.tick(20);
     request_upgrade(&mut world, 10);

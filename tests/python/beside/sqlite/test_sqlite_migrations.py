@@ -36,6 +36,10 @@ def build(*versions, factor=None):
         def query(self, question):
             return self.db.execute("SELECT sum(amount) FROM price").fetchone()[0]
 
+        def comparable_state(self):
+            """The default includes the layout of the SQL."""
+            return repr(self.query(b"")).encode()
+
     return Prices
 
 

@@ -5,11 +5,14 @@ A paused event loop stands for an `upgrade` that is still running.
 
 import asyncio
 import contextlib
+import time
 
 import pytest
 
 import aioraft
 from aioraft import _cli
+from aioraft._binding._wire._entries import UPGRADE
+from aioraft._binding._wire._versions import encode_upgrade
 from waiting import until
 from warehouses import Deployment, Lenient, Stock, Stock2, without_snapshots
 
@@ -127,15 +130,25 @@ async def test_no_read_barrier_ends_in_an_attempt(tmp_path):
         return list(node.state_machine.upgrades)
 
     async with with_builds(tmp_path, Lenient, Stock2, Stock2) as cluster:
+        node = cluster.nodes[0]
         await (await cluster.leader()).transfer_leader(2)
-        with cluster.pause_loop(1):
-            reader = asyncio.create_task(read(cluster.nodes[0]))
-            with cluster.pause_loop(3):
-                await begin_upgrade(cluster.nodes[1])
-                blocked = contextlib.ExitStack()
-            blocked.enter_context(cluster.pause_loop(3))
-        with blocked:
-            assert await reader == []
+        await cluster.wait_agreement()
+        cluster.delay(0.01)
+        reader = asyncio.create_task(read(node))
+        request = cluster.nodes[2]._core.propose(encode_upgrade(2), None, UPGRADE)
+        await asyncio.sleep(0.001)
+        time.sleep(1)
+        assert await reader == []
+        await request
+
+
+async def test_a_group_does_not_wait_for_a_replica_whose_application_has_failed(tmp_path):
+    async with Deployment(2, Stock, tmp_path) as cluster:
+        shops = cluster.nodes[0].groups("shops", Lenient)
+        cluster.nodes[1].groups("shops", Untouchable)
+        group = await shops.open("a")
+        await group.upgrade_to(2)
+        assert await versions([group]) == [([2], 2)]
 
 
 async def test_an_attempt_is_no_part_of_the_check_of_a_replay(tmp_path):
