@@ -140,6 +140,7 @@ pub struct Ballot<'a> {
 impl Ballot<'_> {
     /// Whether the replica with this report should run `upgrade` before there is a decision.
     pub fn should_attempt(&self, own: &Report) -> bool {
+        // A peer that knows the outcome answers with that, so this also holds back a replica that is catching up.
         if !self.has_quorum_of_reports(|report| is_same_sql(report.sql, own.sql)) {
             return false;
         }

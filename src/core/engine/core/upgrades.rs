@@ -319,9 +319,7 @@ impl Engine {
         if self.is_beside_former_release() {
             return self.decides_upgrade_alone();
         }
-        // A replica that is catching up must not run an upgrade whose outcome the leader knows.
-        let ballot = self.ballot().filter(|ballot| ballot.reports.contains_key(&self.raw.raft.leader_id));
-        ballot.is_some_and(|ballot| ballot.reports.get(&self.id).is_some_and(|own| ballot.should_attempt(own)))
+        self.ballot().is_some_and(|ballot| ballot.reports.get(&self.id).is_some_and(|own| ballot.should_attempt(own)))
     }
 
     /// The pending entry and the peers whose results it needs, if this replica has long been waiting for them.

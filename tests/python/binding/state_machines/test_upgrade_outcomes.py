@@ -124,11 +124,27 @@ async def test_no_reader_sees_an_attempt(tmp_path, caplog):
             assert await readers == [[], []]
 
 
-async def test_no_read_barrier_ends_in_an_attempt(tmp_path):
-    async def read(node):
-        await node.read_barrier()
-        return list(node.state_machine.upgrades)
+async def read(node):
+    await node.read_barrier()
+    return list(node.state_machine.upgrades)
 
+
+async def test_a_read_barrier_that_an_attempt_has_overtaken_waits_for_the_outcome(tmp_path):
+    async with with_builds(tmp_path, Lenient, Stock2, Stock2) as cluster:
+        node = cluster.nodes[0]
+        await (await cluster.leader()).transfer_leader(1)
+        await cluster.wait_agreement()
+        with cluster.pause_loop(2), cluster.pause_loop(3):
+            cluster.drop(1.0, source=1)  # so only the next heartbeat confirms the read
+            reader = asyncio.create_task(read(node))
+            await asyncio.sleep(0.001)
+            cluster.drop(0.0, source=1)
+            with pytest.raises(aioraft.OutcomeUnknownError):
+                await node._core.propose(encode_upgrade(2), 1, UPGRADE)
+        assert await reader == []
+
+
+async def test_a_reader_whose_barrier_has_ended_runs_before_the_attempt(tmp_path):
     async with with_builds(tmp_path, Lenient, Stock2, Stock2) as cluster:
         node = cluster.nodes[0]
         await (await cluster.leader()).transfer_leader(2)
