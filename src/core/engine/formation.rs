@@ -96,6 +96,8 @@ pub struct FormationReport {
     pub is_voter: bool,
     /// The sender founds no cluster for now.
     pub holds_back: bool,
+    /// The lowest version of the state machine that the founders know; 0 if the sender cannot tell (rule E18).
+    pub founding_version: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -114,13 +116,15 @@ struct WireReport {
     votes: bool,
     #[prost(bool, tag = "7")]
     holds_back: bool,
+    #[prost(uint64, tag = "8")]
+    founding_version: u64,
 }
 
 impl FormationReport {
     /// The report of a node whose cluster still has its founders as members.
     pub fn new(identity: Identity, members: String, stage: FormationStage) -> Self {
         let membership = matches!(stage, FormationStage::Formed(_)).then(|| founded(&stage));
-        Self { identity, members, stage, membership, is_voter: true, holds_back: false }
+        Self { identity, members, stage, membership, is_voter: true, holds_back: false, founding_version: 0 }
     }
 
     /// Encodes the report for the network.
@@ -133,6 +137,7 @@ impl FormationReport {
             identities,
             membership: self.membership.as_ref().map(Membership::to_stored),
             votes: self.is_voter,
+            founding_version: self.founding_version,
             holds_back: self.holds_back,
         };
         prost::Message::encode_to_vec(&report)
@@ -151,7 +156,15 @@ impl FormationReport {
             return None;
         }
         let (identity, is_voter) = (decode_identity(report.identity)?, report.votes);
-        Some(Self { identity, members: report.members, stage, membership, is_voter, holds_back: report.holds_back })
+        Some(Self {
+            identity,
+            members: report.members,
+            stage,
+            membership,
+            is_voter,
+            holds_back: report.holds_back,
+            founding_version: report.founding_version,
+        })
     }
 }
 
@@ -221,6 +234,8 @@ pub struct Formation {
     /// This node is a voter.
     is_voter: bool,
     holds_back: bool,
+    /// See [`FormationReport::founding_version`].
+    pub founding_version: u64,
     reports: BTreeMap<NodeId, FormationReport>,
 }
 
@@ -230,8 +245,18 @@ impl Formation {
         let (membership, reports) = (founded(&stage), BTreeMap::new());
         let is_voter = membership.members.contains_key(&id);
         let configured = Self::members_text(&members);
-        let mut formation =
-            Self { id, identity, members, configured, stage, membership, is_voter, holds_back: false, reports };
+        let mut formation = Self {
+            id,
+            identity,
+            members,
+            configured,
+            stage,
+            membership,
+            is_voter,
+            holds_back: false,
+            founding_version: 0,
+            reports,
+        };
         formation.reports.insert(id, formation.report());
         formation
     }
@@ -250,8 +275,14 @@ impl Formation {
             stage: self.stage.clone(),
             membership: is_formed.then(|| self.membership.without_metadata()),
             is_voter: self.is_voter,
+            founding_version: self.founding_version,
             holds_back: self.holds_back,
         }
+    }
+
+    /// The highest [`FormationReport::founding_version`] that a peer has reported.
+    pub fn reported_founding_version(&self) -> u64 {
+        self.reports.values().map(|report| report.founding_version).max().unwrap_or(0)
     }
 
     /// Sets whether this node refuses to found a cluster. It can still join one. Returns whether that is a change.

@@ -54,9 +54,10 @@ impl Node {
         let (number, record) = {
             let mut members = self.members.borrow_mut();
             if let (FormationStage::Unformed, Some(founders)) = (&members.record.stage, stage.identities()) {
-                // A founder leaves this stage only once all founders have connected, and stated their versions.
+                // All founders have stated their versions: to this node, or else to the peer whose stage it adopts.
                 let lowest = founders.keys().map(|founder| members.stated_version(*founder)).min();
-                members.record.founding_version = lowest.unwrap_or(0);
+                let version = lowest.unwrap_or(0).max(members.formation.reported_founding_version());
+                members.record.founding_version = version;
             }
             members.record.stage = stage.clone();
             members.next_record()

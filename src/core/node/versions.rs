@@ -34,6 +34,7 @@ impl Node {
     pub(super) fn share_versions(&mut self) {
         let (mut members, engine) = (self.members.borrow_mut(), &mut self.replica.engine);
         members.version_in_effect = engine.versions().newest();
+        members.formation.founding_version = members.record.founding_version;
         // This node may have gone back to an older build since the cluster was formed.
         engine.set_founding_version(members.record.founding_version.min(members.known_version));
         members.upgrades.has_entries = engine.log_end().last_index > BOOTSTRAP.0;

@@ -9,7 +9,8 @@ import pytest
 import aioraft
 import aioraft.sync
 from aioraft.objects import Counter, Objects
-from aioraft.testing import TEST_CONFIG, Cluster
+from aioraft.testing import TEST_CONFIG, Cluster, World
+from aioraft.testing._world._faults import cut_off
 from machine_ways import WAYS, two_callers
 from processes import reserved_addresses
 from waiting import until
@@ -172,6 +173,23 @@ async def test_a_new_cluster_upgrades_to_its_founders_lowest_version(tmp_path):
         assert await asyncio.gather(*(node.query(b"upgrades") for node in cluster.nodes)) == [[2]] * 3
         await cluster.nodes[0].propose(b"1")
         assert await cluster.nodes[2].query(b"versions") == [2]
+
+
+@pytest.mark.real_time
+def test_a_first_leader_that_has_not_met_all_founders_knows_their_version():
+    async def main(process):
+        members = {machine.number: machine.address for machine in world.machines}
+        place = {"id": process.machine.number, "members": members, "data_dir": process.machine.data_dir}
+        async with aioraft.Node(**place, state_machine=Stock2()):
+            await asyncio.Event().wait()
+
+    async def script():
+        one, two, _ = world.machines
+        with cut_off(one._scheduler, [one], [two]):
+            assert await one.call(lambda node: node.query(b"upgrades")) == [2]
+            assert one.node.status().leader == 1
+
+    (world := World(1, main=main)).play(script)
 
 
 @pytest.mark.asyncio
