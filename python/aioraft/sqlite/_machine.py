@@ -197,8 +197,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
                 raise ConfigError(
                     f"{type(self).__name__}.schema[{version}] is not the SQL that this database has run: put that back "
                     "(it is in the table aioraft_schema), and make your change in a new version. If the other members "
-                    "have run this build's SQL, move the folder state-machine away, and take a peer's state: "
-                    "`aioraft replay DATA_DIR --from NODE`"
+                    "have run this build's SQL, move the folder state-machine away, and start this node again"
                 )
 
     # Commands

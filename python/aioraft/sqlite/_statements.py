@@ -19,6 +19,8 @@ _TOKEN: Final = re.compile(
     re.VERBOSE | re.DOTALL,
 )
 
+_NO_TEXT_DEFAULT: Final = re.compile(r"(NULL|TRUE|FALSE|VALUES|CURRENT_(DATE|TIME|TIMESTAMP))\b|\d|X'", re.IGNORECASE)
+
 _REFUSED: Final = {
     re.compile(r"\b(OR|CONFLICT|RAISE \() ROLLBACK\b"): (
         "ROLLBACK as the answer to a conflict would undo the other commands of this node's batch too: use ABORT. A "
@@ -42,8 +44,15 @@ _CLOCK_IN_INDEX: Final = (
 
 def normalised(sql: str) -> str:
     """Return `sql` without its comments, its layout and the case of its words."""
-    tokens = (it for it in _TOKEN.finditer(sql) if not it["comment"])
-    return " ".join(it["quoted"] or it[0].upper() for it in tokens if it[0] != ";")
+    words: list[str] = []
+    for token in _TOKEN.finditer(sql):
+        if token["comment"] or token[0] == ";":
+            continue
+        # SQLite reads `DEFAULT pending` as `DEFAULT 'pending'`.
+        is_default = words[-1:] == ["DEFAULT"] and words[-2:-1] != ["SET"]
+        is_text = token["quoted"] or (is_default and not _NO_TEXT_DEFAULT.match(sql, token.start()))
+        words.append(token[0] if is_text else token[0].upper())
+    return " ".join(words)
 
 
 def sql_digest(sql: str) -> int:

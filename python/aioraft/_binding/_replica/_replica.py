@@ -191,9 +191,14 @@ class Replica(Route):
 
     async def report_version(self, needed: int, *, stale: bool) -> VersionReport:
         if needed > self.known_version:  # no wait could help: this process would have to start again
+            remedy = (
+                "add it to its schema"
+                if self.state_machine.__sql_digests__()
+                else f"give its class the keyword version={needed}"
+            )
             raise ConfigError(
                 f"the call needs version {needed}, but {type(self.state_machine).__name__} knows only version "
-                f"{self.known_version}: give its class the keyword version={needed}"
+                f"{self.known_version}: {remedy}"
             )
         self.running_core()
         await self.wait_until_readable(stale, None)

@@ -148,7 +148,8 @@ class Upgrades:
             return None
         return (
             f"upgrade() has raised before, and now its code on node {self._node_id} is not that on "
-            f"{name_nodes(others)}: finish the deployment"
+            f"{name_nodes(others)}: finish the deployment. The Python version and the global variables that it uses "
+            "count as code, so keep settings that differ between nodes in attributes of the instance"
         )
 
 

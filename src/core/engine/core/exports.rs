@@ -71,6 +71,11 @@ impl Engine {
         if takes_bookmarks {
             self.exports.get_or_insert_with(Box::default);
         }
+        if self.replay.source != 0 && !self.are_snapshots_possible() {
+            // The application would wait for ever for a state that it cannot restore. It replays its log instead.
+            (self.replay.source, self.repairs) = (0, Default::default());
+            self.store_replay_record();
+        }
         let lost_state = self.exports.as_mut().and_then(|exports| exports.lost_state.take());
         lost_state.filter(|_| !self.repairs.is_receiving()).map_or(Ok(()), Err)
     }

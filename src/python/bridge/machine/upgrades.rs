@@ -14,7 +14,7 @@ use crate::engine::versions::{self, OlderBuild, SqlDigest, Version, VersionHisto
 use crate::engine::UpgradeStep;
 use crate::port::{AppliedCommand, ReplayRequest};
 
-const TAKE_STATE: &str = "take a peer's state: `aioraft replay DATA_DIR --from NODE`";
+const TAKE_STATE: &str = "take a peer's snapshot, if the class has snapshot(): `aioraft replay DATA_DIR --from NODE`";
 
 /// The versions of one state machine.
 pub struct Versions {
@@ -106,12 +106,10 @@ impl Machine {
             }
             UpgradeStep::StopForOtherSql { index, version } => {
                 let reason = format!("schema[{version}] is not the SQL that the cluster has run");
-                let advice = format!(
+                let advice =
                     "put that back (it is in the table aioraft_schema of the other members), and make your change in a \
-                     new version. If this node's database has run its own text, move the folder state-machine away, \
-                     and {TAKE_STATE}"
-                );
-                Err(self.stop_at_upgrade(index, reason, &advice, None))
+                     new version. If this node's database has run its own text, also move the folder state-machine away";
+                Err(self.stop_at_upgrade(index, reason, advice, None))
             }
             UpgradeStep::StopOutvoted { index } => {
                 let reason = "upgrade() has succeeded on this node, but has failed in the cluster".to_owned();

@@ -59,6 +59,15 @@ async def test_the_digest_is_a_stored_format():
     assert sql_digest("create table a(b); -- c") == sql_digest("CREATE TABLE A ( B )") == 0x17BEDB5156FDDB77
 
 
+async def test_the_case_of_a_word_counts_where_sqlite_stores_it_as_text():
+    def is_equal_in_capitals(column):
+        return sql_digest(sql := f"alter table a add b {column}") == sql_digest(sql.upper())
+
+    assert not is_equal_in_capitals("default pending")
+    for value in "null", "true", "current_date", "1e3", "x'00'", "(abs(1))":
+        assert is_equal_in_capitals(f"default {value} references c on delete set default on update cascade")
+
+
 @pytest.mark.parametrize("is_learner", [False, True])
 async def test_an_upgrade_waits_for_equal_sql(is_learner, tmp_path):
     async with before_upgrade(tmp_path, build(TABLE, TENFOLD)) as cluster, cluster.connect() as client:

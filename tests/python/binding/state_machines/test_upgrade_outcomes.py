@@ -213,6 +213,19 @@ async def test_skipping_an_upgrade_on_one_node_does_not_split_the_replicas(tmp_p
         assert await versions(cluster.nodes) == [([2], 2)] * 3
 
 
+@pytest.mark.real_time
+@pytest.mark.slow
+async def test_a_node_without_snapshots_does_not_wait_for_a_peers_state(tmp_path):
+    first, *builds = map(without_snapshots, (Stock, Lenient, Lenient, Stock2))
+    async with with_builds(tmp_path, *builds, first=first) as cluster:
+        with pytest.raises(aioraft.FatalError):
+            await cluster.nodes[2].upgrade_to(2)
+        await cluster.crash(3)
+        assert _cli.main(["replay", cluster.nodes[2]._data_dir, "--from", "1"]) == 0
+        cluster.build = builds[0]
+        assert await versions([await cluster.restart(3)]) == [([2], 2)]
+
+
 async def test_equal_builds_with_different_digests_upgrade_and_replay(tmp_path):
     def on_machine(number):
         class Configured(without_snapshots(Lenient)):

@@ -16,7 +16,12 @@ from aioraft.testing import World
 
 from . import Outcomes, config_of, despite_faults
 
-BUGS = {"sql-not-stated": (mock.patch.object(SQLiteStateMachine, "__sql_digests__", lambda _: ()), "two outcomes")}
+BUGS = {
+    "sql-not-stated": (
+        mock.patch.object(SQLiteStateMachine, "__sql_digests__", lambda _: ()),
+        "two outcomes|succeeded in the cluster",
+    )
+}
 
 MIGRATIONS = {
     "previous": {},
