@@ -45,6 +45,7 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         has_durable_state: false,
         takes_bookmarks: false,
         known_version: 1,
+        sql: Vec::new(),
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

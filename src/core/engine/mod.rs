@@ -452,6 +452,12 @@ pub enum Fault {
         /// A member that has entries.
         peer: NodeId,
     },
+    /// This node's database is new, and has other SQL than its predecessor (rule E23).
+    #[error(
+        "schema[1] is not the SQL with which this node has applied its log: put that back, move the new folder \
+         state-machine away, and make your change in a new version"
+    )]
+    EditedSchema,
     /// No snapshot contains the entries that were removed from the log.
     #[error(
         "the log begins after entry {begin}, and no snapshot contains the entries before that: the data directory is \

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::versions::VersionHistory;
+use super::versions::{SqlDigest, VersionHistory};
 use super::NodeId;
 use crate::storage::GroupState;
 
@@ -38,6 +38,9 @@ pub struct ReplayRecord {
     /// What became of the upgrades in the log (rule E19). No release that lacks this field opens a log with an upgrade.
     #[prost(message, required, tag = "7")]
     pub versions: VersionHistory,
+    /// The SQL with which this node's database was created (rule E23). Release 0.3.0 drops this field.
+    #[prost(fixed64, tag = "8")]
+    pub first_sql: SqlDigest,
 }
 
 /// What the application's state was after an entry.

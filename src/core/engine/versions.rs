@@ -19,6 +19,11 @@ pub const FIRST: Version = 1;
 /// A digest of the normalized SQL of one version; 0 if it is unknown, or the state machine has no SQL.
 pub type SqlDigest = u64;
 
+/// The SQL for `version` among a build's digests, which begin with the first version.
+pub fn sql_of(version: Version, digests: &[SqlDigest]) -> SqlDigest {
+    (FIRST..).zip(digests).find(|(of, _)| *of == version).map_or(0, |(_, digest)| *digest)
+}
+
 /// Whether two builds are not known to have different SQL.
 pub fn is_same_sql(one: SqlDigest, other: SqlDigest) -> bool {
     one == other || one == 0 || other == 0
@@ -92,7 +97,7 @@ pub struct VersionHistory {
     failed_at: u64,
     /// The SQL with which the cluster has reached each version. Release 0.3.0 drops this field.
     #[prost(btree_map = "uint64, fixed64", tag = "4")]
-    sql: BTreeMap<Version, SqlDigest>,
+    pub sql: BTreeMap<Version, SqlDigest>,
     /// In a snapshot with a tail: whether all upgrades in the tail are known to have succeeded.
     #[prost(bool, tag = "5")]
     pub is_tail_decided: bool,
@@ -142,9 +147,9 @@ impl VersionHistory {
         }
     }
 
-    /// The SQL with which the cluster has reached this version, if that is recorded.
-    pub fn sql_of(&self, version: Version) -> Option<SqlDigest> {
-        self.sql.get(&version).copied()
+    /// Whether the cluster has reached this version with other SQL than a build has.
+    pub fn has_other_sql(&self, version: Version, of_build: &[SqlDigest]) -> bool {
+        self.sql.get(&version).is_some_and(|sql| !is_same_sql(*sql, sql_of(version, of_build)))
     }
 
     /// The index of the last upgrade that has failed; 0 without one.

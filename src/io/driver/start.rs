@@ -249,7 +249,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     let mut engine = Engine::new(&settings, opening, reader.clone(), &options.logger)?;
     OlderBuild::check(options.known_version, engine.versions().newest()).map_err(Fault::from)?;
     engine.admit_application(options.takes_bookmarks)?;
-    engine.set_own_sql(options.sql.clone());
+    engine.set_own_sql(options.sql.clone())?;
     // The other groups get no logger: raft-rs would repeat a message, such as that a majority is out of reach, for each
     // of thousands of groups.
     let logger = slog::Logger::root(slog::Discard, slog::o!());

@@ -10,7 +10,7 @@
 
 use super::Engine;
 use crate::engine::upgrade_ballot::{AttemptFailure, Decision, Report, Stage};
-use crate::engine::versions::{self, is_same_sql, Version, VersionHistory};
+use crate::engine::versions::{self, Version, VersionHistory};
 use crate::engine::{AppliedCommand, Fault};
 
 /// What the application must do about an upgrade entry, before it gets that entry.
@@ -217,7 +217,7 @@ impl Engine {
         }
         let (history, delivered) = (self.replay.versions.clone(), self.applier.queue.delivered());
         let version = history.at(index);
-        if history.sql_of(version).is_some_and(|sql| !is_same_sql(sql, self.upgrades.own_sql(version))) {
+        if history.has_other_sql(version, &self.upgrades.own_sql) {
             return Some(UpgradeStep::StopForOtherSql { index, version });
         }
         if self.upgrades.attempts.stage(index) == Stage::Failed && !self.snapshots.takes_bookmarks {

@@ -43,7 +43,7 @@ pub(super) struct Upgrades {
     /// The last decision of this run, if it was a failure.
     last_failure: Option<Box<Decision>>,
     /// This build's SQL, from version 1 on.
-    own_sql: Vec<SqlDigest>,
+    pub own_sql: Vec<SqlDigest>,
     /// The peers that run release 0.3.0 or an older one.
     former_peers: BTreeSet<NodeId>,
     /// See [`Engine::set_founding_version`].
@@ -72,12 +72,6 @@ impl Upgrades {
     /// Whether no upgrade is in progress, in the cluster or in the application.
     pub fn is_idle(&self) -> bool {
         self.pending.is_none() && self.attempts.current_index().is_none()
-    }
-
-    /// This build's SQL for a version.
-    pub fn own_sql(&self, version: Version) -> SqlDigest {
-        let position = version.checked_sub(versions::FIRST).and_then(|position| usize::try_from(position).ok());
-        position.and_then(|position| self.own_sql.get(position)).copied().unwrap_or(0)
     }
 
     /// The peer may return with another build.
@@ -155,8 +149,21 @@ impl Engine {
     }
 
     /// Sets this build's SQL for each version, from the first on.
-    pub fn set_own_sql(&mut self, digests: Vec<SqlDigest>) {
+    ///
+    /// # Errors
+    /// The database was created again with other SQL, and would be filled from the log (rule E23). One that has applied
+    /// entries, or that restores a snapshot, makes this check itself.
+    pub fn set_own_sql(&mut self, digests: Vec<SqlDigest>) -> Result<(), Fault> {
         self.upgrades.own_sql = digests;
+        let (first_sql, log) = (versions::sql_of(versions::FIRST, &self.upgrades.own_sql), self.raw.store());
+        let replays_all = self.applier.queue.delivered() == log.origin && !self.repairs.is_receiving();
+        if replays_all && log.end() > log.origin && !versions::is_same_sql(first_sql, self.replay.first_sql) {
+            return Err(Fault::EditedSchema);
+        }
+        if std::mem::replace(&mut self.replay.first_sql, first_sql) != first_sql {
+            self.store_replay_record();
+        }
+        Ok(())
     }
 
     /// Records whether the release of this peer takes part in ballots.
@@ -251,11 +258,11 @@ impl Engine {
 
     fn upgrade_report(&self, index: u64, version: Version) -> Report {
         let Upgrades { history, last_failure, attempts, .. } = &self.upgrades;
-        let own_sql = self.upgrades.own_sql(version);
+        let own_sql = versions::sql_of(version, &self.upgrades.own_sql);
         let is_applied = self.applier.queue.applied >= index && attempts.current_index() != Some(index);
         let decision = history.has_succeeded_at(index).map(|has_succeeded| {
             // Release 0.3.0 has recorded no SQL, but a database that has run other SQL than its build's does not open.
-            let sql = history.sql_of(version).or(is_applied.then_some(own_sql)).unwrap_or(0);
+            let sql = history.sql.get(&version).copied().or(is_applied.then_some(own_sql)).unwrap_or(0);
             let failure =
                 last_failure.as_ref().filter(|last| last.index == index).and_then(|last| last.failure.clone());
             Decision { index, has_succeeded, sql, failure }

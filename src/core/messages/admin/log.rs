@@ -95,6 +95,9 @@ pub struct LogPage {
     /// The first upgrade entry whose outcome the node does not know yet, which need not be on this page (rule E19).
     #[prost(uint64, optional, tag = "4")]
     pub undecided_upgrade: Option<u64>,
+    /// The digest of the SQL with which the cluster has reached each version, as far as it is recorded.
+    #[prost(btree_map = "uint64, fixed64", tag = "5")]
+    pub sql: std::collections::BTreeMap<u64, u64>,
 }
 
 impl LogPage {

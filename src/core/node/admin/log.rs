@@ -90,6 +90,7 @@ impl Node {
             is_continued = rest.len() > PAGE_BYTES;
             only.data = rest[..rest.len().min(PAGE_BYTES)].to_vec();
         }
-        Ok(LogPage { entries, skipped, is_continued, undecided_upgrade: engine.undecided_upgrade() })
+        let (undecided_upgrade, sql) = (engine.undecided_upgrade(), engine.versions().sql.clone());
+        Ok(LogPage { entries, skipped, is_continued, undecided_upgrade, sql })
     }
 }

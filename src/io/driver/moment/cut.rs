@@ -308,7 +308,8 @@ impl Cut {
         let (mut after, through) = (self.state.index, last_index.min(log.range.end));
         let (mut step, mut step_bytes, mut has_found_later) = (Vec::new(), 0, false);
         while after < through && !has_found_later {
-            let LogPage { mut entries, undecided_upgrade, .. } = log.read(after, through)?;
+            let LogPage { mut entries, undecided_upgrade, sql, .. } = log.read(after, through)?;
+            self.state.versions.sql.extend(sql);
             if let Some(first_later) = entries.iter().position(is_later) {
                 entries.truncate(first_later);
                 has_found_later = true;

@@ -104,13 +104,7 @@ impl Machine {
                 let arguments = (index, version, duration_ms, PyBytes::new(py, &details));
                 self.with_upgrades(py, index, |upgrades| upgrades.call_method1("on_failed", arguments)).map(|_| None)
             }
-            UpgradeStep::StopForOtherSql { index, version } => {
-                let reason = format!("schema[{version}] is not the SQL that the cluster has run");
-                let advice =
-                    "put that back (it is in the table aioraft_schema of the other members), and make your change in a \
-                     new version. If this node's database has run its own text, also move the folder state-machine away";
-                Err(self.stop_at_upgrade(index, reason, advice, None))
-            }
+            UpgradeStep::StopForOtherSql { index, version } => Err(self.other_sql_error(index, version)),
             UpgradeStep::StopOutvoted { index } => {
                 let reason = "upgrade() has succeeded on this node, but has failed in the cluster".to_owned();
                 let advice =
@@ -174,8 +168,12 @@ impl Machine {
     /// release 0.3.0, the last one may instead have been in progress, so there it may fail.
     pub(super) fn apply_upgrade_of_tail(&self, py: Python<'_>, entry: &AppliedCommand) -> Result<(), ApplyFailed> {
         let history = self.versions.history.lock().clone();
+        let next = self.versions.current() + 1;
+        let is_next = versions::asked_by(&entry.command) == Some(next);
+        if is_next && history.has_other_sql(next, &self.versions.sql) {
+            return Err(self.other_sql_error(entry.index, next));
+        }
         if history.has_succeeded_at(entry.index).is_none() {
-            let is_next = versions::asked_by(&entry.command) == Some(self.versions.current() + 1);
             if is_next && !history.is_tail_decided {
                 self.attempt_upgrade(py, entry, true)?;
             }
@@ -212,6 +210,13 @@ impl Machine {
     ) -> Result<Option<T>, ApplyFailed> {
         let result = self.versions.upgrades.as_ref().map(|upgrades| action(upgrades.bind(py))).transpose();
         result.map_err(|error| self.not_converted_error(index, error))
+    }
+
+    fn other_sql_error(&self, index: u64, version: Version) -> ApplyFailed {
+        let reason = format!("schema[{version}] is not the SQL that the cluster has run");
+        let advice = "put that back (it is in the table aioraft_schema of the other members), and make your change in a \
+                      new version. If this node's database has run its own text, also move the folder state-machine away";
+        self.stop_at_upgrade(index, reason, advice, None)
     }
 
     fn unknown_version_error(&self, index: u64, version: Version) -> ApplyFailed {

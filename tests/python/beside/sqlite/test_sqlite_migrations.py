@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import shutil
 
 import pytest
 
@@ -19,6 +20,7 @@ pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
 
 TABLE = "CREATE TABLE price (amount DEFAULT 7)"
 TENFOLD, HUNDREDFOLD = (f"UPDATE price SET amount = amount * {factor}" for factor in (10, 100))
+BY_FUNCTION = "UPDATE price SET amount = amount * factor()"
 FAILING = "UPDATE price SET amount = missing"
 
 
@@ -107,9 +109,8 @@ async def test_a_node_that_returns_with_other_sql_stops_before_it_runs_that(tmp_
 @pytest.mark.parametrize("crash", [None, "before the decision", "after the decision"])
 async def test_a_database_that_has_migrated_alone_is_replaced(crash, tmp_path, caplog):
     """Only node 1 has the function, as if it ran a newer release of SQLite."""
-    sql = "UPDATE price SET amount = amount * factor()"
-    async with before_upgrade(tmp_path, build(TABLE, sql)) as cluster:
-        await cluster.deploy(build(TABLE, sql, factor=10), 1)
+    async with before_upgrade(tmp_path, build(TABLE, BY_FUNCTION)) as cluster:
+        await cluster.deploy(build(TABLE, BY_FUNCTION, factor=10), 1)
         with cluster.pause_loop(2):
             with cluster.pause_loop(3):
                 with pytest.raises(aioraft.ProposalTimeoutError):
@@ -127,6 +128,18 @@ async def test_a_database_that_has_migrated_alone_is_replaced(crash, tmp_path, c
                     await cluster.crash(1)
         if crash == "after the decision":
             await cluster.deploy(build(TABLE), 1, 2)
+        assert await sums(cluster.nodes) == [7] * 3
+
+
+async def test_a_lost_database_is_not_rebuilt_from_the_log_with_edited_sql(tmp_path):
+    async with Deployment(3, build(TABLE), tmp_path) as cluster:
+        await cluster.nodes[2].propose(b"")
+        await cluster.crash(3)
+        shutil.rmtree(folder := tmp_path / "node-3" / "state-machine")
+        with pytest.raises(aioraft.FatalError, match=r"schema\[1\] is not the SQL"):
+            await cluster.deploy(build(TABLE.replace("7", "8")), 3)
+        shutil.rmtree(folder)
+        await cluster.deploy(build(TABLE), 3)
         assert await sums(cluster.nodes) == [7] * 3
 
 
@@ -189,7 +202,7 @@ async def run_tool(*arguments):
 @pytest.mark.slow
 async def test_a_point_in_time_backup_keeps_the_outcome(tmp_path, capsys):
     base, later = tmp_path / "base.backup", tmp_path / "later.backup"
-    async with before_upgrade(tmp_path / "cluster", build(TABLE, TENFOLD)) as cluster:
+    async with before_upgrade(tmp_path / "cluster", build(TABLE, BY_FUNCTION, factor=10)) as cluster:
         node = cluster.nodes[0]
         place = "--node", node.address, "--cluster", CLUSTER
         assert await run_tool("backup", base, *place) == 0
@@ -202,7 +215,8 @@ async def test_a_point_in_time_backup_keeps_the_outcome(tmp_path, capsys):
         await upgrade
         assert await run_tool(*back_up, index) == 0
     assert await run_tool("restore", later, tmp_path / "1") == 0
-    with pytest.raises(aioraft.FatalError, match="restored backup"):
-        await member(1, {1: "127.0.0.1:0"}, build(TABLE, FAILING), tmp_path).start()
-    async with member(1, {1: "127.0.0.1:0"}, build(TABLE, TENFOLD), tmp_path) as node:
+    for sql, reason in (BY_FUNCTION, "no such function"), (HUNDREDFOLD, "is not the SQL"):
+        with pytest.raises(aioraft.FatalError, match=f"restored backup.*{reason}"):
+            await member(1, {1: "127.0.0.1:0"}, build(TABLE, sql), tmp_path).start()
+    async with member(1, {1: "127.0.0.1:0"}, build(TABLE, BY_FUNCTION, factor=10), tmp_path) as node:
         assert (await node.query(b""), node.status().machine_version) == (70, 2)
