@@ -494,7 +494,7 @@ impl Machine {
         }
         let index = restoring.file.head().index;
         // `restore` must not get the state of a version that it does not know.
-        self.check_version(restoring.versions.newest())?;
+        self.check_snapshot_version(restoring.versions.newest())?;
         let error = match restoring.step(self.snapshots.bind(py), &self.object) {
             Ok(false) => return Ok(false),
             ended => ended.err(),

@@ -6,7 +6,8 @@
 //! | succeeded | it continues | it is *outvoted*: it takes a peer's state, or stops if there can be none |
 //! | raised | it stops | it continues |
 //!
-//! It also stops if the cluster has succeeded with other SQL than this build's.
+//! It also stops if the cluster has succeeded with other SQL than this build's. The bridge lets only a SQLite
+//! database restore the peer's state at once: any other state machine needs a new instance for that.
 
 use super::Engine;
 use crate::engine::upgrade_ballot::{AttemptFailure, Decision, Report, Stage};

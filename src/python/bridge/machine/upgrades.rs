@@ -14,6 +14,7 @@ use crate::engine::versions::{self, OlderBuild, SqlDigest, Version, VersionHisto
 use crate::engine::UpgradeStep;
 use crate::port::{AppliedCommand, ReplayRequest};
 
+const OUTVOTED: &str = "upgrade() has succeeded on this node, but has failed in the cluster";
 const TAKE_STATE: &str = "take a peer's snapshot, if the class has snapshot(): `aioraft replay DATA_DIR --from NODE`";
 
 /// The versions of one state machine.
@@ -88,6 +89,20 @@ impl Machine {
         checked.map_err(|older| ApplyFailed { message: older.to_string(), cause: None, stop: None })
     }
 
+    /// Fails if this state machine must not restore a snapshot of this version.
+    pub(super) fn check_snapshot_version(&self, version: Version) -> Result<(), ApplyFailed> {
+        // A user's `restore` is not written to go back to an earlier version: it may keep the attributes that `upgrade`
+        // has set. That of `SQLiteStateMachine` replaces the whole database.
+        let index = self.versions.unconfirmed();
+        if index != 0 && version <= self.versions.current() && self.versions.sql.is_empty() {
+            let advice =
+                "it has received a peer's snapshot, which a restart restores into a new state machine. If the \
+                          state is durable, check first that restore() also undoes the upgrade";
+            return Err(self.stop_at_upgrade(index, OUTVOTED.to_owned(), advice, None));
+        }
+        self.check_version(version)
+    }
+
     /// Carries out a step, and returns the answer to the engine.
     pub fn take_upgrade_step(&self, py: Python<'_>, step: UpgradeStep) -> Result<Option<ReplayRequest>, ApplyFailed> {
         match step {
@@ -106,11 +121,10 @@ impl Machine {
             }
             UpgradeStep::StopForOtherSql { index, version } => Err(self.other_sql_error(index, version)),
             UpgradeStep::StopOutvoted { index } => {
-                let reason = "upgrade() has succeeded on this node, but has failed in the cluster".to_owned();
                 let advice =
                     "no peer can send a snapshot to undo it. A restart rebuilds a state that is kept in memory. \
                               For a durable one, replace this member, or restore a backup";
-                Err(self.stop_at_upgrade(index, reason, advice, None))
+                Err(self.stop_at_upgrade(index, OUTVOTED.to_owned(), advice, None))
             }
         }
     }

@@ -64,27 +64,36 @@ async def test_a_node_that_is_killed_in_a_failing_upgrade_skips_it(next_build, i
 
 
 @pytest.mark.parametrize("others", [1, 2])
-async def test_a_replica_that_succeeds_without_a_quorum_takes_a_peers_state(others, tmp_path, caplog):
+async def test_a_replica_that_succeeds_without_a_quorum_continues_with_a_new_instance(others, tmp_path):
+    """Its `restore` might keep attributes that `upgrade` has set, as that of the guide does."""
     async with with_builds(tmp_path, Lenient, *[Stock2] * others) as cluster:
-        with pytest.raises(aioraft.UpgradeError, match="-1 is negative") as raised:
-            await cluster.nodes[1].upgrade_to(2)
-        assert type(raised.value.__cause__) is ValueError
+        with pytest.raises(aioraft.FatalError, match=r"has failed in the cluster.*a restart restores"):
+            await cluster.nodes[0].upgrade_to(2)
+        await cluster.deploy(Lenient, 1)
         assert await versions(cluster.nodes) == [([], 1)] * (1 + others)
-        assert "has failed in the cluster" in caplog.text
         await cluster.deploy(Lenient)
         await cluster.nodes[0].upgrade_to(2)
         assert await versions(cluster.nodes) == [([2], 2)] * (1 + others)
 
 
-async def test_the_same_holds_in_a_group(tmp_path):
+async def test_in_a_group_such_a_replica_is_rebuilt(tmp_path):
+    restored = []
+
+    class Rebuilt(Lenient):
+        def restore(self, data):
+            restored.append(self.upgrades)
+            super().restore(data)
+
     async with Deployment(3, Stock, tmp_path) as cluster:
         kinds = [
-            node.groups("shops", kind) for node, kind in zip(cluster.nodes, (Lenient, Stock2, Stock2), strict=True)
+            node.groups("shops", kind) for node, kind in zip(cluster.nodes, (Rebuilt, Stock2, Stock2), strict=True)
         ]
         groups = [await kind.open("a") for kind in kinds]
         await groups[0].propose(b"-1")
         with pytest.raises(aioraft.UpgradeError):
             await groups[1].upgrade_to(2)
+        await until(lambda: restored, "the rebuild")
+        assert restored == [[]]
         assert await versions(groups) == [([], 1)] * 3
 
 
@@ -119,9 +128,13 @@ async def test_no_reader_sees_an_attempt(tmp_path, caplog):
                 assert (node.state_machine.upgrades, node.status().machine_version) == ([2], 1)
                 with pytest.raises(aioraft.ReadTimeoutError, match="outcome of an upgrade"):
                     await node.query(b"upgrades", stale=True, timeout=1)
-                readers = asyncio.gather(*(it.query(b"upgrades", stale=True, timeout=60) for it in (node, client)))
+                own, remote = (
+                    asyncio.create_task(it.query(b"upgrades", stale=True, timeout=60)) for it in (node, client)
+                )
                 await until(lambda: "still running on nodes [2, 3]" in caplog.text, "the warning")
-            assert await readers == [[], []]
+            with pytest.raises(aioraft.FatalError):
+                await own
+            assert await remote == []
 
 
 async def read(node):
@@ -141,7 +154,8 @@ async def test_a_read_barrier_that_an_attempt_has_overtaken_waits_for_the_outcom
             cluster.drop(0.0, source=1)
             with pytest.raises(aioraft.OutcomeUnknownError):
                 await node._core.propose(encode_upgrade(2), 1, UPGRADE)
-        assert await reader == []
+        with pytest.raises(aioraft.FatalError, match="has failed in the cluster"):
+            await reader
 
 
 async def test_a_reader_whose_barrier_has_ended_runs_before_the_attempt(tmp_path):
@@ -156,6 +170,8 @@ async def test_a_reader_whose_barrier_has_ended_runs_before_the_attempt(tmp_path
         time.sleep(1)
         assert await reader == []
         await request
+        with pytest.raises(aioraft.FatalError):
+            await node.wait_stopped()
 
 
 async def test_a_group_does_not_wait_for_a_replica_whose_application_has_failed(tmp_path):

@@ -7,6 +7,7 @@ import time
 import pytest
 
 import aioraft
+from aioraft._binding._wire._versions import decode_failure, encode_failure
 from warehouses import Deployment, Lenient, Stock, Stock2, Stock3, deployed
 
 pytestmark = [pytest.mark.virtual, pytest.mark.asyncio]
@@ -101,16 +102,12 @@ async def test_a_node_that_has_missed_the_attempt_backs_off_unless_its_code_is_n
             assert attempts(cluster) == [0, 0, 0]
 
 
-async def test_a_long_exception_is_shortened_for_the_log(tmp_path):
-    class Verbose(Stock2):
-        def upgrade(self, version):
-            raise LookupError("row " * 2000)
-
-    async with deployed(tmp_path, Verbose) as cluster:
-        await cluster.deploy(Lenient, 1)
-        with pytest.raises(aioraft.UpgradeError, match="LookupError") as raised:
-            await cluster.nodes[0].upgrade_to(2)
-        assert len(str(raised.value.__cause__)) < 200
+async def test_a_long_exception_is_shortened_for_the_log():
+    encoded = encode_failure(7, LookupError("row " * 2000))
+    code, error = decode_failure(encoded)
+    assert len(encoded) < 1000
+    assert code == 7
+    assert "LookupError" in str(error)
 
 
 async def test_readers_keep_their_entries_and_a_member_that_was_away_gets_a_snapshot(tmp_path):

@@ -28,7 +28,10 @@ def without_absent_members(needed, members):
     return describe_obstacle(needed, [it for it in members if it[2] is not None])
 
 
-_GATE, _STOPPED = "aioraft._binding._replica._upgrades.describe_obstacle", "knows only version 1|upgraded too early"
+_GATE, _STOPPED = (
+    "aioraft._binding._replica._upgrades.describe_obstacle",
+    "knows only version 1|upgraded too early|has failed in the cluster",
+)
 
 BUGS = {
     "last-member-not-awaited": (mock.patch(_GATE, without_last_member), _STOPPED),
