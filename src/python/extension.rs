@@ -30,6 +30,7 @@ pub mod _core {
             long_answer::LongAnswer,
             machines::Machines,
             owner::notice_fork,
+            query_caller::QueryCaller,
             recording_callback::RecordingCallback,
             recover::recover,
             replay::order_replay,

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Literal, TypeAl
 
 from .._core import Entry
 from . import _faults
+from ._database import EmbeddedDatabase
 from ._errors import ConfigError, FatalError, safe_repr
 from ._hooks import DefaultMethod, find_hook, is_async, is_deferred_work, is_overridden, takes_arguments
 
@@ -152,6 +153,10 @@ class StateMachine(abc.ABC, Generic[R]):
     def __sql_digests__(self) -> Sequence[int]:
         """Return a digest of each version's SQL, which members compare. Only `aioraft.sqlite` has any."""
         return ()
+
+    def __embedded_database__(self) -> EmbeddedDatabase:
+        """Return the database that `open_folder` has opened. Only `aioraft.sqlite` has one."""
+        raise NotImplementedError
 
     @abc.abstractmethod
     def apply(self, entry: Entry) -> R:
@@ -542,6 +547,10 @@ def has_snapshot(machine: StateMachine[Any]) -> bool:
 
 def has_make_durable(machine: StateMachine[Any]) -> bool:
     return _overrides(machine, "make_durable")
+
+
+def has_database(machine: StateMachine[Any]) -> bool:
+    return _overrides(machine, "__embedded_database__")
 
 
 def has_folder(machine: StateMachine[Any]) -> bool:

@@ -95,6 +95,15 @@ pub struct PendingCall {
     times: RequestTimes,
 }
 
+impl PendingCall {
+    fn timeout_ms(&self, now_ns: u64) -> u64 {
+        match self.deadline_ns {
+            u64::MAX => u64::MAX,
+            deadline_ns => deadline_ns.saturating_sub(now_ns).div_ceil(1_000_000),
+        }
+    }
+}
+
 /// The calls of one [`Lane`].
 #[derive(Debug, Default)]
 struct Queue {
@@ -182,10 +191,7 @@ impl Calls {
                 if in_flight.is_too_late(call.times.made_ns, call.deadline_ns, now_ns) {
                     continue;
                 }
-                let timeout_ms = match call.deadline_ns {
-                    u64::MAX => u64::MAX,
-                    deadline_ns => deadline_ns.saturating_sub(now_ns).div_ceil(1_000_000),
-                };
+                let timeout_ms = call.timeout_ms(now_ns);
                 let request = ClientRequest::Ask { call: number, timeout_ms, ask: call.question.ask() };
                 let bytes = request.size();
                 if bytes > bytes_max {
@@ -208,10 +214,19 @@ impl Calls {
 
     /// Passes the stale queries with numbers above `after` to `put`. A host answers these without a session.
     /// `is_local` says whether it is behind a local socket. Returns the number of the last call.
-    pub fn send_stale_queries(&self, after: u64, is_local: bool, mut put: impl FnMut(&ClientRequest<'_>)) -> u64 {
+    pub fn send_stale_queries(
+        &self,
+        now_ns: u64,
+        after: u64,
+        is_local: bool,
+        mut put: impl FnMut(&ClientRequest<'_>),
+    ) -> u64 {
         for (number, call) in self.pending.range(after.saturating_add(1)..) {
-            let request =
-                ClientRequest::Ask { call: number | SESSIONLESS, timeout_ms: u64::MAX, ask: call.question.ask() };
+            let request = ClientRequest::Ask {
+                call: number | SESSIONLESS,
+                timeout_ms: call.timeout_ms(now_ns),
+                ask: call.question.ask(),
+            };
             // The host's limit is not known yet. Longer queries wait for the session.
             let is_stale = match call.question {
                 Question::Query { is_stale, .. } => is_stale,

@@ -205,7 +205,7 @@ impl<C: Connection> Client<C> {
     fn take_request(&mut self, request: Request, cancelled: &mut BTreeSet<Token>) {
         let (token, deadline_ns, question) = match request {
             // Only a node's application answers clients.
-            Request::ApplicationAnswers(_) => return,
+            Request::ApplicationAnswers(_) | Request::TimeOutQuery { .. } => return,
             Request::ReadBarrier { token, deadline_ns } => (token, deadline_ns, Question::Barrier),
             Request::ReadApplied { token, after, max_bytes } => (token, None, Question::Range { after, max_bytes }),
             Request::WatchClaim { token, claim, until } => (token, None, Question::WatchClaim { claim, until }),

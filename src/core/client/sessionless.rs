@@ -56,7 +56,7 @@ impl<C: Connection> Client<C> {
             let is_repeating = state.repeat_at.take_if(|at| self.now >= *at).is_some();
             let after = if is_repeating { 0 } else { state.sent_through };
             link.host.sessionless.sent_through =
-                self.calls.send_stale_queries(after, is_local, |request| link.put(request));
+                self.calls.send_stale_queries(self.now_ns, after, is_local, |request| link.put(request));
         }
     }
 

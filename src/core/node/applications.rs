@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::replica::{Application, DeliveryLimits};
 use super::{Node, Output, Routes};
 use crate::engine::membership::Change;
-use crate::engine::{Fault, GroupId};
+use crate::engine::{CallEnd, Failure, Fault, GroupId};
 use crate::messages::client::ReadFailure;
 use crate::port::results::Results;
 use crate::port::{transfer_timeout_ns, Completion, Cursor, Proposal, ReplayRequest, Request, COPY_MOVED_REASON};
@@ -119,6 +119,12 @@ impl Node {
                 self.end_calls(group, |_| true, routes);
                 self.begin_failure(group);
                 self.close_application(group, None, ReadFailure::Elsewhere, &self.why_stopped(group));
+            }
+            Request::TimeOutQuery { token, reason } => {
+                let end = CallEnd::Failed(Failure::TimedOutUnsent { reason });
+                self.with_clients_no_wake(group, routes, |clients, context| {
+                    clients.handle_call_end(context, token, end)
+                });
             }
             Request::ApplicationAnswers(answers) => {
                 self.with_clients_no_wake(group, routes, |clients, context| {

@@ -145,6 +145,8 @@ struct ConnectedClient {
     last_call_at: Duration,
     /// The commands that wait for the application's check, in order.
     checks: VecDeque<Check>,
+    /// The queries that the application finishes in threads. Some may have ended.
+    deferred_queries: Vec<Token>,
 }
 
 impl ConnectedClient {
@@ -161,6 +163,7 @@ impl ConnectedClient {
             connected_at: now,
             last_call_at: now,
             checks: VecDeque::new(),
+            deferred_queries: Vec::new(),
         }
     }
 
@@ -210,6 +213,7 @@ enum ClientCall {
         call: u64,
         kind: CommandKind,
         payload: Vec<u8>,
+        deadline_ns: u64,
     },
     /// A query that was passed to the application, which skips it once `caller` is dropped.
     DeliveredQuery {
@@ -267,6 +271,11 @@ impl HostedClients {
             ClientCall::DeliveredQuery { connection: origin, call, .. } if *origin == connection => Some(*call),
             _ => None,
         }
+    }
+
+    /// The client's number for one of its queries that the application is finishing in a thread.
+    pub(super) fn deferred_call(&self, connection: u64) -> Option<u64> {
+        self.connected.get(&connection)?.deferred_queries.iter().find_map(|token| self.call_of(*token, connection))
     }
 
     fn next_token(&mut self) -> Token {
@@ -640,9 +649,9 @@ impl HostedClients {
             ClientRead::Query { kind, is_stale, payload } => {
                 let payload = payload.to_vec();
                 if is_stale {
-                    self.deliver_query(context, connection, call, kind, payload);
+                    self.deliver_query(context, connection, call, kind, payload, deadline_ns);
                 } else {
-                    let token = self.register_call(ClientCall::Query { connection, call, kind, payload });
+                    let token = self.register_call(ClientCall::Query { connection, call, kind, payload, deadline_ns });
                     context.replica.engine.handle_read(Reader { token, deadline_ns });
                 }
             }
@@ -674,11 +683,12 @@ impl HostedClients {
         call: u64,
         kind: CommandKind,
         payload: Vec<u8>,
+        deadline_ns: u64,
     ) {
         let waiting = Arc::new(());
         let caller = Arc::downgrade(&waiting);
         let token = self.register_call(ClientCall::DeliveredQuery { connection, call, caller: waiting });
-        context.deliver(Completion::Query { token, kind, payload, caller });
+        context.deliver(Completion::Query { token, kind, payload, caller, deadline_ns });
     }
 
     // Answers
@@ -804,6 +814,13 @@ impl HostedClients {
                 (Some(ClientCall::DeliveredQuery { connection, call, .. }), Some(answer)) => {
                     context.send(connection, ToClient::Answered { call, index, answer });
                 }
+                (Some(deferred @ ClientCall::DeliveredQuery { connection, .. }), None) => {
+                    self.calls.insert(token, deferred);
+                    if let Some(client) = self.connected.get_mut(&connection) {
+                        client.deferred_queries.retain(|token| self.calls.contains_key(token));
+                        client.deferred_queries.push(token);
+                    }
+                }
                 (Some(ClientCall::Propose { connection, client, number, arrived_ns, .. }), None) => {
                     context.count_applied(arrived_ns);
                     context.send_result(connection, client, number, index);
@@ -868,8 +885,8 @@ impl HostedClients {
                 }
             },
             ClientCall::Ask { connection, call } => context.answer_call(connection, call, claims.unwrap_or_default()),
-            ClientCall::Query { connection, call, kind, payload } => {
-                self.deliver_query(context, connection, call, kind, payload);
+            ClientCall::Query { connection, call, kind, payload, deadline_ns } => {
+                self.deliver_query(context, connection, call, kind, payload, deadline_ns);
             }
             ClientCall::Resume { connection, session } if context.replica.engine.clients().floor(session).is_some() => {
                 self.on_session_opened(context, connection, session);

@@ -268,6 +268,7 @@ impl Replica {
             // the two reports, since it keeps the applications' queues and the status. Only clients need `Follow`: a
             // node always has its own application's applied index.
             Request::ApplicationAnswers(_)
+            | Request::TimeOutQuery { .. }
             | Request::OfferGroups { .. }
             | Request::StateBuild { .. }
             | Request::Client(_)

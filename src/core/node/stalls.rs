@@ -34,6 +34,8 @@ pub(super) struct Stalls {
     pub activity: ActivitySample,
     /// The tick of its last progress; `None` before the first.
     progress_tick: Option<u64>,
+    /// The tick at which the running checkpoint began. Heartbeats continue meanwhile, although no entry is applied.
+    checkpoint_tick: Option<u64>,
     pace: Pace,
     /// The stalled members, which may include this node, with a description of what each is running.
     members: BTreeMap<NodeId, String>,
@@ -58,6 +60,8 @@ impl Stalls {
 }
 
 const ADVICE: &str = "find the blocking code with `py-spy dump` (docs/operations/recovery.md#a-command-hangs)";
+
+const CHECKPOINT: &str = "a checkpoint of its database";
 
 fn describe_stall(member: NodeId, work: &str) -> String {
     format!("the application of node {member} is stalled in {work}")
@@ -86,6 +90,9 @@ impl Pace {
 impl Node {
     /// Takes a new reading of what the application is running.
     pub fn handle_activity(&mut self, activity: ActivitySample) {
+        if activity.checkpoint != self.stalls.activity.checkpoint {
+            self.stalls.checkpoint_tick = activity.checkpoint.map(|_| self.ticks());
+        }
         if std::mem::replace(&mut self.stalls.activity, activity).progress != activity.progress {
             self.note_application_progress();
         }
@@ -110,6 +117,11 @@ impl Node {
         duration.div_duration_f64(self.settings.tuning.tick_interval()).ceil() as u64
     }
 
+    fn is_checkpoint_stalled(&self) -> bool {
+        let limit = self.stall_period() * STALL_PERIODS;
+        self.stalls.checkpoint_tick.is_some_and(|tick| self.ticks() - tick > self.ticks_in(limit))
+    }
+
     fn is_application_stalled(&self) -> bool {
         let mut limit = self.stall_period() * STALL_PERIODS;
         if !self.stalls.activity.work.is_from_driver() {
@@ -128,6 +140,7 @@ impl Node {
         self.stalls.pace.tick(self.ticks(), committed, applied, self.ticks_in(self.stall_period()));
 
         let own = self.is_application_stalled().then(|| (self.id, self.describe_work()));
+        let own = own.or_else(|| self.is_checkpoint_stalled().then(|| (self.id, CHECKPOINT.to_owned())));
         let of_peers = self.groups.survey.stalled_peers().map(|(id, work)| (id, printable(work)));
         let members = of_peers.chain(own).collect::<BTreeMap<_, _>>();
         if members != self.stalls.members {

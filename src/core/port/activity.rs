@@ -86,6 +86,8 @@ pub struct ActivitySample {
     pub group: GroupId,
     /// A counter that grows with each progress. It stays 0 for an application that reports no activity.
     pub progress: u64,
+    /// The number of the checkpoint for which entries are waiting (rule C10), if there is one.
+    pub checkpoint: Option<u64>,
 }
 
 #[derive(Default)]
@@ -93,6 +95,8 @@ struct Shared {
     work: [AtomicU64; 3],
     group: AtomicU64,
     progress: AtomicU64,
+    /// Counts the beginnings and ends of checkpoints, so it is odd during one.
+    checkpoint_events: AtomicU64,
 }
 
 /// A group's handle of the node's activity. All groups share one event loop, so there is one writer, and no lock.
@@ -142,11 +146,24 @@ impl Activity {
         self.begin(Work::Other);
     }
 
+    /// Called by the application when a checkpoint of its database begins or ends.
+    pub fn set_checkpointing(&self, is_checkpointing: bool) {
+        if is_checkpointing != self.checkpoint().is_some() {
+            self.shared.checkpoint_events.fetch_add(1, Release);
+        }
+    }
+
+    /// See [`ActivitySample::checkpoint`]. Only the first group can have a database.
+    #[inline]
+    pub fn checkpoint(&self) -> Option<u64> {
+        Some(self.shared.checkpoint_events.load(Acquire)).filter(|events| events % 2 == 1 && self.group == FIRST_GROUP)
+    }
+
     /// Called by the driver.
     pub fn sample(&self) -> ActivitySample {
         // The counter is written first and read last.
         let work = Work::from_words(self.shared.work.each_ref().map(|slot| slot.load(Acquire)));
         let group = self.shared.group.load(Acquire);
-        ActivitySample { work, group, progress: self.shared.progress.load(Acquire) }
+        ActivitySample { work, group, progress: self.shared.progress.load(Acquire), checkpoint: self.checkpoint() }
     }
 }

@@ -176,6 +176,13 @@ pub enum Request {
     ReportMachine(Box<MachineReport>),
     /// Answer the commands and queries of clients.
     ApplicationAnswers(Vec<ApplicationAnswer>),
+    /// End a client's query with a timeout, because the application has interrupted or shed it.
+    TimeOutQuery {
+        /// The pending call.
+        token: Token,
+        /// For the client's error message.
+        reason: String,
+    },
     /// Query the application on this client's host, the node that it is connected to. The answer arrives like the
     /// result of a command, in a [`Completion::Apply`].
     Query {
@@ -400,7 +407,8 @@ pub struct ApplicationAnswer {
     pub token: Token,
     /// The application's cursor at that time.
     pub index: u64,
-    /// The encoded answer to a query; `None` for a command, whose result is in [`Port::results`].
+    /// The encoded answer to a query; `None` for a command, whose result is in [`Port::results`]. For a query,
+    /// `None` says that a thread is running it, and that its answer follows.
     pub answer: Option<Vec<u8>>,
 }
 
@@ -470,6 +478,8 @@ pub enum Completion {
         /// Alive while the client waits here. Otherwise skip the query: the client may have taken it to another node, and
         /// a slow one would block both (rule H5).
         caller: Weak<()>,
+        /// When the client stops waiting, in nanoseconds of boottime.
+        deadline_ns: u64,
     },
     /// Decide whether all these commands of a client may be proposed. Answer as a query, with one byte: 1 or 0.
     Check {
@@ -484,6 +494,8 @@ pub enum Completion {
         token: Token,
         /// The query; `None` if the client no longer waits for this call.
         payload: Option<Vec<u8>>,
+        /// Alive while the client waits. The end of the wait cannot reach a blocked event loop in another way.
+        caller: Weak<()>,
     },
     /// The answer to [`Request::Locks`].
     Locks {

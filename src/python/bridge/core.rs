@@ -651,13 +651,25 @@ impl Core {
         self.set_work(Work::Other);
     }
 
-    /// For nodes: send the encoded answer to a client's wait.
-    #[pyo3(signature = (token: "int", answer: "bytes"))]
-    fn answer_wait(&self, token: Token, answer: &Bound<'_, PyAny>) -> PyResult<()> {
+    /// For nodes: send the encoded answer to a client's wait, or to a query that a thread has finished. `index` is that
+    /// of the state from which it comes, by default the applied index.
+    #[pyo3(signature = (token: "int", answer: "bytes", index: "int | None" = None))]
+    fn answer_wait(&self, token: Token, answer: &Bound<'_, PyAny>, index: Option<u64>) -> PyResult<()> {
         self.check_owner()?;
         if let Some(port) = self.port.get() {
-            let (index, answer) = (port.cursor.applied(), Some(self.machine.limit_length(answer)?));
+            let index = index.map_or_else(|| port.cursor.applied(), epoch::plain);
+            let answer = Some(self.machine.limit_length(answer)?);
             port.inbox.request(Request::ApplicationAnswers(vec![ApplicationAnswer { token, index, answer }]));
+        }
+        Ok(())
+    }
+
+    /// For nodes: end a client's query with `ReadTimeoutError`.
+    #[pyo3(signature = (token: "int", reason: "str"))]
+    fn time_out_query(&self, token: Token, reason: String) -> PyResult<()> {
+        self.check_owner()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::TimeOutQuery { token, reason });
         }
         Ok(())
     }
@@ -1250,11 +1262,22 @@ impl Core {
         core.check_owner()?;
         let length = core.state.lock().share.begin(super::clock::now_ns());
         let (first_group, other_groups) = (drain::run(slf, length), groups::drain(slf, length));
-        if core.groups.has_work() || !core.state.lock().backlog.is_empty() {
+        // The time of a checkpoint is not that of other tasks, so it must not lengthen the next slice.
+        let is_checkpointing = core.port.get().is_some_and(|port| port.activity.checkpoint().is_some());
+        if core.groups.has_work() || !is_checkpointing && !core.state.lock().backlog.is_empty() {
             core.state.lock().share.leave_work(super::clock::now_ns());
         }
         // Join the driver's thread even after an error, because this may be the event loop's last call of `_drain`.
         first_group.and(other_groups).and(Self::reap_if_stopped(slf))
+    }
+
+    /// For nodes: a thread begins or ends a checkpoint of the state machine's database, for which entries wait (rule C10).
+    #[pyo3(signature = (is_checkpointing: "bool"))]
+    fn set_checkpointing(&self, is_checkpointing: bool) {
+        if let Some(port) = self.port.get() {
+            port.activity.set_checkpointing(is_checkpointing);
+            self.waker.wake();
+        }
     }
 
     /// Have the event loop call `_drain` again. Called when the thread of a restore has ended.

@@ -31,6 +31,7 @@ use super::group_rows;
 use super::lifecycle::Phase;
 use super::locks;
 use super::machine::{self, ApplyFailed, ApplyOutcome};
+use super::query_caller::QueryCaller;
 use super::result_copies::{ResultCopies, ResultCopy, Wants};
 use super::slow_commands::SlowCommand;
 use super::state::{Backlog, CursorResult, CursorWaiter, UnappliedEntries};
@@ -162,6 +163,8 @@ impl Drain<'_> {
             } else if backlog.awaits_thread(py) {
                 drain.handle_beside_thread(py, &mut backlog);
                 return Ok(());
+            } else if drain.is_checkpointing() {
+                drain.receive(&mut backlog);
             }
             drain.handle(this, &mut backlog)
         });
@@ -207,7 +210,8 @@ impl Drain<'_> {
     /// Leaves the waker set if there is more to do. Otherwise clears the waker, and then checks the queues once more.
     fn rearm(&self, this: &Bound<'_, Core>, mut backlog: Backlog, has_more_waiters: bool) -> PyResult<()> {
         let waker = &self.core.waker;
-        if !has_more_waiters && backlog.awaits_thread(this.py()) {
+        let awaits_checkpoint = self.is_checkpointing() && self.next_beside_checkpoint(&backlog).is_none();
+        if !has_more_waiters && (awaits_checkpoint || backlog.awaits_thread(this.py())) {
             waker.clear();
             self.port.completions.acknowledge_wake();
             self.core.logs.queue.acknowledge();
@@ -279,6 +283,26 @@ impl Drain<'_> {
         }
     }
 
+    #[inline]
+    fn is_checkpointing(&self) -> bool {
+        self.port.activity.checkpoint().is_some()
+    }
+
+    /// The position of the first completion that need not wait for a checkpoint (rule C10). The state is readable
+    /// meanwhile, and a read that needs a waiting entry waits for the applied index.
+    fn next_beside_checkpoint(&self, backlog: &Backlog) -> Option<usize> {
+        let may_overtake = |completion: &Completion| match completion {
+            Completion::Query { .. } | Completion::Wait { .. } | Completion::Leadership(_) => true,
+            Completion::Ended(_, end) => {
+                matches!(end, CallEnd::Barrier(_) | CallEnd::Failed(Failure::TimedOut | Failure::TimedOutUnsent { .. }))
+            }
+            _ => false,
+        };
+        // A repair replaces the state without advancing the applied index.
+        let mut before_restore = backlog.completions.iter().take_while(|it| !matches!(it, Completion::Restore { .. }));
+        before_restore.position(may_overtake).filter(|_| backlog.restoring.is_none())
+    }
+
     fn handle(&mut self, this: &Bound<'_, Core>, backlog: &mut Backlog) -> Result<(), ApplyFailed> {
         let (py, replay) = (this.py(), &self.core.machine.replay);
         loop {
@@ -289,11 +313,12 @@ impl Drain<'_> {
             if self.slice.is_over {
                 return Ok(());
             }
-            if let Some(restoring) = backlog.restoring.take() {
+            let is_checkpointing = self.is_checkpointing();
+            if let Some(restoring) = backlog.restoring.take_if(|_| !is_checkpointing) {
                 backlog.restoring = self.restore(this, restoring)?;
                 continue;
             }
-            if let Some(batch) = &mut backlog.batch {
+            if let Some(batch) = backlog.batch.as_mut().filter(|_| !is_checkpointing) {
                 if batch.entries.as_slice().iter().any(AppliedCommand::may_change_state) {
                     replay.report_change(py)?;
                 }
@@ -310,7 +335,11 @@ impl Drain<'_> {
                 }
                 continue;
             }
-            let Some(completion) = backlog.completions.pop_front() else { return Ok(()) };
+            let next = match is_checkpointing {
+                true => self.next_beside_checkpoint(backlog).and_then(|position| backlog.completions.remove(position)),
+                false => backlog.completions.pop_front(),
+            };
+            let Some(completion) = next else { return Ok(()) };
             self.slice.step();
             if !matches!(completion, Completion::Apply { .. } | Completion::Ended(_, CallEnd::Barrier(_))) {
                 // Tasks must resume in the order in which their calls have ended. A `Resolver` resumes its tasks
@@ -365,17 +394,20 @@ impl Drain<'_> {
                     backlog.held.push(query)
                 }
                 Completion::Query { caller, .. } if caller.strong_count() == 0 => {}
-                Completion::Query { token, kind, payload, .. } => {
+                Completion::Query { token, kind, payload, caller: call, deadline_ns } => {
                     let apply_guard = self.enter_apply(Work::ClientQuery(token));
-                    let outcome = self.core.machine.query(py, kind, &payload)?;
+                    let outcome =
+                        self.core.machine.query(py, kind, &payload, QueryCaller { token, call, deadline_ns })?;
                     drop(apply_guard);
                     self.answer_client(token, outcome);
                 }
                 Completion::Check { token, payloads } => {
                     let admits = self.core.machine.admits(py, payloads)?;
-                    self.answer_client(token, vec![u8::from(admits)]);
+                    self.answer_client(token, Some(vec![u8::from(admits)]));
                 }
-                Completion::Wait { token, payload } => self.core.machine.wait(this, token, payload)?,
+                Completion::Wait { token, payload, caller: call } => {
+                    self.core.machine.wait(this, QueryCaller { token, call, deadline_ns: u64::MAX }, payload)?
+                }
                 Completion::Capture(capture) => self.capture(this, capture)?,
                 Completion::Restore { file, source } => {
                     backlog.restoring = self.restore(this, Box::new(Restoring::new(file, source)))?;
@@ -406,8 +438,8 @@ impl Drain<'_> {
         }
     }
 
-    fn answer_client(&mut self, token: Token, answer: Vec<u8>) {
-        self.client_answers.push(ApplicationAnswer { token, index: self.port.cursor.applied(), answer: Some(answer) });
+    fn answer_client(&mut self, token: Token, answer: Option<Vec<u8>>) {
+        self.client_answers.push(ApplicationAnswer { token, index: self.port.cursor.applied(), answer });
         self.slice.read_clock();
     }
 
@@ -538,6 +570,7 @@ impl Drain<'_> {
             let copy = copies.and_then(|copies| self.reported(py, copies.take(py, &applied)).flatten());
             self.resolve_proposal(py, &applied, outcome, copy);
         }
+        self.slice.is_over |= self.is_checkpointing();
         // Rule C8: the readers that have waited for this entry run before the next one can pause, or they might starve.
         if was_midway && self.core.state.lock().cursor_waiters.has_reached(self.port.cursor.applied()) {
             (self.ends_turn, self.slice.is_over) = (true, true);

@@ -282,7 +282,8 @@ impl Echo {
                 | Request::Roam(_)
                 | Request::Seen(_)
                 | Request::PrepareToClose
-                | Request::ApplicationAnswers(_) => {}
+                | Request::ApplicationAnswers(_)
+                | Request::TimeOutQuery { .. } => {}
                 // The echo has no groups.
                 Request::OpenGroup { .. }
                 | Request::OfferGroups { .. }

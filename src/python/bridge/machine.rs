@@ -23,6 +23,7 @@ use super::entry::Entry;
 use super::errors::{refuses_build, ApplyError, UnreadableResultError};
 use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
+use super::query_caller::QueryCaller;
 use super::replay::Replay;
 use super::result_copies::ResultCopies;
 use super::tail::Tail;
@@ -32,7 +33,7 @@ use crate::engine::replay::Stop;
 use crate::messages::client::ANSWER_BYTES_MAX;
 use crate::once::{intern, FirstValue};
 use crate::port::capture;
-use crate::port::{AppliedCommand, Token};
+use crate::port::AppliedCommand;
 
 /// The maximum number of entries in one call of `apply_batch`: enough to spread the cost of a transaction, few enough
 /// not to block the event loop for long.
@@ -338,15 +339,22 @@ impl Machine {
     }
 
     /// Answers a client's query. If the application raises a BaseException that is not an Exception, the node stops, as
-    /// for `apply`.
-    pub fn query(&self, py: Python<'_>, kind: CommandKind, question: &[u8]) -> Result<Vec<u8>, ApplyFailed> {
+    /// for `apply`. Returns `None` if a thread finishes the query: Python then calls `Core.answer_wait`.
+    pub fn query(
+        &self,
+        py: Python<'_>,
+        kind: CommandKind,
+        question: &[u8],
+        caller: QueryCaller,
+    ) -> Result<Option<Vec<u8>>, ApplyFailed> {
         let answer = match to_bytes(py, question) {
             Ok(question) => {
-                self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, question))
+                self.outcomes.bind(py).call_method1(intern!(py, "ask"), (&self.object, kind as u8, question, caller))
             }
             Err(error) => self.outcomes.bind(py).call_method1(intern!(py, "of_error"), (error.value(py),)),
         };
-        answer.and_then(|answer| self.limit_length(&answer)).map_err(|cause| self.query_error(py, cause))
+        let answer = answer.and_then(|answer| (!answer.is_none()).then(|| self.limit_length(&answer)).transpose());
+        answer.map_err(|cause| self.query_error(py, cause))
     }
 
     /// Whether all these commands of a client may be proposed.
@@ -358,9 +366,14 @@ impl Machine {
     }
 
     /// Begins a client's wait, or ends it if there is no `question`. Python calls `Core.answer_wait` later.
-    pub fn wait(&self, core: &Bound<'_, Core>, token: Token, question: Option<Vec<u8>>) -> Result<(), ApplyFailed> {
+    pub fn wait(
+        &self,
+        core: &Bound<'_, Core>,
+        caller: QueryCaller,
+        question: Option<Vec<u8>>,
+    ) -> Result<(), ApplyFailed> {
         let py = core.py();
-        let begun = self.outcomes.bind(py).call_method1(intern!(py, "wait"), (&self.object, core, token, question));
+        let begun = self.outcomes.bind(py).call_method1(intern!(py, "wait"), (&self.object, core, caller, question));
         begun.map(drop).map_err(|cause| self.query_error(py, cause))
     }
 

@@ -26,6 +26,7 @@
 //! | [`rows`] | the rows of a `Table`, with their indexes and their digest |
 //! | [`weight`] | how much memory encoded data takes once Python has decoded it |
 //! | [`kernel_file`] | reads a file in /proc or /sys without releasing the GIL |
+//! | [`query_caller`] | tells a running query whether its client still waits |
 //! | [`recording_callback`] | keeps the exceptions of SQL callbacks, which `sqlite3` discards |
 //! | [`sigterm`] | defers the end by SIGTERM, so that blocking nodes can close |
 //! | [`faults`] | network faults between the nodes of a test |
@@ -96,6 +97,7 @@ pub mod metrics;
 pub mod outbox;
 pub mod owner;
 pub mod payload;
+pub mod query_caller;
 pub mod rare_calls;
 pub mod recording_callback;
 pub mod recover;

@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -379,9 +379,10 @@ class Core:
         """
         Makes `start` run the echo driver instead of a node. It has no Raft, and is for tests and benchmarks.
         """
-    def answer_wait(self, /, token: "int", answer: "bytes") -> None:
+    def answer_wait(self, /, token: "int", answer: "bytes", index: "int | None" = None) -> None:
         """
-        For nodes: send the encoded answer to a client's wait.
+        For nodes: send the encoded answer to a client's wait, or to a query that a thread has finished. `index` is that
+        of the state from which it comes, by default the applied index.
         """
     @property
     def applied(self, /) -> int:
@@ -635,6 +636,10 @@ class Core:
         `at` seconds, even if nothing is proposed. None cancels this. `apply` may call it. The replicated objects have
         one alarm, and the state machine's scheduled command has another, `of_schedule`.
         """
+    def set_checkpointing(self, /, is_checkpointing: "bool") -> None:
+        """
+        For nodes: a thread begins or ends a checkpoint of the state machine's database, for which entries wait (rule C10).
+        """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """
         Report in this node's status how the state of the node `peer` differs from its own. None: it does not differ.
@@ -695,6 +700,10 @@ class Core:
         """
         Store `memo` in the log, in place of an earlier one of this name. The next run gets it in `begin` of its checks.
         It may be called inside `apply`, and while the node closes.
+        """
+    def time_out_query(self, /, token: "int", reason: "str") -> None:
+        """
+        For nodes: end a client's query with `ReadTimeoutError`.
         """
     @property
     def timestamp(self, /) -> float:
@@ -1044,6 +1053,21 @@ class Machines:
     def use_loopback(self, /) -> None:
         """
         Let machine 0 run any number of nodes, at the addresses and in the directories that they are given.
+        """
+
+@final
+class QueryCaller:
+    """
+    The client of a query or a wait. Any thread may use this, even while the event loop is blocked. Private.
+    """
+    def has_given_up(self, /) -> bool:
+        """
+        Whether the deadline has passed, or the client has cancelled the call or disconnected.
+        """
+    @property
+    def token(self, /) -> int:
+        """
+        The pending call, for `Core.answer_wait`.
         """
 
 @final

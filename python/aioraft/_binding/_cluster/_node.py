@@ -609,7 +609,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
             contextvars.copy_context(),
             MachineHealth(None if folder is None else folder.path),
         )
-        replica.on_end = None if folder is None else folder.close
+        replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)
         core = replica.open(parts, make_core, durable_index)
         if not is_restored:
             self._log.replace(replica)

@@ -5,6 +5,7 @@
 | `_replica`, `_site` | `Replica` wires a state to a core; what it knows of its node |
 | `_applier` | the interface of what applies the entries |
 | `_compared_machine` | the applier of an application's state machine |
+| `_database_machine`, `_database_queries` | keep the loop responsive if it has a database: for writes, for reads |
 | `_result_copies` | encodes its results in time, if it runs beside objects |
 | `_upgrades` | calls its `upgrade`, and says whether the members allow an upgrade |
 | `_schedule` | proposes its scheduled commands |

@@ -118,16 +118,19 @@ class ComparedMachine(Applier):
             if inspect.isawaitable(results) or not isinstance(results, Iterable):
                 return cast("object", results)  # the core says what is wrong with it
             results = list(cast("Iterable[object]", results))
-        for entry, result in zip(entries, cast("list[object]", results), strict=False):
+        self._note_raised(entries, cast("list[object]", results))
+        return cast("object", results)
+
+    def _note_raised(self, entries: Sequence[Entry], results: list[object]) -> None:
+        for entry, result in zip(entries, results, strict=False):
             if isinstance(result, Exception):
                 self.copies.note_raised(entry)
-        return cast("object", results)
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
         """Called by the core, which does not log a declared exception."""
         return is_refusal(self._machine, error)
 
-    def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[None]]:
+    def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
         """See `_snapshots.restore`."""
         self.copies.restart()
         if type(data) is not bytes:

@@ -8,15 +8,26 @@ import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
-from ..._core import Core
+from ..._core import Core, QueryCaller
 from .._config import Config
+from .._database import UNFINISHED
 from .._errors import ConfigError, FatalError, NodeClosedError, ReadTimeoutError
 from .._log._claims import Leftovers
 from .._log._log import Log
 from .._log._route import Route
 from .._memory import Budget, check_read
+from .._runtime import runtime
 from .._runtime._pacing import Deadline
-from .._state_machine import StateMachine, _overrides, fault_check, has_batch, has_schedule, has_snapshot, is_durable
+from .._state_machine import (
+    StateMachine,
+    _overrides,
+    fault_check,
+    has_batch,
+    has_database,
+    has_schedule,
+    has_snapshot,
+    is_durable,
+)
 from .._wire._answers import Answer
 from .._wire._entries import plain_index
 from .._wire._first_calls import FirstCall, keep
@@ -31,6 +42,8 @@ from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
+from ._database_machine import DatabaseMachine
+from ._database_queries import DatabaseQueries
 from ._machine_health import MachineHealth
 from ._schedule import Schedule
 from ._site import CopySite
@@ -78,6 +91,8 @@ class Replica(Route):
     site: CopySite
     upgrades: Upgrades
     """Also used by the core."""
+    database_queries: DatabaseQueries | None = None
+    """Set if the state machine has an embedded database."""
 
     def __init__(
         self,
@@ -145,6 +160,9 @@ class Replica(Route):
             self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
         for_core = applier.open(self, self.replay, self.copies.raised)
         self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
+        if isinstance(applier, DatabaseMachine):
+            applier.connect(database := machine.__embedded_database__(), core)
+            self.database_queries = DatabaseQueries(self, applier, database)
         if self.replay is not None:
             self.replay.attach(core)
         if self.copies.raised is not None:
@@ -164,6 +182,12 @@ class Replica(Route):
         """A state that is durable by itself takes no snapshot when it closes, which is when others store this."""
         if self.core is not None and self.copies.raised is not None and is_durable(self.machine):
             self.copies.raised.store()
+
+    def close_state(self, close_folder: Callable[[], None]) -> None:
+        """The core has ended."""
+        close_folder()
+        if self.database_queries is not None:
+            self.database_queries.close()
 
     def attach(self) -> None:
         core, group = self.started_core(), self._group
@@ -226,20 +250,25 @@ class Replica(Route):
         return None if found is None else FirstCall.from_core(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        core = self.running_core()
+        core, queries = self.running_core(), self.database_queries
+        began = 0.0 if queries is None else runtime.monotonic()
         await self.wait_until_readable(stale, seconds)
         try:
             core.begin_query()
-            return self.state_machine.query(question)
+            if queries is None or not queries.has_threads:
+                return self.state_machine.query(question)
+            if (answer := queries.begin(question)) is not UNFINISHED:
+                return answer
         finally:
             core.end_query()
+        return await queries.finish(question, None if seconds is None else began + seconds - runtime.monotonic())
 
     def next_answer(self, question: bytes, seen: bytes, after: int, *, wants_pickle: bool) -> Awaitable[Answer]:
         return self._watched.next(question, seen, after, wants_pickle=wants_pickle)
 
     @functools.cached_property
     def _watched(self) -> WatchedQuestions:
-        return WatchedQuestions(self, self.started_core(), self.state_machine.query)
+        return WatchedQuestions(self, self.started_core(), self.state_machine.query, self.database_queries)
 
     async def wait_until_readable(self, stale: bool, seconds: float | None) -> None:
         """Wait until the state may be shown; unless `stale`, also until it has all that was committed before."""
@@ -290,20 +319,20 @@ class Replica(Route):
             case _:
                 return self.node.answer(asked)
 
-    async def _wait_for_news(self, question: bytes) -> bytes:
-        """Return the encoded answer to a client's wait."""
+    async def _wait_for_news(self, question: bytes, caller: QueryCaller) -> tuple[bytes, int | None]:
+        """See `ClientWaits`."""
         if question[:1] != ABOUT_NODE:
-            return await self.applier.wait_for_news(question)
+            return await self.applier.wait_for_news(question), None
         asked = decode_wait(question)
         try:
-            outcome = (await self.next_answer(*asked, wants_pickle=False)).outcome
-            if len(outcome) > SHORT_ANSWER_BYTES:
-                self.check_answer(len(outcome))
+            answer = await self._watched.next(*asked, wants_pickle=False, caller=caller)
+            if len(answer.outcome) > SHORT_ANSWER_BYTES:
+                self.check_answer(len(answer.outcome))
         except (NodeClosedError, FatalError):
             raise
         except Exception as error:
-            return of_error(error)
-        return outcome
+            return of_error(error), None
+        return answer.outcome, answer.applied_index
 
     def check_answer(self, size_bytes: int) -> None:
         """Raise `MemoryLimitError` if an encoded answer must not wait in a socket. Called by `_outcomes.ask`."""
@@ -332,4 +361,4 @@ class Replica(Route):
 @functools.singledispatch
 def make_applier(machine: StateMachine[Any], replica: Replica) -> Applier:
     """Return the applier for a new replica, by the class of its state."""
-    return ComparedMachine(machine)
+    return DatabaseMachine(machine) if has_database(machine) else ComparedMachine(machine)

@@ -11,7 +11,6 @@ cancels all tasks does not cancel a snapshot, and asyncio does not report one as
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import contextvars
 import io
 import logging
@@ -21,6 +20,7 @@ from typing import Any, Final
 from ..._core import Capture, Chunks, Core
 from .._errors import describe_type, safe_repr
 from .._runtime import runtime
+from .._runtime._threads import run_in_thread
 from .._state_machine import Chunk, SnapshotData, StateMachine, restore_at_once
 
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
@@ -233,24 +233,12 @@ def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Ite
     return ()
 
 
-def restore_in_thread(slow_part: Callable[[], object]) -> Iterator[asyncio.Future[None]]:
+def restore_in_thread(slow_part: Callable[[], object]) -> Iterator[asyncio.Future[object]]:
     """Return the steps that run the function which `StateMachine.restore` has returned."""
-    loop, errors = asyncio.get_running_loop(), list[BaseException]()
-    ended: asyncio.Future[None] = loop.create_future()
-
-    def run() -> None:
-        try:
-            if _is(returned := slow_part(), Awaitable, AsyncIterable, Generator):
-                raise TypeError(f"the function of restore() returned {describe_type(returned)}, which is not run")
-        except BaseException as error:
-            errors.append(error)
-        with contextlib.suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(ended.set_result, None)
-
-    runtime.start_thread("aioraft-restore", contextvars.copy_context().run, run)
+    ended = run_in_thread("aioraft-restore", slow_part)
     yield ended
-    if errors:
-        raise errors[0]
+    if _is(returned := ended.result(), Awaitable, AsyncIterable, Generator):
+        raise TypeError(f"the function of restore() returned {describe_type(returned)}, which is not run")
 
 
 def _joined(chunks: Chunks) -> bytes:

@@ -6,6 +6,7 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | `_process` | `runtime`: clocks, randomness, threads, file locks, the environment |
 | `_forks` | the imports of other threads at a fork |
 | `_clock` | the clock of leases |
+| `_threads` | work in a thread that no task owns |
 | `_tasks` | tasks that begin later, also under an eager task factory |
 | `_timeouts` | cheap timers for what rarely takes long |
 | `_frozen` | the real clocks and classes while a test uses freezegun |

@@ -1,7 +1,8 @@
-"""Locks of files, and syncs of directories."""
+"""Locks and syncs of files and directories."""
 
 from __future__ import annotations
 
+import errno
 import os
 import pathlib
 import sys
@@ -29,6 +30,18 @@ else:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
+
+
+def sync_file(file: int) -> None:
+    """On macOS, an fsync alone leaves the data in the drive's cache. Not every file system there can do more."""
+    if sys.platform == "darwin":
+        try:
+            fcntl.fcntl(file, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+    os.fsync(file)
 
 
 def create_durably(folder: pathlib.Path, mode: int = 0o700) -> bool:

@@ -20,13 +20,14 @@ from .. import _errors
 from .._codec._hints import msgspec
 from .._codec._lowering import lower_untyped
 from .._codec._values import raw
+from .._database import UNFINISHED
 from .._errors import ApplyError, ConfigError, NotCommittedError, RemoteError
 from .._former.errors import module_on_wire
 from ._declared_errors import describe, is_declared, revive_refusal
 from ._entries import APPLICATION
 
 if TYPE_CHECKING:
-    from ..._core import Core
+    from ..._core import Core, QueryCaller
     from .._state_machine import StateMachine
 
 
@@ -160,11 +161,17 @@ def too_long_error(size_bytes: int, max_bytes: int) -> ValueError:
     )
 
 
-def ask(machine: StateMachine[Any], kind: int, question: bytes) -> bytes | LongAnswer:
-    """Run a client's query, `question`, on the state machine or on its replica, and encode the answer."""
+def ask(machine: StateMachine[Any], kind: int, question: bytes, caller: QueryCaller) -> bytes | LongAnswer | None:
+    """Run a client's query, `question`, on the state machine or on its replica, and encode the answer.
+
+    Return None if a thread finishes the query.
+    """
     try:
         replica = getattr(machine, "route", None)
-        if kind == APPLICATION:
+        if kind == APPLICATION and replica is not None and replica.database_queries is not None:
+            if (result := replica.database_queries.begin_for_client(question, caller)) is UNFINISHED:
+                return None
+        elif kind == APPLICATION:
             result = machine.query(question)
         elif replica is None:
             raise ConfigError(NO_OBJECTS)
@@ -186,12 +193,12 @@ def admits(machine: Any, commands: list[bytes]) -> bool:
         return False
 
 
-def wait(machine: Any, core: Core, token: int, question: bytes | None) -> None:
+def wait(machine: Any, core: Core, caller: QueryCaller, question: bytes | None) -> None:
     """Begin a client's wait at the replica. Without a `question`, end it."""
     if (replica := getattr(machine, "route", None)) is not None:
-        replica.client_waits.handle(token, question)
+        replica.client_waits.handle(caller, question)
     elif question is not None:
-        core.answer_wait(token, of_error(ConfigError(NO_OBJECTS)))
+        core.answer_wait(caller.token, of_error(ConfigError(NO_OBJECTS)))
 
 
 # On a client

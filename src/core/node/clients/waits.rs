@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::RangeInclusive;
+use std::sync::{Arc, Weak};
 
 use super::ClientContext;
 use crate::engine::Token;
@@ -17,8 +18,8 @@ const WAIT_BYTES: usize = 4 << 10;
 pub(super) struct Waits {
     /// By connection and call number.
     tokens: BTreeMap<(u64, u64), Token>,
-    /// The connection, call number and size of each.
-    calls: HashMap<Token, (u64, u64, usize)>,
+    /// The connection, call number and size of each, and what keeps its `caller` alive.
+    calls: HashMap<Token, (u64, u64, usize, Arc<()>)>,
     bytes_by_connection: HashMap<u64, usize>,
 }
 
@@ -35,13 +36,15 @@ impl Waits {
         }
         self.bytes_by_connection.insert(connection, used + bytes);
         self.tokens.insert((connection, call), token);
-        self.calls.insert(token, (connection, call, bytes));
-        context.deliver(Completion::Wait { token, payload: Some(query.to_vec()) });
+        let waiting = Arc::new(());
+        let caller = Arc::downgrade(&waiting);
+        self.calls.insert(token, (connection, call, bytes, waiting));
+        context.deliver(Completion::Wait { token, payload: Some(query.to_vec()), caller });
     }
 
     /// Removes a wait, and returns its connection and call number.
     pub fn take(&mut self, token: Token) -> Option<(u64, u64)> {
-        let (connection, call, bytes) = self.calls.remove(&token)?;
+        let (connection, call, bytes, _) = self.calls.remove(&token)?;
         self.tokens.remove(&(connection, call));
         let left = self.bytes_by_connection.remove(&connection).and_then(|used| used.checked_sub(bytes));
         self.bytes_by_connection.extend(left.filter(|left| *left > 0).map(|left| (connection, left)));
@@ -54,7 +57,7 @@ impl Waits {
         let tokens = found.map(|(_, token)| *token).collect::<Vec<_>>();
         for token in &tokens {
             self.take(*token);
-            context.deliver(Completion::Wait { token: *token, payload: None });
+            context.deliver(Completion::Wait { token: *token, payload: None, caller: Weak::new() });
         }
         !tokens.is_empty()
     }
