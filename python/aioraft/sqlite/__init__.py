@@ -1,11 +1,17 @@
 """A replicated state in a SQLite file: `SQLiteStateMachine`. docs/guide/sqlite.md builds a service on it.
 
-It overrides only public methods of `StateMachine`, and uses Python's `sqlite3`.
+It uses Python's `sqlite3`.
 """
 
 # | module | what |
 # |---|---|
-# | `_machine` | the class, and its transactions |
+# | `_machine` | the public class |
+# | `_store` | its open database, which combines the following parts |
+# | `_transactions` | runs commands and migrations, and tells their results from local failures |
+# | `_configuration` | adapts the statements of `configure` |
+# | `_wal` | checkpoints and syncs |
+# | `_readers`, `_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
+# | `_callbacks` | keeps the exceptions that `sqlite3` discards |
 # | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
 # | `_functions` | SQL's clock, and the functions whose values differ between nodes |
 # | `_statements` | reads the text of SQL |

@@ -1,4 +1,4 @@
-"""`self.db` is one of two connections: the `Writer` in `apply`, and the `Reader` everywhere else.
+"""`self.db` is the `Writer` in `apply`, and a `Reader` everywhere else.
 
 Nodes put different commands into one transaction, and restart at different entries. So a command must neither end its
 transaction, nor leave anything in the connection that a later one could see.
@@ -6,15 +6,19 @@ transaction, nor leave anything in the connection that a later one could see.
 
 from __future__ import annotations
 
+import contextlib
+import errno
+import os
 import pathlib
 import sqlite3
+import threading
 import weakref
-from collections.abc import Callable, Iterable, MutableSet
+from collections.abc import Callable, Generator, Iterable, MutableSet
 from typing import Any, Final, NoReturn, Self, TypeVar
 
 from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
-from ._statements import changes_schema, is_plain, split_script, why_refused
+from ._statements import TEMPORARY, changes_schema, is_plain, split_script, why_refused
 
 C = TypeVar("C", bound=sqlite3.Connection)
 
@@ -54,15 +58,30 @@ _CHANGES_FIRST_ARGUMENT: Final = frozenset(
 _CHANGES_SECOND_ARGUMENT: Final = frozenset({sqlite3.SQLITE_ALTER_TABLE, sqlite3.SQLITE_CREATE_TRIGGER})
 
 
-def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False) -> C:
-    """Return a connection without implicit transactions. Threads may use it, one at a time."""
+_inherited: Final[list[sqlite3.Connection]] = []
+"""A forked child keeps its parent's connections open: a thread that it lacks may have held one of SQLite's mutexes."""
+
+
+class InterruptedWrite(OSError):
+    """The application's progress handler has interrupted a command or a migration."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            errno.EINTR,
+            "the progress handler has interrupted a write. It cannot limit writes, because step counts and times "
+            "differ between nodes: set it in configure() only if `PRAGMA query_only` returns 1",
+        )
+
+
+def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False, is_confined: bool = False) -> C:
+    """Return a connection without implicit transactions. Unless it `is_confined`, any thread may use it."""
     return sqlite3.connect(
         f"{path.absolute().as_uri()}?mode={'ro' if is_read_only else 'rwc'}",
         uri=True,
         factory=kind,
         timeout=LOCK_WAIT_S,
         isolation_level=None,
-        check_same_thread=False,
+        check_same_thread=is_confined,
     )
 
 
@@ -71,10 +90,18 @@ class _Connection(sqlite3.Connection):
 
     _unfinished: MutableSet[sqlite3.Cursor | sqlite3.Blob]
 
-    def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
-        cursor: sqlite3.Cursor = super().cursor(factory)
-        self._unfinished.add(cursor)
-        return cursor
+    adapt: Callable[[str], str] | None = None
+    """While `configure` runs: returns the statement to run in place of the given one."""
+
+    @contextlib.contextmanager
+    def being_configured(self, adapt: Callable[[str], str]) -> Generator[None]:
+        """As on a plain connection, a statement ends with its cursor, even if its rows were not fetched."""
+        unfinished, self._unfinished, self.adapt = self._unfinished, weakref.WeakSet(), adapt
+        try:
+            yield
+        finally:
+            self.finish_statements()
+            self._unfinished, self.adapt = unfinished, None
 
     def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
         self._unfinished.add(blob := super().blobopen(*arguments, **options))
@@ -106,18 +133,87 @@ class _Connection(sqlite3.Connection):
 
 
 class Reader(_Connection):
-    """It cannot write, and has SQLite's own functions."""
+    """It cannot write, has SQLite's own functions, and belongs to one thread at a time."""
+
+    is_confined = False
+    """Whether `sqlite3` rejects its use in other threads."""
+    is_aborted = False
+    """Whether all statements fail until `end_reads`."""
+    thread_id: int | None = None
+    of_current_thread: Callable[[], sqlite3.Connection]
+    """Returns the connection that runs the statements of any other thread, as of `to_thread(machine.db.execute)`."""
+
+    _progress: tuple[Any, int] = None, 0
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
+        self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
         super().__init__(*arguments, **options)
         self._unfinished = weakref.WeakSet()
-        self.execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
+        sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
+
+    def __del__(self) -> None:
+        if self._pid != os.getpid():  # noqa: TID251
+            _inherited.append(self)
+            return
+        try:
+            self.close_for_good()
+        except sqlite3.ProgrammingError:  # it is confined to another thread, or was never opened
+            getattr(super(), "__del__", lambda: None)()
+
+    def close_for_good(self) -> None:
+        self.thread_id = None
+        super().close_for_good()
+
+    def cursor(self, factory: Any = None) -> Any:
+        if self.thread_id != threading.get_ident():
+            return self.of_current_thread().cursor(factory)
+        cursor = sqlite3.Connection.cursor(self, factory or _ReadCursor)
+        self._unfinished.add(cursor)
+        return cursor
+
+    def set_progress_handler(self, progress_handler: Any, n: int) -> None:
+        super().set_progress_handler(progress_handler, n)
+        self._progress = progress_handler, n
+
+    def pin_state(self) -> sqlite3.Cursor:
+        """Keep the current state until the cursor is closed. Unlike BEGIN, this outlasts the application's COMMIT.
+
+        While a statement is unfinished, an interrupt also holds for all later ones.
+        """
+        super().set_progress_handler(None, 0)  # it may still have the deadline of an earlier query
+        try:
+            return sqlite3.Cursor(self).execute("SELECT 1 FROM sqlite_master")
+        finally:
+            super().set_progress_handler(*self._progress)
+
+    def abort(self) -> None:
+        """Called by another thread."""
+        self.is_aborted = True
+        self.interrupt()
 
     def end_reads(self) -> None:
         """Call this before each change. As long as a read goes on, all others would see its older state."""
         self.finish_statements()
+        self.is_aborted = False
         if self.in_transaction:
             self.rollback()
+
+
+class _ReadCursor(sqlite3.Cursor):
+    __slots__ = ()
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Self:
+        reader: Any = self.connection
+        if reader.is_aborted:
+            raise sqlite3.OperationalError("interrupted")
+        sqlite3.Cursor.execute(self, sql if reader.adapt is None else reader.adapt(sql), parameters)
+        return self
+
+    def executescript(self, script: str, /) -> sqlite3.Cursor:
+        reader: Any = self.connection
+        if reader.adapt is not None:
+            script = "\n;".join(map(reader.adapt, split_script(script)))
+        return super().executescript(script)
 
 
 class Writer(_Connection, RecordingConnection):
@@ -131,7 +227,7 @@ class Writer(_Connection, RecordingConnection):
         """For the statements of `SQLiteStateMachine`."""
         self.is_checking = False
         """Whether the user's code runs."""
-        self.errors: list[sqlite3.Error] = []
+        self.errors: list[Exception] = []
         """Those of the user's statements, also if the user's code has caught them."""
         self.refusal: str | None = None
         """Why a function or the authorizer has refused the present statement."""
@@ -148,10 +244,39 @@ class Writer(_Connection, RecordingConnection):
         self._unfinished.add(cursor)
         return cursor
 
-    def commit(self) -> NoReturn:
-        raise sqlite3.NotSupportedError(_TRANSACTION)
+    def pragma(self, text: str) -> Any:
+        """Run a pragma of our own, and return its first value, if any."""
+        rows = self.own.execute(f"PRAGMA {text}").fetchall()
+        return rows[0][0] if rows else None
 
-    rollback = __enter__ = commit
+    def set_progress_handler(self, progress_handler: Any, n: int) -> None:
+        def stop_node_if_interrupted() -> None:
+            if not self.is_checking:
+                return
+            try:
+                interrupts = bool(progress_handler())
+            except Exception as error:
+                raise InterruptedWrite from error
+            if interrupts:
+                raise InterruptedWrite
+
+        super().set_progress_handler(None if progress_handler is None else stop_node_if_interrupted, n)
+
+    def commit(self) -> None:
+        self._require_configure()
+        super().commit()
+
+    def rollback(self) -> None:
+        self._require_configure()
+        super().rollback()
+
+    def __enter__(self) -> Self:
+        self._require_configure()
+        return self
+
+    def _require_configure(self) -> None:
+        if self.adapt is None:
+            raise sqlite3.NotSupportedError(_TRANSACTION)
 
     @property
     def total_changes(self) -> NoReturn:
@@ -181,7 +306,7 @@ def _why_forbidden(action: int, first: str, second: str | None, database: str | 
     if action == sqlite3.SQLITE_ATTACH:
         return "an attached database is not replicated: keep all tables in this one"
     if action in _CREATES and database == "temp":
-        return "what is temporary ends when one node restarts: leave out TEMP, or use a WITH clause"
+        return TEMPORARY
     if action == sqlite3.SQLITE_ANALYZE:
         return (
             "what ANALYZE leaves in the connection changes the order of rows on one node only: name the index instead"
@@ -201,11 +326,31 @@ class _OwnCursor(sqlite3.Cursor):
     __slots__ = ()
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        return super().execute(sql + _UNCHECKED_MARK, parameters)
+        sqlite3.Cursor.execute(self, sql + _UNCHECKED_MARK, parameters)
+        return self
+
+
+def _recording_errors(fetch: Callable[..., Any]) -> Any:
+    """A statement can also fail at a later row."""
+
+    def recorded(cursor: Any, *arguments: Any, **options: Any) -> Any:
+        try:
+            return fetch(cursor, *arguments, **options)
+        except (sqlite3.Error, MemoryError) as error:
+            if cursor.connection.is_checking and cursor.connection.refusal is None:
+                cursor.connection.errors.append(error)
+            raise
+
+    return recorded
 
 
 class _CheckedCursor(sqlite3.Cursor):
     __slots__ = ()
+
+    fetchone = _recording_errors(sqlite3.Cursor.fetchone)
+    fetchmany = _recording_errors(sqlite3.Cursor.fetchmany)
+    fetchall = _recording_errors(sqlite3.Cursor.fetchall)
+    __next__ = _recording_errors(sqlite3.Cursor.__next__)
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
         return self._run(sqlite3.Cursor.execute, sql, parameters)
@@ -222,7 +367,7 @@ class _CheckedCursor(sqlite3.Cursor):
     def _run(self, method: Callable[[Self, str, Any], object], sql: str, parameters: Any) -> Self:
         writer: Any = self.connection
         if not writer.is_checking:
-            method(self, sql + _UNCHECKED_MARK, parameters)  # of `configure`
+            method(self, (sql if writer.adapt is None else writer.adapt(sql)) + _UNCHECKED_MARK, parameters)
             return self
         if not writer.in_transaction:  # this statement would be committed at once, without the entry's position
             raise sqlite3.OperationalError("an earlier error of this command has ended its transaction")
@@ -233,7 +378,7 @@ class _CheckedCursor(sqlite3.Cursor):
         writer.refusal = None
         try:
             method(self, sql, parameters)
-        except sqlite3.Error as error:
+        except (sqlite3.Error, MemoryError) as error:
             if writer.refusal is not None:
                 raise sqlite3.NotSupportedError(writer.refusal) from None
             writer.errors.append(error)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import pathlib
+import re
 import shutil
 import sqlite3
 import tempfile
@@ -11,13 +13,19 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
 from ._connections import connect
+from ._readers import Readers
 
 _CHUNK_BYTES: Final = 1 << 20
 
+_ABOUT_VIRTUAL_TABLE: Final = re.compile(r"In RTree |(malformed|unable to validate the) inverted index |fts5: ")
+"""Commands can make such an index inconsistent on all nodes, and the cluster must still be able to replace a node."""
+
+_log: Final = logging.getLogger("aioraft.sqlite")
+
 
 class Copies:
-    def __init__(self, path: pathlib.Path) -> None:
-        self._path = path
+    def __init__(self, path: pathlib.Path, readers: Readers) -> None:
+        self._path, self._readers = path, readers
         self._scratch = path.with_name("scratch")
         shutil.rmtree(self._scratch, ignore_errors=True)  # what a killed process has left
         self._scratch.mkdir(exist_ok=True)
@@ -33,20 +41,60 @@ class Copies:
                 with contextlib.closing(reader), contextlib.closing(sqlite3.connect(copy)) as target:
                     target.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF")
                     reader.backup(target)
+                self._check(copy)
                 with copy.open("rb") as file:
                     while chunk := file.read(_CHUNK_BYTES):
                         yield chunk
 
         return chunks
 
+    def _check(self, copy: pathlib.Path) -> None:
+        """Raise if SQLite reports corruption. It copies pages without looking at them."""
+        try:
+            with self._readers.for_maintenance(copy) as cursor:
+                cursor.execute("PRAGMA ignore_check_constraints = ON")  # they may depend on the date of their entry
+                problems = [text for (text,) in cursor.execute("PRAGMA main.quick_check") if text != "ok"]
+        except Exception as error:
+            if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                _log.warning("a snapshot of %s is not checked for corruption: quick_check raised %r", self._path, error)
+                return
+            problems = [str(error)]
+        for problem in problems:
+            if not _ABOUT_VIRTUAL_TABLE.match(problem):
+                raise sqlite3.DatabaseError(
+                    f"{self._path} is corrupt ({' '.join(problem.split())[:200]}): stop this node, move the files in "
+                    "that folder away, and take another node's state with `aioraft replay DATA_DIR --from NODE`"
+                )
+            _log.warning("a virtual table in %s is inconsistent, and should be rebuilt: %r", self._path, problem)
+
     @contextlib.contextmanager
-    def received(self, chunks: Iterable[bytes]) -> Generator[sqlite3.Connection]:
-        """Open the database in a snapshot."""
+    def received(self, chunks: Iterable[bytes]) -> Generator[pathlib.Path]:
+        """Write the database in a snapshot to a file."""
         with self._scratch_file() as copy:
             with copy.open("wb") as file:
                 file.writelines(chunks)
-            with contextlib.closing(sqlite3.connect(copy)) as source:
-                yield source
+            yield copy
+
+    def require_room_to_rebuild(self) -> None:
+        """The rebuilt copy passes through the WAL, and must not fill the volume of the Raft log."""
+        if shutil.disk_usage(self._path).free < (needed_bytes := 3 * self._path.stat().st_size):
+            raise sqlite3.OperationalError(f"it needs {needed_bytes >> 20} MiB of free disk space")
+
+    @contextlib.contextmanager
+    def rebuilt(self, source: pathlib.Path, page_bytes: int, auto_vacuum: int = 0) -> Generator[pathlib.Path]:
+        """Copy a database to a file with this page size. `auto_vacuum` is for a source without that mode."""
+        with self._scratch_file() as copy:
+            with self._readers.for_maintenance(source) as cursor:
+                ranges = _rowid_ranges(cursor)
+                cursor.executescript(f"PRAGMA query_only = OFF; PRAGMA page_size = {page_bytes}")
+                if auto_vacuum:
+                    cursor.execute(f"PRAGMA auto_vacuum = {auto_vacuum}")
+                cursor.execute("VACUUM INTO ?", [str(copy.absolute())])
+            # Unlike VACUUM, this keeps the rowids. But SQLite does not promise that.
+            with self._readers.for_maintenance(copy) as cursor:
+                if _rowid_ranges(cursor) != ranges:
+                    raise sqlite3.NotSupportedError(f"SQLite {sqlite3.sqlite_version} renumbers rows in VACUUM INTO")
+            yield copy
 
     @contextlib.contextmanager
     def _scratch_file(self) -> Generator[pathlib.Path]:
@@ -54,7 +102,21 @@ class Copies:
             yield pathlib.Path(folder, "copy")
 
 
-def replace_content(target: sqlite3.Connection, source: sqlite3.Connection) -> None:
+def _rowid_ranges(cursor: sqlite3.Cursor) -> dict[str, object]:
+    """Renumbering closes the gaps between rowids, which changes the lowest or the highest one of a table."""
+    ranges: dict[str, object] = {}
+    for (name,) in cursor.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage").fetchall():
+        ends = (f"(SELECT {end}(_rowid_) FROM {_quoted(name)})" for end in ("min", "max"))  # noqa: S608
+        with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID
+            ranges[name] = cursor.execute(f"SELECT {', '.join(ends)}").fetchall()
+    return ranges
+
+
+def _quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
     """Copy `source` in one transaction, so that a kill leaves the old state or the new one.
 
     To rename the file would be quicker. But another program may have the old one open, and the two would share a WAL.
@@ -64,7 +126,8 @@ def replace_content(target: sqlite3.Connection, source: sqlite3.Connection) -> N
         if status == sqlite3.SQLITE_BUSY:  # `backup` would try for ever
             raise sqlite3.OperationalError("database is locked")
 
-    source.backup(target, progress=refuse_lock)
+    with contextlib.closing(sqlite3.connect(source)) as opened:
+        opened.backup(target, progress=refuse_lock)
     # The WAL now has the size of the database, and each start would read all of it.
     sqlite3.Cursor(target).execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 
@@ -76,7 +139,7 @@ def content_of(cursor: sqlite3.Cursor) -> bytes:
     shadows = {row[1] for row in cursor.execute("PRAGMA table_list").fetchall() if row[2] == "shadow"}
     lines = [repr(row) for row in schema]
     for name in (name for kind, name, _ in schema if kind == "table" and name not in shadows):
-        quoted = '"' + name.replace('"', '""') + '"'
+        quoted = _quoted(name)
         try:
             cursor.execute(f"SELECT _rowid_, * FROM {quoted} ORDER BY 1")  # noqa: S608
         except sqlite3.OperationalError:  # WITHOUT ROWID

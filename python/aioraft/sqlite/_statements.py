@@ -11,7 +11,7 @@ from typing import Final
 
 _TOKEN: Final = re.compile(
     r"""
-    (?P<comment> --[^\n]* | /\*.*?(?:\*/|\Z) )
+    (?P<comment> --[^\n]* | /\*.*?(?:\*/|\Z) | (?<![\w$])\ufeff )  # SQLite skips a BOM, except within a name
     | (?P<quoted> '[^']*' | "[^"]*" | `[^`]*` | \[[^\]]*\] )
     | [\w$]+
     | \S
@@ -31,6 +31,13 @@ _REFUSED: Final = {
         "DEFERRED"
     ),
 }
+
+TEMPORARY: Final = "what is temporary ends when one node restarts: leave out TEMP, or use a WITH clause"
+
+_TEMPORARY_TRIGGER: Final = re.compile(r"CREATE TRIGGER (IF NOT EXISTS )?['\"`\[]?TEMP['\"`\]]? \.", re.IGNORECASE)
+"""The authorizer is given the database of the trigger's table, not that of the trigger."""
+
+_PRAGMA: Final = re.compile(r"pragma (?:main \. )?(\w+)(?: [=(] (\S+)|$)")
 
 _READS_CLOCK: Final = re.compile(
     r"\b(DATE|TIME|DATETIME|JULIANDAY|UNIXEPOCH|TIMEDIFF) \( (\)|'(now|subsec\w*)')"
@@ -69,6 +76,8 @@ def _words(sql: str) -> str:
 def why_refused(sql: str) -> str | None:
     """Return why this statement would let the copies differ, or damage them; None if it would not."""
     words = _words(sql)
+    if _TEMPORARY_TRIGGER.match(normalised(sql)):
+        return TEMPORARY
     if any(map(_READS_CLOCK.search, _recomputed_parts(normalised(sql)))):
         return _CLOCK_IN_INDEX
     return next((reason for pattern, reason in _REFUSED.items() if pattern.search(words)), None)
@@ -99,6 +108,16 @@ def changes_schema(sql: str) -> bool:
     return _words(sql).startswith(("CREATE ", "ALTER ", "DROP "))
 
 
+def first_word(sql: str) -> str:
+    return _words(sql).partition(" ")[0]
+
+
+def parse_pragma(sql: str) -> tuple[str, str | None]:
+    """Return the name and the value of a pragma of the main database, in lower case. Other SQL has an empty name."""
+    match = _PRAGMA.match(re.sub(r"['\"`\[\]]", "", normalised(sql).lower()))
+    return ("", None) if match is None else (match[1], match[2])
+
+
 def drops_table(script: str) -> bool:
     return "DROP TABLE " in _words(script)
 
@@ -107,7 +126,7 @@ def split_script(script: str) -> Iterator[str]:
     """Yield each statement. The body of a trigger has semicolons of its own."""
     begin = 0
     for token in _TOKEN.finditer(script):
-        if token[0] == ";" and sqlite3.complete_statement(script[begin : token.end()]):
+        if token[0] == ";" and sqlite3.complete_statement(script[begin : token.end()].replace("\ufeff", " ")):
             yield script[begin : token.end()]
             begin = token.end()
     yield script[begin:]

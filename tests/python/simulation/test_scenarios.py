@@ -8,6 +8,7 @@ import sys
 import pytest
 
 import run_scenarios
+from aioraft._binding._system.page_cache import shows_unsynced
 from scenarios import scenarios
 
 SCENARIOS = scenarios()
@@ -42,3 +43,10 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
 def test_a_planted_bug_is_found(name, bug):
     """`make sim-mutants` tries all."""
     assert run_scenarios.find_bug(SCENARIOS[name], bug)
+
+
+@pytest.mark.slow
+def test_a_power_failure_finds_a_database_that_is_not_synced_before_log_compaction(tmp_path):
+    if not shows_unsynced(tmp_path):
+        pytest.skip("this file system does not show whether a file is synced")
+    assert run_scenarios.find_bug(SCENARIOS["databases"], "no-sync-before-compaction")

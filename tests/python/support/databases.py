@@ -6,6 +6,8 @@ import os
 import aioraft
 from aioraft.sqlite import SQLiteStateMachine
 
+DATE_S, DATE = 981173106.5, "2001-02-03 04:05:06"
+
 
 class Ledger(aioraft.StateMachine[int], folder=True):
     """Its file has a line for each command: `[index, term, amount]`."""
@@ -76,3 +78,34 @@ def sql(*statements):
 
 def with_versions(*scripts):
     return type("Statements", (Statements,), {"schema": dict(enumerate([Statements.schema[1], *scripts], start=1))})
+
+
+def configured(configure, **keywords):
+    """`configure` is a function of the connection, or statements whose rows are not fetched."""
+
+    def execute(db):
+        for statement in configure.split(";"):
+            db.execute(statement)
+
+    function = configure if callable(configure) else execute
+    return type("Configured", (Statements,), {"configure": lambda _, db: function(db)}, **keywords)
+
+
+def numbers(count=-1):
+    """The beginning of a statement with the table `n`, which is endless by default."""
+    return f"WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {count})"
+
+
+def fill(kilobytes):
+    return f"{numbers(kilobytes)} INSERT INTO shelf (made) SELECT printf('%01000d', i) FROM n"
+
+
+def entries_of(commands, first=1):
+    return [aioraft.Entry(index, 1, data, wall_time=DATE_S) for index, data in enumerate(commands, start=first)]
+
+
+def run(machine, *statements):
+    (outcome,) = machine.apply_batch(entries_of([sql(*statements)]))
+    if isinstance(outcome, Exception):
+        raise outcome
+    return outcome

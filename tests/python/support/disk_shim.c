@@ -6,7 +6,8 @@
  *     <call> <errno> <after> <name>
  *
  * call   sync (fsync, fdatasync), write, allocate, open (also mkdir), read, slow (a sync that takes `after` ms),
- *        hang (a sync that lasts until the fault is gone), or space (the volume has `after` bytes free)
+ *        hang (a sync that lasts until the fault is gone), mainsync (a sync on the main thread),
+ *        or space (the volume has `after` bytes free)
  * errno  the number of the error with which the call fails
  * after  for write: how many bytes are written before the failure; the last write is short, as on a full disk
  * name   the suffix that the path must have, or * for any path
@@ -103,7 +104,7 @@ static int sync_file(int file, const char *name) {
     }
     while (find_open("hang", file, &fault))
         usleep(20000);
-    if (find_open("sync", file, &fault))
+    if (find_open("sync", file, &fault) || (syscall(SYS_gettid) == getpid() && find_open("mainsync", file, &fault)))
         return fail(fault.error);
     int (*real)(int) = (int (*)(int))dlsym(RTLD_NEXT, name);
     return real(file);

@@ -5,43 +5,16 @@ import contextlib
 import itertools
 import signal
 import sqlite3
-import tempfile
-from pathlib import Path
 
 import pytest
 
 import aioraft
 from aioraft.sqlite import SQLiteStateMachine
-from databases import Statements, sql, with_versions
+from databases import DATE, DATE_S, Statements, configured, entries_of, numbers, run, sql, with_versions
 
 pytestmark = pytest.mark.unit
 
-DATE_S, DATE = 981173106.5, "2001-02-03 04:05:06"
 ADD = "INSERT INTO shelf (name) VALUES ('a')"
-
-
-@pytest.fixture
-def opened(tmp_path):
-    with contextlib.ExitStack() as stack:
-
-        def open_machine(kind=Statements, folder=None):
-            machine = kind()
-            machine.open_folder(folder or Path(tempfile.mkdtemp(prefix="a ?#%ö", dir=tmp_path)))
-            stack.callback(machine.close_folder)
-            return machine
-
-        yield open_machine
-
-
-def entries_of(commands, first=1):
-    return [aioraft.Entry(index, 1, data, wall_time=DATE_S) for index, data in enumerate(commands, start=first)]
-
-
-def run(machine, *statements):
-    (outcome,) = machine.apply_batch(entries_of([sql(*statements)]))
-    if isinstance(outcome, Exception):
-        raise outcome
-    return outcome
 
 
 def with_apply(function):
@@ -92,6 +65,8 @@ def test_outcomes_and_rows_do_not_depend_on_the_batches(size, opened):
         ("CREATE TEMP TABLE t (a)", "temporary"),
         ("CREATE TABLE temp.t (a)", "temporary"),
         ("CREATE TEMP TRIGGER t AFTER DELETE ON item BEGIN SELECT 1; END", "temporary"),
+        ("CREATE TRIGGER temp.t AFTER DELETE ON item BEGIN SELECT 1; END", "temporary"),
+        ("create trigger if not exists [Temp] . t AFTER DELETE ON item BEGIN SELECT 1; END", "temporary"),
         ("CREATE INDEX live ON item (name) WHERE at > datetime('NOW', '-1 day')", "same value at all times"),
         ("ALTER TABLE item ADD age AS ((unixepoch() - 1) * 2)", "same value at all times"),
         ("CREATE TABLE t (a DEFAULT (date()), b AS (strftime('%Y')))", "same value at all times"),
@@ -114,7 +89,6 @@ def test_outcomes_and_rows_do_not_depend_on_the_batches(size, opened):
 )
 def test_what_would_let_the_copies_differ_is_refused_with_the_reason(statement, reason, opened):
     machine = opened()
-    machine.make_durable()  # its statements are cached now
     for _ in range(2):  # the second time, it may be cached
         with pytest.raises(sqlite3.NotSupportedError, match=reason):
             run(machine, ADD, statement)
@@ -320,6 +294,7 @@ def test_sql_that_has_run_may_get_another_layout_but_no_edit(opened, tmp_path):
         ({"schema": "CREATE TABLE a (b)"}, {}, "must be a dict"),
         ({"schema": {1: "", 3: ""}}, {}, "without a gap"),
         ({"schema": {1: ""}}, {"version": 2}, "leave version= out"),
+        *(({}, {"query_threads": it}, "whole number from 0") for it in (True, -1, 65, "4")),
         ({"upgrade": lambda *_: None}, {}, r"overrides upgrade\(\)"),
     ],
 )
@@ -393,3 +368,83 @@ def test_a_signal_during_a_statement_is_no_result(opened):
     finally:
         signal.signal(signal.SIGINT, handler)
     assert machine.durable_applied() is None
+
+
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["INSERT INTO counted VALUES (9223372036854775807), (1), (NULL)"],
+        ["INSERT INTO sqlite_sequence VALUES ('counted', 9223372036854775807)", "INSERT INTO counted DEFAULT VALUES"],
+    ],
+)
+def test_a_counter_that_an_entry_itself_exhausts_is_its_result(statements, opened):
+    machine = opened(with_versions(";".join(statements)))
+    run(machine, "CREATE TABLE counted (id INTEGER PRIMARY KEY AUTOINCREMENT)")
+    [outcome] = machine.apply_batch(entries_of([sql(*statements)]))
+    assert outcome.sqlite_errorcode == sqlite3.SQLITE_FULL
+    with pytest.raises(sqlite3.OperationalError, match="full"):
+        machine.upgrade(2, *entries_of([b""]))
+
+
+def test_a_full_database_of_another_connection_is_no_result(opened):
+    def apply(_):
+        with contextlib.closing(sqlite3.connect(":memory:")) as other:
+            other.executescript("PRAGMA max_page_count = 1; CREATE TABLE t (a)")
+
+    with pytest.raises(OSError, match="no room"):
+        opened(with_apply(apply)).apply_batch(entries_of([b""]))
+
+
+@pytest.mark.parametrize(
+    "fetch", [list, lambda it: it.fetchall(), lambda it: it.fetchmany(size=9), lambda it: it.fetchone()]
+)
+def test_a_local_failure_at_a_later_row_is_no_result(fetch, opened):
+    def apply(db):
+        cursor = db.execute(f"{numbers(9)} SELECT * FROM n")
+        db.interrupt()
+        with contextlib.suppress(sqlite3.Error):
+            fetch(cursor)
+
+    with pytest.raises(OSError, match="interrupted"):
+        opened(with_apply(apply)).apply_batch(entries_of([b""]))
+
+
+@pytest.mark.parametrize("handler", [lambda: True, lambda: 1 / 0])
+@pytest.mark.parametrize("statement", ["SELECT count(*) FROM n", "DELETE FROM shelf WHERE id IN n"])
+def test_a_progress_handler_that_interrupts_a_write_stops_the_node(handler, statement, opened):
+    class Limited(configured(lambda db: db.set_progress_handler(handler, 10_000))):
+        schema = with_versions(f"{numbers()} {statement}").schema
+
+    machine = opened(Limited)
+    with pytest.raises(OSError, match="progress handler"):
+        machine.apply_batch(entries_of([sql(Limited.schema[2])]))
+    with pytest.raises(OSError, match="progress handler"):
+        machine.upgrade(2, *entries_of([b""]))
+    assert machine.durable_applied() is None
+    # The steps of aioraft's own statements add up too.
+    assert machine.apply_batch(entries_of([sql()] * 1000)) == [[]] * 1000
+
+
+def test_the_first_version_may_be_a_dump_and_later_ones_keep_their_foreign_keys(opened):
+    def with_schema(*scripts):
+        return type("Bills", (Statements,), {"schema": dict(enumerate(scripts, start=1))})
+
+    bills = "CREATE TABLE bill (person REFERENCES person ON DELETE CASCADE); INSERT INTO bill VALUES (1);"
+    people = "CREATE TABLE person (id INTEGER PRIMARY KEY); INSERT INTO person VALUES (1);"
+    machine = opened(with_schema(bills + people, "INSERT INTO bill VALUES (2); INSERT INTO person VALUES (2)"))
+    assert machine.query(b"SELECT * FROM bill") == [(1,)]
+    assert run(machine, "DELETE FROM person", "SELECT * FROM bill") == []
+    with pytest.raises(sqlite3.IntegrityError):
+        machine.upgrade(2, *entries_of([b""]))
+    assert opened(with_schema(people + bills + "DELETE FROM person")).query(b"SELECT * FROM bill") == []
+    with pytest.raises(aioraft.ConfigError, match="a row of bill would refer to none in person"):
+        opened(with_schema(bills + people.replace("(1)", "(2)")))
+
+
+def test_a_bom_is_not_an_edit(opened, tmp_path):
+    script = "CREATE TRIGGER t AFTER DELETE ON item BEGIN\n  SELECT 'a';\nEND;\n"
+    saved = opened(with_versions("\ufeff" + script.replace("\n", "\r\n")), tmp_path)
+    saved.upgrade(2, *entries_of([b""]))
+    assert opened(with_versions(script), tmp_path).__sql_digests__() == saved.__sql_digests__()
+    with pytest.raises(aioraft.ConfigError, match="is not the SQL"):
+        opened(with_versions(script.replace("'a", "'\ufeffa")), tmp_path)

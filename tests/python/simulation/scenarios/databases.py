@@ -1,7 +1,10 @@
 """Workers add rows to a state in SQLite, whose next version is deployed meanwhile. A power failure takes the files back
 to their last sync. Every acknowledged row is there once, and all copies have the same content.
+Queries and watches, half of which run in threads, never lack a row that was acknowledged or seen before.
 """
 
+import asyncio
+import contextlib
 import itertools
 from unittest import mock
 
@@ -14,11 +17,12 @@ from . import Outcomes, config_of
 BUGS = {
     "position-one-behind": (
         mock.patch(
-            "aioraft.sqlite._machine._STORE_POSITION",
+            "aioraft.sqlite._transactions._STORE_POSITION",
             "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ? - 1, ?)",
         ),
         "applied twice|differs|has raised FatalError",
     ),
+    "no-sync-before-compaction": (mock.patch("aioraft.sqlite._wal.sync_file"), "its data is lost"),
 }
 
 
@@ -26,8 +30,14 @@ class TakenBack(Exception):
     pass
 
 
-class Orders(SQLiteStateMachine[None], raises=TakenBack):
+class Orders(SQLiteStateMachine[None], raises=TakenBack, query_threads=2):
     schema = {1: "CREATE TABLE sale (number INTEGER, at TEXT DEFAULT CURRENT_TIMESTAMP)"}  # noqa: RUF012
+
+    def __init__(self, checkpoint_pages):
+        self.checkpoint_pages = checkpoint_pages
+
+    def configure(self, db):
+        db.execute(f"PRAGMA wal_autocheckpoint = {self.checkpoint_pages}")
 
     def apply(self, entry):
         self.db.execute("INSERT INTO sale (number) VALUES (?)", [abs(int(entry.data))])
@@ -43,11 +53,26 @@ class PaidOrders(Orders):
 
 
 def run(seed):
-    outcomes, numbers = Outcomes(), itertools.count(1)
+    outcomes, numbers, known = Outcomes(), itertools.count(1), set()
+
+    # The simulated folder takes the sync of a checkpoint for that of `make_durable`, so half of the runs have none.
+    checkpoint_pages = 10_000 if seed % 2 else 100
+
+    async def read(node):
+        before = set(known)
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(1):
+                assert before <= set(await node.query(b"", timeout=None)), "a query is stale"
+                before = set(known)
+                async for rows in node.watch(b""):
+                    assert before <= set(rows), "a watch is stale, or has gone backwards"
+                    known.update(before := set(rows))
 
     def build(kind):
         async def main(process):
-            async with aioraft.Node.from_env(state_machine=kind, config=config_of(seed)) as node:
+            async with aioraft.Node.from_env(
+                state_machine=lambda: kind(checkpoint_pages), config=config_of(seed)
+            ) as node:
                 async for _ in process.rounds(0.5):
                     sign, needs = process.random.choice([1, 1, -1]), process.random.choice([1, len(kind.schema)])
                     with outcomes.of(number := next(numbers)):
@@ -55,6 +80,9 @@ def run(seed):
                             await node.propose(b"%d" % (sign * number), needs=needs, timeout=3)
                         except aioraft.ApplyError:
                             raise aioraft.NotCommittedError("it has changed nothing") from None
+                        known.add(number)
+                    if process.random.random() < 0.2:
+                        await read(node)
 
         main.__name__ = kind.__name__
         return main

@@ -1,0 +1,132 @@
+"""`Configuration`: runs the application's `configure` on each connection.
+
+Such code is usually written for a single connection that owns its file. Here it also runs on read-only connections, and
+at different times on each node. So the statements that would change the file are adapted, skipped or rejected.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import pathlib
+import sqlite3
+from collections.abc import Callable
+from typing import Final
+
+from .. import ConfigError
+from ._connections import Reader, Writer
+from ._statements import first_word, parse_pragma
+
+_WRITER_SETTINGS: Final = (
+    "query_only = OFF",
+    # A snapshot and other programs read an older state, without holding up the commands.
+    "journal_mode = WAL",
+    # No fsync for a batch: if a power failure takes the last ones, the node applies them again from its log.
+    "synchronous = NORMAL",
+    # On macOS, an fsync alone leaves the data in the drive's cache.
+    "fullfsync = ON",
+    "foreign_keys = ON",
+    # It would last only until the first commit.
+    "defer_foreign_keys = OFF",
+    # The date functions are Python functions here, which an untrusted schema could not call.
+    "trusted_schema = ON",
+)
+
+_REJECTED: Final = {
+    "journal_mode": ({"delete", "truncate", "persist", "memory", "off"}, "snapshots and queries need WAL mode"),
+    "locking_mode": ({"exclusive"}, "queries and snapshots have connections of their own"),
+}
+
+_STORED_IN_FILE: Final = frozenset({"auto_vacuum", "user_version", "application_id", "default_cache_size"})
+_AUTO_VACUUM_MODES: Final = {"1": 1, "full": 1, "2": 2, "incremental": 2}
+
+_SKIPPED: Final = {
+    "ANALYZE": "it would change the query plans of this node alone",
+    "VACUUM": "it would renumber the rows of this node alone; use PRAGMA auto_vacuum",
+}
+
+_log: Final = logging.getLogger("aioraft.sqlite")
+
+
+class _Rejected(sqlite3.OperationalError):
+    """A program that tolerates a failing pragma catches this too."""
+
+
+class Configuration:
+    def __init__(self, configure: Callable[[sqlite3.Connection], None]) -> None:
+        self._configure = configure
+        self.auto_vacuum = 0
+        """The mode that the application has asked for. SQLite ignores that for a file that was created without one."""
+
+    def set_up_writer(self, writer: Writer) -> None:
+        """Raises `ConfigError` for a setting that cannot work."""
+        pages_max = writer.pragma("max_page_count")
+        self._run(writer, self._adapt_for_writer)
+        if writer.pragma("max_page_count") != pages_max:
+            raise ConfigError("configure() sets max_page_count, but the nodes' files differ in size: limit the rows")
+        if writer.in_transaction:
+            raise ConfigError("configure() leaves a transaction open: remove its BEGIN, or autocommit=False")
+        if writer.own.execute("SELECT length(CAST('a' AS BLOB))").fetchall() != [(1,)]:
+            raise ConfigError("configure() sets an encoding other than UTF-8, which is not supported: remove it")
+        for setting in _WRITER_SETTINGS:
+            writer.pragma(setting)
+
+    def set_up_reader(self, reader: Reader) -> None:
+        self._run(reader, _adapt_for_reader)
+
+    def _run(self, db: Reader | Writer, adapt: Callable[[str], str]) -> None:
+        try:
+            with db.being_configured(adapt):
+                self._configure(db)
+        except _Rejected as error:
+            raise ConfigError(f"configure() {error}") from None
+
+    def _adapt_for_writer(self, sql: str) -> str:
+        name, value = parse_pragma(sql)
+        if name == "auto_vacuum" and value is not None:
+            self.auto_vacuum = _AUTO_VACUUM_MODES.get(value, 0)
+        if (word := first_word(sql)) in _SKIPPED:
+            _log.warning("%s in configure() is skipped, because %s", word, _SKIPPED[word])
+        if name == "synchronous" and value in ("0", "off", "no", "false"):
+            return ""  # the rest of `configure` may write
+        return _adapt(sql)
+
+
+def _adapt_for_reader(sql: str) -> str:
+    name, value = parse_pragma(sql)
+    if (name, value) == ("journal_mode", "wal"):  # a copy may have another mode
+        return "SELECT 'wal' AS journal_mode"
+    return "" if name in _STORED_IN_FILE and value is not None else _adapt(sql)
+
+
+def _adapt(sql: str) -> str:
+    """Return the statement to run in place of `sql`, which may be empty."""
+    name, value = parse_pragma(sql)
+    if name in _REJECTED and value in _REJECTED[name][0]:
+        raise _Rejected(f"sets {name} = {value}, but {_REJECTED[name][1]}: remove that pragma")
+    # `optimize` runs ANALYZE. The node itself runs checkpoints, with an incremental vacuum.
+    if name in ("optimize", "incremental_vacuum") or first_word(sql) in _SKIPPED:
+        return ""
+    return "SELECT 0 AS busy, 0 AS log, 0 AS checkpointed" if name == "wal_checkpoint" else sql
+
+
+def provide_temporary_directory(folder: pathlib.Path) -> None:
+    """Let SQLite use `folder` if it cannot write temporary files anywhere else. Larger commands and sorts need them.
+
+    The setting holds for the whole process, so it is left alone while it works.
+    """
+    if _can_write_temporary_files():
+        return
+    _log.info("SQLite has no writable directory for temporary files, so this process keeps them in %s", folder)
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        quoted = str(folder.absolute()).replace("'", "''")
+        db.execute(f"PRAGMA temp_store_directory = '{quoted}'")
+
+
+def _can_write_temporary_files() -> bool:
+    with contextlib.closing(sqlite3.connect("")) as temporary:
+        try:
+            temporary.executescript("PRAGMA cache_size = 1; CREATE TABLE spilled AS SELECT zeroblob(65536)")
+        except sqlite3.OperationalError:
+            return False
+    return True

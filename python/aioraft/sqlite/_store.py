@@ -1,0 +1,232 @@
+"""`Store`: the open database of a `SQLiteStateMachine`. It is the node's `EmbeddedDatabase`."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import pathlib
+import sqlite3
+import threading
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
+from .._binding._runtime import runtime
+from .._core import inspect
+from ._configuration import Configuration, provide_temporary_directory
+from ._connections import Writer, connect
+from ._copies import Copies, content_of, replace_content
+from ._readers import PinnedRead, Readers
+from ._statements import normalised
+from ._transactions import Transactions
+from ._wal import Wal
+from ._watchdog import Watchdog
+
+STEP_S: Final = 0.007
+"""A step begins no further command after this time. Its commit and its callers take the rest of about 10 ms."""
+
+_QUERY_BUDGET_S: Final = 0.003
+"""With threads, a query may run on the event loop for once or twice this time."""
+_DEADLINE_TICK_S: Final = 0.02
+
+_log: Final = logging.getLogger("aioraft.sqlite")
+
+
+class UnusedDatabase(Exception):
+    """A node that never got an entry has another `schema[1]` now, perhaps because the cluster refused the first one."""
+
+
+class Store:
+    def __init__(
+        self,
+        path: pathlib.Path,
+        machine: StateMachine[Any],
+        schema: Mapping[int, str],
+        configure: Callable[[sqlite3.Connection], None],
+        query_threads: int,
+    ) -> None:
+        """Open the database, or create it. Raises `ConfigError` if the schema or the configuration is wrong."""
+        self.query_threads = query_threads
+        self._path, self._machine, self._schema = path, machine, schema
+        self._configuration = Configuration(configure)
+        self._watchdog = Watchdog(_QUERY_BUDGET_S if query_threads else _DEADLINE_TICK_S)
+        self._writer_lock = threading.RLock()
+        """A node does not call its state machine during a checkpoint or a restore, but the application may."""
+        self.readers = Readers(path, self._configuration.set_up_reader)
+        self.copies = Copies(path, self.readers)
+        provide_temporary_directory(path.parent)
+        with contextlib.ExitStack() as opened:
+            writer = self._writer = connect(path, Writer)
+            opened.callback(writer.close_for_good)
+            opened.callback(self.readers.close)
+            self._configuration.set_up_writer(writer)
+            self._transactions = Transactions(machine, path, writer, self.readers)
+            self._create_or_check()
+            self._enable_auto_vacuum()
+            self.wal = Wal(path, writer, functools.partial(self.readers.interrupt_all, is_for_wal=True))
+            opened.callback(self.wal.close)
+            self.wal.start()
+            self.readers.of_node()
+            self._opened = opened.pop_all()
+
+    def close(self) -> None:
+        self._watchdog.close()
+        with self._writer_lock:
+            self._opened.close()
+
+    def _create_or_check(self) -> None:
+        if not self._writer.own.execute("SELECT 1 FROM sqlite_master WHERE name = 'aioraft_schema'").fetchall():
+            self._create()
+        try:
+            self._check_stored_schema(self._writer)
+        except ConfigError:
+            if self.position() is None and _has_empty_log(self._path.parents[1]):
+                raise UnusedDatabase from None
+            raise
+
+    def _create(self) -> None:
+        name = type(self._machine).__name__
+        if self._writer.own.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
+            raise FatalError(
+                f"{self._path} has tables that do not come from {name}.schema: create them there, not in configure() "
+                "or by hand, and move that file away"
+            )
+        try:
+            self._transactions.create(self._schema[1])
+        except sqlite3.Error as error:
+            if self._machine.is_fault(error, self._path.parent):
+                raise
+            raise ConfigError(f"{name}.schema[1] cannot be run: {error}") from error
+
+    def _check_stored_schema(self, db: sqlite3.Connection) -> None:
+        """With edited SQL, a new node would get other tables than the ones that have run the old text."""
+        as_bytes = "SELECT version, CAST(sql AS BLOB) FROM aioraft_schema"  # `configure` may set a `text_factory`
+        name = type(self._machine).__name__
+        for version, sql in sqlite3.Cursor(db).execute(as_bytes).fetchall():
+            # A version that this build lacks is refused by its node.
+            if version in self._schema and normalised(sql.decode()) != normalised(self._schema[version]):
+                raise ConfigError(
+                    f"{name}.schema[{version}] is not the SQL that this database has run: put that back (it is in the "
+                    "table aioraft_schema), and make your change in a new version. If the other members have run this "
+                    "build's SQL, move the folder state-machine away, and start this node again"
+                )
+
+    def _enable_auto_vacuum(self) -> None:
+        """A file that was created without it, here or on the sender of a snapshot, has to be rebuilt."""
+        writer, wanted = self._writer, self._configuration.auto_vacuum
+        if not wanted:
+            return
+        if writer.pragma("auto_vacuum"):
+            writer.pragma(f"auto_vacuum = {wanted}")
+            return
+        _log.info("rebuilding %s to enable auto_vacuum", self._path)
+        try:
+            self.copies.require_room_to_rebuild()
+            with self.copies.rebuilt(self._path, writer.pragma("page_size"), wanted) as rebuilt:
+                replace_content(writer, rebuilt)
+        except sqlite3.Error as error:
+            if self._machine.is_fault(error):
+                raise
+            _log.warning("auto_vacuum stays off until the next start, because the rebuild has failed: %s", error)
+
+    # Writes
+
+    def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
+        with self._writer_lock:
+            self._prepare_write()
+            return self._transactions.apply(entries, runtime.monotonic() + STEP_S)
+
+    def apply_all(self, entries: Sequence[Entry]) -> list[Any]:
+        """For a caller without an event loop, such as the replay of a backup. It waits for the checkpoints."""
+        outcomes: list[Any] = []
+        with self._writer_lock:
+            while len(outcomes) < len(entries):
+                self._prepare_write()
+                outcomes += self._transactions.apply(entries[len(outcomes) :])
+                if self.wal.needs_checkpoint():
+                    self.wal.checkpoint()
+        return outcomes
+
+    def migrate(self, version: int, entry: Entry) -> None:
+        with self._writer_lock:
+            self._prepare_write()
+            self._transactions.migrate(version, self._schema[version], entry)
+
+    def _prepare_write(self) -> None:
+        self.wal.raise_failure()
+        self.readers.of_node().end_reads()
+
+    def needs_checkpoint(self) -> bool:
+        with self._writer_lock:
+            return self.wal.needs_checkpoint()
+
+    def checkpoint(self) -> None:
+        try:
+            with self._writer_lock:
+                self.wal.checkpoint()
+        except Exception as error:
+            _log.error("a checkpoint of %s has failed, so the next entry stops the node: %s", self._path, error)
+
+    def begin_restore(self, chunks: Iterable[bytes]) -> Callable[[], None]:
+        """Return the function that replaces the content of the database."""
+        self.readers.of_node().end_reads()
+        self.readers.interrupt_all()
+        self.readers.why_unavailable = "the database is being restored from a snapshot: read it with query()"
+
+        def restore() -> None:
+            with self._writer_lock, contextlib.ExitStack() as scratch:
+                source = scratch.enter_context(self.copies.received(chunks))
+                # The page size of a database in WAL mode is fixed.
+                if self._check_snapshot(source) != (page_bytes := self._writer.pragma("page_size")):
+                    source = scratch.enter_context(self.copies.rebuilt(source, page_bytes))
+                replace_content(self._writer, source)
+                scratch.close()
+                self._enable_auto_vacuum()
+                self.wal.checkpoint()
+                self.readers.why_unavailable = None
+
+        return restore
+
+    def _check_snapshot(self, path: pathlib.Path) -> int:
+        """Return its page size."""
+        with contextlib.closing(sqlite3.connect(path)) as source:
+            try:
+                self._check_stored_schema(source)
+            except sqlite3.Error as error:
+                if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+                    raise
+                raise ValueError("this snapshot is not from a SQLiteStateMachine: use its own class") from error
+            page_bytes: int = source.execute("PRAGMA page_size").fetchall()[0][0]
+            return page_bytes
+
+    # Reads
+
+    def query_until(self, question: bytes, must_stop: Callable[[], bool]) -> object:
+        return self._watchdog.run(self.readers.of_node(), self._machine.query, question, must_stop)
+
+    def pin(self) -> PinnedRead:
+        return self.readers.pin(self._machine.query)
+
+    def position(self) -> tuple[int, int] | None:
+        with self._writer_lock:
+            rows = self._writer.own.execute("SELECT entry_index, entry_term FROM aioraft_position").fetchall()
+        return (rows[0][0], rows[0][1]) if rows else None
+
+    def content(self) -> bytes:
+        writer = self._writer
+        with self._writer_lock:
+            text_factory, writer.text_factory = writer.text_factory, str
+            try:
+                return content_of(writer.own)
+            finally:
+                writer.text_factory = text_factory
+
+
+def _has_empty_log(data_dir: pathlib.Path) -> bool:
+    try:
+        report = inspect(str(data_dir))
+    except RaftError:
+        return False
+    log = None if report["damage"] else report["log"]
+    return log is not None and log["last_index"] <= 1  # a log begins after index 1

@@ -1,0 +1,271 @@
+"""`Transactions`: runs commands and migrations, and tells their results from local failures (rule E17)."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import math
+import pathlib
+import sqlite3
+from collections.abc import Generator, Iterable, Sequence
+from typing import Any, Final
+
+from .. import Entry, StateMachine
+from .._binding._runtime import runtime
+from .._binding._state_machine import fault_check
+from .._core import TrackedEntries
+from ._connections import InterruptedWrite, Writer
+from ._readers import Readers
+from ._statements import drops_table
+
+_OWN_TABLES: Final = (
+    "CREATE TABLE aioraft_position (entry_index INTEGER NOT NULL, entry_term INTEGER NOT NULL)",
+    "CREATE TABLE aioraft_schema (version INTEGER PRIMARY KEY, sql TEXT NOT NULL)",
+)
+
+# It also gives `last_insert_rowid()` and `changes()` the same values on all nodes, whatever has run there before.
+_STORE_POSITION: Final = "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ?, ?)"
+
+_LOCAL_CODES: Final = frozenset(
+    {sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_PERM, sqlite3.SQLITE_PROTOCOL}
+)
+"""These add to those of `StateMachine.is_fault`: no statement that the writer accepts can cause them on every node."""
+
+_log: Final = logging.getLogger("aioraft.sqlite")
+
+
+class _Full(Exception):
+    """The application's SQL has raised SQLITE_FULL, upon which SQLite may roll back the whole transaction.
+
+    Either a volume is full, or an AUTOINCREMENT counter is exhausted. The rollback may have removed the evidence.
+    """
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+class Transactions:
+    def __init__(self, machine: StateMachine[Any], path: pathlib.Path, writer: Writer, readers: Readers) -> None:
+        self._machine, self._path, self._writer, self._readers = machine, path, writer, readers
+        self._changes_by_others = writer.pragma("data_version")
+
+    # Commands
+
+    def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
+        """Apply the first entries in one transaction, at least one. Return their results or exceptions."""
+        outcomes: list[Any] = []
+        try:
+            self._apply_into(outcomes, entries, until_s)
+            return outcomes
+        except _Full as full:
+            error = full.error
+        if outcomes:
+            return self.apply(entries[: len(outcomes)])
+        with contextlib.suppress(_Full), self._without_files(error):
+            self._apply_into(outcomes, entries[:1], until_s)
+            return outcomes
+        with self._transaction():
+            self._begin_entry(entries[0])
+        return [error]
+
+    def _apply_into(self, outcomes: list[Any], entries: Sequence[Entry], until_s: float) -> None:
+        writer, now = self._writer, runtime.monotonic
+        with self._transaction():
+            writer.has_changed_schema = False
+            tracked = TrackedEntries(entries)
+            for entry in tracked:
+                outcomes.append(self._apply_one(entry))
+                # After a change of the schema, a ROLLBACK TO in this transaction would abort the running statements.
+                if writer.has_changed_schema or now() >= until_s:
+                    tracked.stop()
+                    break
+
+    def _apply_one(self, entry: Entry) -> Any:
+        writer = self._writer
+        self._begin_entry(entry)
+        writer.own.execute("SAVEPOINT aioraft_command")
+        writer.is_checking, writer.veto, writer.refusal = True, None, None
+        try:
+            outcome = self._machine.apply(entry)
+        except Exception as error:
+            # A function may refuse a later row of a SELECT, long after `execute` has returned.
+            is_refused = type(error) is sqlite3.OperationalError and writer.refusal is not None
+            outcome = sqlite3.NotSupportedError(writer.refusal) if is_refused else error
+        finally:
+            writer.is_checking = False
+        writer.finish_statements()
+        if writer.callback_errors:
+            self._raise_fault_of_callback()
+        if writer.veto is not None and not isinstance(outcome, Exception):
+            outcome = writer.veto
+        if writer.errors or isinstance(outcome, Exception) or not writer.in_transaction:
+            self._handle_errors(outcome if isinstance(outcome, Exception) else None)
+        writer.own.execute("RELEASE aioraft_command")
+        return outcome
+
+    def _handle_errors(self, raised: Exception | None) -> None:
+        """Undo a command that has raised. A fault stops the node, even if `apply` has caught it."""
+        writer = self._writer
+        errors, writer.errors = writer.errors, []
+        for error in errors if raised is None else [*errors, raised]:
+            if self._machine.is_fault(error, self._path.parent):
+                raise error
+        _raise_if_local(errors)
+        if (full := next(filter(_is_full, errors), None)) is not None:
+            raise _Full(full)
+        if raised is not None and _is_full(raised):  # from a blob, or from another connection
+            raise _no_space(raised) from raised
+        if not writer.in_transaction:  # no other error that a command can cause ends it
+            raise sqlite3.OperationalError("SQLite has rolled the transaction back") from raised
+        if raised is not None:
+            writer.own.execute("ROLLBACK TO aioraft_command")
+
+    # The schema
+
+    def create(self, script: str) -> None:
+        """Run the first version. A dump lists its tables in any order, so its foreign keys hold only at its end."""
+        try:
+            self._run_version(1, script, None, checks_keys_at_end=False)
+        except sqlite3.Error as error:
+            if self._machine.is_fault(error, self._path.parent):
+                raise
+            self._run_version(1, script, None, checks_keys_at_end=True)
+
+    def migrate(self, version: int, script: str, entry: Entry) -> None:
+        # SQLite changes a column by rebuilding its table. Dropping the old one must not delete the rows that refer to
+        # it, so the foreign keys are checked at the end instead (https://sqlite.org/lang_altertable.html).
+        self._run_version(version, script, entry, checks_keys_at_end=drops_table(script))
+
+    def _run_version(self, version: int, script: str, entry: Entry | None, *, checks_keys_at_end: bool) -> None:
+        def run() -> None:
+            with self._transaction():
+                if entry is None:
+                    for statement in _OWN_TABLES:
+                        self._writer.own.execute(statement)
+                else:
+                    self._begin_entry(entry)
+                self._run_script(script)
+                self._writer.own.execute("INSERT INTO aioraft_schema VALUES (?, ?)", (version, script))
+                if checks_keys_at_end:
+                    self._check_foreign_keys()
+
+        try:
+            with self._pragma_set("foreign_keys", "OFF" if checks_keys_at_end else "ON", afterwards="ON"):
+                try:
+                    run()
+                except _Full as full:
+                    with self._without_files(full.error):
+                        run()
+        except _Full as full:
+            raise full.error from None
+        except sqlite3.Error as error:
+            _raise_if_local([error])
+            if _is_full(error):
+                raise _no_space(error) from error
+            raise
+        finally:
+            self._raise_fault_of_callback()  # the authorizer also runs for the statements around the script
+
+    def _run_script(self, script: str) -> None:
+        writer = self._writer
+        writer.is_checking = True
+        try:
+            writer.executescript(script)
+        except sqlite3.Error as error:
+            if _is_full(error):
+                raise _Full(error) from error
+            raise
+        finally:
+            writer.is_checking = False
+            writer.errors.clear()
+            writer.finish_statements()
+            self._raise_fault_of_callback()
+
+    def _check_foreign_keys(self) -> None:
+        if broken := self._writer.own.execute("SELECT * FROM pragma_foreign_key_check LIMIT 1").fetchall():
+            raise sqlite3.IntegrityError(f"a row of {broken[0][0]} would refer to none in {broken[0][2]}")
+
+    # Local failures
+
+    def _raise_fault_of_callback(self) -> None:
+        """Stop the node if SQLite has hidden an exception that only this process may have got."""
+        errors = self._writer.callback_errors.copy()
+        self._writer.callback_errors.clear()
+        is_fault = fault_check(self._machine, str(self._path.parent))
+        for error in errors:
+            is_local = not isinstance(error, Exception) or isinstance(error, MemoryError | InterruptedWrite)
+            if is_local or (is_fault and is_fault(error)):
+                raise error
+
+    @contextlib.contextmanager
+    def _without_files(self, full: Exception) -> Generator[None]:
+        """Surround the repetition of SQL that has raised `full`. SQLite then writes no file before the commit, so only
+        a counter can cause that error again.
+        """
+        own = self._writer.own
+        has_counters = own.execute("SELECT 1 FROM sqlite_master WHERE name = 'sqlite_sequence'").fetchall()
+        # A change of `temp_store` would drop the temporary views and triggers of `configure`.
+        if not has_counters or own.execute("SELECT 1 FROM sqlite_temp_master").fetchall():
+            raise _no_space(full) from full
+        _log.warning(
+            "SQLite has reported %r, so the entry runs again in memory. Unless an AUTOINCREMENT counter is exhausted, "
+            "free space in the data directory and in the temporary directory (SQLITE_TMPDIR)",
+            str(full),
+        )
+        with (
+            self._pragma_set("temp_store", "MEMORY", afterwards=self._writer.pragma("temp_store")),
+            self._pragma_set("cache_spill", "OFF", afterwards=bool(self._writer.pragma("cache_spill"))),
+        ):
+            yield
+
+    # Transactions
+
+    @contextlib.contextmanager
+    def _pragma_set(self, name: str, value: str, *, afterwards: object) -> Generator[None]:
+        self._writer.pragma(f"{name} = {value}")
+        try:
+            yield
+        finally:
+            self._writer.pragma(f"{name} = {afterwards}")
+
+    def _begin_entry(self, entry: Entry) -> None:
+        self._writer.own.execute(_STORE_POSITION, (entry.index, entry.term))
+        self._writer.functions.date_s = entry.wall_time or 0.0
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Generator[None]:
+        writer, of_thread = self._writer, self._readers.of_thread
+        writer.own.execute("BEGIN IMMEDIATE")
+        of_thread.lent = writer
+        try:
+            self._warn_of_other_writers()
+            yield
+            writer.own.execute("COMMIT")
+        finally:
+            of_thread.lent = None
+            if writer.in_transaction:
+                writer.own.execute("ROLLBACK")
+
+    def _warn_of_other_writers(self) -> None:
+        if (count := self._writer.pragma("data_version")) != self._changes_by_others:
+            self._changes_by_others = count
+            _log.warning(
+                "another program has written to %s, or has reset its WAL. If it has changed data, this copy differs "
+                "from the others: take another node's state with `aioraft repair`",
+                self._path,
+            )
+
+
+def _is_full(error: Exception) -> bool:
+    return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+
+
+def _no_space(error: Exception) -> OSError:
+    return OSError(errno.ENOSPC, f"SQLite has no room for its files, or its temporary ones (SQLITE_TMPDIR): {error}")
+
+
+def _raise_if_local(errors: Iterable[Exception]) -> None:
+    for error in errors:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF in _LOCAL_CODES:
+            raise OSError(errno.EIO, f"SQLite has failed on this node: {error}") from error

@@ -1,0 +1,145 @@
+"""`Wal`: everything that waits for the disk, so that a node can do it in a thread (rule C10).
+
+With `synchronous = NORMAL`, SQLite calls fsync in a checkpoint, and in the commit that resets the WAL after one. So
+automatic checkpoints are off, and each checkpoint ends with a commit of its own. Other commits only append.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import logging
+import os
+import pathlib
+import shutil
+import sqlite3
+import threading
+from collections.abc import Callable, Generator
+from typing import Final
+
+from .._binding._system.files import sync_file
+from ._connections import Writer
+
+_CHECKPOINT_PAGES: Final = 1000
+"""SQLite's default for `wal_autocheckpoint`."""
+
+PATIENT_BYTES: Final = 64 << 20
+"""Overlapping reads can keep the WAL from ever being reset. At this size, and each time it has doubled, a checkpoint
+waits for them."""
+_READER_WAIT_MS: Final = 50
+
+BYTES_MAX: Final = 1 << 30
+"""From this size on, such a checkpoint interrupts the reads first. It also does if the volume is filling up."""
+_INTERRUPTED_WAIT_MS: Final = 1000
+
+_VACUUM_PAGES_MAX: Final = 16_384
+"""With `auto_vacuum = INCREMENTAL`, one checkpoint returns this many free pages at most."""
+
+_log: Final = logging.getLogger("aioraft.sqlite")
+
+
+class Wal:
+    """Only `sync` and `raise_failure` may be called without the writer's lock."""
+
+    def __init__(self, path: pathlib.Path, writer: Writer, interrupt_reads: Callable[[], None]) -> None:
+        self._path, self._writer, self._interrupt_reads = path, writer, interrupt_reads
+        self._page_bytes: int = writer.pragma("page_size")
+        self._interval_bytes: int = (writer.pragma("wal_autocheckpoint") or _CHECKPOINT_PAGES) * self._page_bytes
+        self._due_bytes, self._patient_bytes = self._interval_bytes, PATIENT_BYTES
+        self._can_shrink = bool(writer.pragma("auto_vacuum"))
+        writer.pragma("wal_autocheckpoint = 0")
+        # A reset truncates the file to this size. So a larger file means that a checkpoint is due.
+        writer.pragma(f"journal_size_limit = {self._interval_bytes}")
+        self._disk_lock = threading.Lock()
+        self._failure: Exception | None = None
+        # Closing a file drops the process's POSIX locks on it, but SQLite has none on the WAL.
+        self._file = path.with_name(f"{path.name}-wal").open("r+b", buffering=0)
+
+    def start(self) -> None:
+        """Make the first commit, which syncs the header of a new WAL."""
+        try:
+            self._commit()
+        except sqlite3.OperationalError as error:  # the node can still serve reads
+            if error.sqlite_errorcode not in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL):
+                raise
+
+    def close(self) -> None:
+        with self._disk_lock:
+            self._file.close()
+
+    def sync(self) -> None:
+        """Make all earlier commits durable. Each is in the WAL, or a checkpoint has synced it to the database."""
+        with self._using_disk():
+            sync_file(self._file.fileno())
+
+    def raise_failure(self) -> None:
+        """A failed fsync may have lost data, and the next one would succeed. So a failure lasts until a restart."""
+        if self._failure is not None:
+            raise OSError(errno.EIO, f"an earlier checkpoint or sync has failed: {self._failure}") from self._failure
+
+    @contextlib.contextmanager
+    def _using_disk(self) -> Generator[None]:
+        with self._disk_lock:
+            self.raise_failure()
+            try:
+                yield
+            except Exception as error:
+                self._failure = error
+                raise
+
+    # Checkpoints
+
+    def needs_checkpoint(self) -> bool:
+        size_bytes = self._size_bytes()
+        if self._can_shrink and size_bytes <= self._interval_bytes:
+            # A DELETE can free much more than it writes, and only a checkpoint truncates the database.
+            used_pages: int = self._writer.pragma("page_count") - self._writer.pragma("freelist_count")
+            unused_bytes: int = self._path.stat().st_size - used_pages * self._page_bytes
+            return unused_bytes > self._interval_bytes
+        return size_bytes > self._due_bytes
+
+    def checkpoint(self) -> None:
+        """Copy the WAL to the database and reset it, as far as readers allow."""
+        with self._using_disk():
+            self._can_shrink = bool(self._writer.pragma("auto_vacuum"))
+            if self._can_shrink:
+                self._writer.own.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES_MAX})")
+            self._can_shrink &= self._copy_and_commit("PASSIVE")
+            if (size_bytes := self._size_bytes()) > max(self._patient_bytes, self._interval_bytes):
+                self._patient_bytes = 2 * size_bytes if size_bytes > BYTES_MAX else min(2 * size_bytes, BYTES_MAX)
+                self._outwait_readers(size_bytes)
+            if (size_bytes := self._size_bytes()) <= self._interval_bytes:
+                self._due_bytes, self._patient_bytes = self._interval_bytes, PATIENT_BYTES
+            else:
+                self._due_bytes = size_bytes + self._interval_bytes
+
+    def _outwait_readers(self, size_bytes: int) -> None:
+        is_at_limit = size_bytes > BYTES_MAX or shutil.disk_usage(self._path).free < 2 * size_bytes
+        if is_at_limit:
+            self._interrupt_reads()
+        if self._copy_and_commit("RESTART", _INTERRUPTED_WAIT_MS if is_at_limit else _READER_WAIT_MS):
+            return
+        if is_at_limit:
+            _log.warning(
+                "the WAL of %s has %d MiB, and grows until a long read transaction ends: look for another program that "
+                "has the database open, a cursor that a thread has not read to its end, or a running backup",
+                self._path,
+                size_bytes >> 20,
+            )
+
+    def _copy_and_commit(self, mode: str, wait_ms: int = 0) -> bool:
+        """Return whether no reader was in the way."""
+        writer = self._writer
+        lock_wait_ms = writer.pragma("busy_timeout")
+        writer.pragma(f"busy_timeout = {wait_ms}")
+        [(is_busy, frames, copied_frames)] = writer.own.execute(f"PRAGMA main.wal_checkpoint({mode})").fetchall()
+        writer.pragma(f"busy_timeout = {lock_wait_ms}")
+        self._commit()
+        return not is_busy and bool(frames == copied_frames)
+
+    def _commit(self) -> None:
+        """Unlike an UPDATE that changes nothing, this always writes a page."""
+        self._writer.pragma(f"user_version = {self._writer.pragma('user_version')}")
+
+    def _size_bytes(self) -> int:
+        return os.fstat(self._file.fileno()).st_size

@@ -1,0 +1,88 @@
+"""`Watchdog`: interrupts a query that is blocking the event loop.
+
+A progress handler could not do this. SQLite does not call it within one long step, such as `count(*)` of a table, each
+call needs the GIL, and the application may have a handler of its own.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final
+
+from .._binding._database import UNFINISHED
+from .._binding._runtime import runtime
+from ._connections import Reader
+
+_IDLE_TICKS: Final = 10
+"""After this many ticks without a query, the thread sleeps until the next one."""
+
+
+class Watchdog:
+    """A thread that looks at the running query once per tick, so that a quick query needs no system call."""
+
+    def __init__(self, tick_s: float) -> None:
+        self._tick_s = tick_s
+        self._lock = threading.Lock()
+        """Keeps an interrupt from reaching a statement after its query has ended."""
+        self._running: tuple[Reader, Callable[[], bool]] | None = None
+        self._query_count = 0
+        self._is_ticking = self._is_closed = False
+        self._woken: threading.Semaphore | None = None
+        """Exists once the thread does."""
+
+    def run(
+        self, reader: Reader, query: Callable[[bytes], object], question: bytes, must_stop: Callable[[], bool]
+    ) -> object:
+        """See `EmbeddedDatabase.query_until`."""
+        try:
+            with self._lock:
+                self._running = reader, must_stop
+                self._query_count += 1
+                if not self._is_ticking:
+                    self._wake()
+            answer = query(question)
+        except Exception:
+            if not reader.is_aborted:
+                raise
+            answer = UNFINISHED
+        finally:
+            with self._lock:
+                self._running = None
+            if reader.is_aborted:
+                reader.end_reads()
+                answer = UNFINISHED  # `query` may have caught the error, and returned a partial result
+        return answer
+
+    def close(self) -> None:
+        self._is_closed = True
+        if self._woken is not None:
+            self._woken.release()
+
+    def _wake(self) -> None:
+        if self._woken is not None:
+            self._woken.release()
+        elif runtime.has_threads:
+            runtime.start_thread("aioraft-watchdog", self._watch, woken := threading.Semaphore())
+            self._woken = woken
+        self._is_ticking = True
+
+    def _watch(self, woken: threading.Semaphore) -> None:
+        while woken.acquire() and not self._is_closed:
+            self._tick_until_idle()
+
+    def _tick_until_idle(self) -> None:
+        idle_ticks = 0
+        while True:
+            count = self._query_count
+            runtime.pause_thread(self._tick_s)
+            with self._lock:
+                if count != self._query_count:
+                    idle_ticks = 0
+                elif self._running is not None:
+                    reader, must_stop = self._running
+                    if reader.is_aborted or must_stop():
+                        reader.abort()  # at each tick, because SQLite ignores an interrupt between two statements
+                elif (idle_ticks := idle_ticks + 1) == _IDLE_TICKS:
+                    self._is_ticking = False
+                    return

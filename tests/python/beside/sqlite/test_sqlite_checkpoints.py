@@ -1,0 +1,118 @@
+"""Writes leave the event loop responsive, and the WAL stays bounded (rule C10)."""
+
+import asyncio
+import collections
+import contextlib
+import itertools
+import sqlite3
+import statistics
+import time
+from unittest import mock
+
+import pytest
+
+import aioraft
+from aioraft.testing import Cluster
+from databases import Statements, configured, fill, run, sql
+from waiting import until
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
+
+COUNT = b"SELECT count(*) FROM shelf"
+Frequent = configured("PRAGMA wal_autocheckpoint = 50")
+
+
+@contextlib.contextmanager
+def hanging_checkpoints(node):
+    """Those of `node` end with this block, and those of the other nodes at once."""
+
+    def begin(_, checkpoint):
+        checkpoint()
+        return ended if checkpoint.__self__ is node.state_machine.__embedded_database__() else asyncio.gather()
+
+    ended = asyncio.get_running_loop().create_future()
+    with mock.patch("aioraft._binding._replica._database_machine.run_in_thread", begin):
+        try:
+            yield
+        finally:
+            ended.set_result(None)
+
+
+@pytest.mark.parametrize(("command_s", "per_turn"), [(0.002, 4), (0.05, 1)])
+async def test_a_burst_is_applied_in_short_turns(command_s, per_turn):
+    class Slow(Statements):
+        def apply(self, entry):
+            applied_in[turn] += 1
+            time.sleep(command_s)
+            asyncio.get_running_loop().call_soon(end_turn)
+            return int(entry.data)
+
+    def end_turn():
+        nonlocal turn
+        turn += 1
+
+    turn, applied_in = 0, collections.Counter()
+    async with Cluster(1, Slow) as cluster:
+        assert await cluster.nodes[0].propose_many([b"%d" % it for it in range(60)]) == list(range(60))
+    assert statistics.median(applied_in.values()) == per_turn
+
+
+async def test_entries_and_snapshots_wait_for_a_checkpoint_and_reads_do_not():
+    async with Cluster(1, Frequent) as cluster, cluster.connect() as client:
+        [node] = cluster.nodes
+        with hanging_checkpoints(node):
+            await node.propose(sql(fill(300)))
+            assert await node.query(COUNT) == [(300,)]
+            assert await anext(client.watch(COUNT)) == [[300]]
+            waiting = [asyncio.ensure_future(it) for it in (node.snapshot(), node.propose(sql(fill(1))))]
+            assert not (await asyncio.wait(waiting, timeout=0.2))[0]
+            assert await client.query(COUNT, stale=True) == [[300]]
+            with pytest.raises(aioraft.ReadTimeoutError):
+                await node.query(COUNT, timeout=0.2)
+        await asyncio.gather(*waiting)
+
+
+async def test_a_node_that_closes_during_a_checkpoint_still_answers_its_proposals():
+    async with Cluster(1, Frequent) as cluster:
+        [node] = cluster.nodes
+        with hanging_checkpoints(node):
+            await node.propose(sql(fill(300)))
+            waiting = [asyncio.ensure_future(it) for it in (node.propose(sql("SELECT 1")), node.aclose())]
+            assert not (await asyncio.wait(waiting, timeout=0.2))[0]
+        assert await asyncio.gather(*waiting) == [[(1,)], None]
+
+
+async def test_a_hanging_checkpoint_is_a_stall_and_its_node_sees_that_it_no_longer_leads():
+    async with Cluster(3, Frequent) as cluster:
+        leader = await cluster.leader()
+        with hanging_checkpoints(leader):
+            await leader.propose(sql(fill(300)))
+            async with asyncio.timeout(30):
+                async for change in leader.leadership():
+                    if change.leader != leader.id:
+                        break
+            assert "checkpoint" in leader.status().stall
+        await until(lambda: leader.status().stall is None, "the end of the stall")
+
+
+async def test_a_failed_sync_is_not_repeated(opened):
+    machine = opened()
+    with mock.patch("aioraft.sqlite._wal.sync_file", side_effect=OSError("lost")), pytest.raises(OSError, match="lost"):
+        machine.make_durable()()
+    for later in machine.make_durable(), lambda: run(machine):
+        with pytest.raises(OSError, match=r"earlier checkpoint or sync has failed: lost"):
+            later()
+
+
+async def test_a_reader_of_another_program_is_logged_and_the_wal_shrinks_after_it(opened, tmp_path, caplog):
+    with mock.patch.multiple("aioraft.sqlite._wal", PATIENT_BYTES=1 << 19, BYTES_MAX=1 << 20, _INTERRUPTED_WAIT_MS=1):
+        machine, sizes = opened(Frequent, tmp_path), []
+        with contextlib.closing(sqlite3.connect(tmp_path / "state.sqlite3")) as other:
+            for statement in itertools.chain(["BEGIN"], [COUNT.decode()] * 5, ["COMMIT"]):
+                other.execute(statement).fetchall()
+                run(machine, fill(300))
+                sizes.append((tmp_path / "state.sqlite3-wal").stat().st_size)
+    assert sizes[-2] > 1 << 20
+    assert sizes[0] == sizes[-1] == 50 * 4096
+    assert caplog.text.count("grows until a long read transaction ends") == 1
+    assert "another program has written" not in caplog.text
