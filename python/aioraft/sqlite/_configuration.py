@@ -26,8 +26,6 @@ _WRITER_SETTINGS: Final = (
     # On macOS, an fsync alone leaves the data in the drive's cache.
     "fullfsync = ON",
     "foreign_keys = ON",
-    # It would last only until the first commit.
-    "defer_foreign_keys = OFF",
     # The date functions are Python functions here, which an untrusted schema could not call.
     "trusted_schema = ON",
 )

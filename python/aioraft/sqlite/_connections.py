@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
 import os
 import pathlib
 import sqlite3
 import threading
 import weakref
-from collections.abc import Callable, Generator, Iterable, MutableSet
+from collections.abc import Callable, Generator, Iterable
 from typing import Any, Final, NoReturn, Self, TypeVar
 
 from ._callbacks import RecordingConnection
@@ -31,6 +32,9 @@ OWN_PREFIX: Final = "aioraft_"
 _UNCHECKED_MARK: Final = "\n-- unchecked"
 """Ends each statement that the authorizer has not checked. It does not see a cached one again, so no statement of a
 command may have the same text."""
+
+_new_cursor: Final = sqlite3.Connection.cursor
+_execute: Final = sqlite3.Cursor.execute
 
 _ROWID_MAX: Final = 2**63 - 1
 
@@ -73,6 +77,10 @@ class InterruptedWrite(OSError):
         )
 
 
+def own_statement(sql: str) -> str:
+    return sql + _UNCHECKED_MARK
+
+
 def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False, is_confined: bool = False) -> C:
     """Return a connection without implicit transactions. Unless it `is_confined`, any thread may use it."""
     return sqlite3.connect(
@@ -88,23 +96,28 @@ def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False, is
 class _Connection(sqlite3.Connection):
     """Knows its cursors and blobs. One that is half read keeps its statement running."""
 
-    _unfinished: MutableSet[sqlite3.Cursor | sqlite3.Blob]
-
     adapt: Callable[[str], str] | None = None
     """While `configure` runs: returns the statement to run in place of the given one."""
 
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        # A `WeakSet` would add two Python calls to each statement.
+        self._unfinished: set[weakref.ref[sqlite3.Cursor] | weakref.ref[sqlite3.Blob]] = set()
+
     @contextlib.contextmanager
     def being_configured(self, adapt: Callable[[str], str]) -> Generator[None]:
-        """As on a plain connection, a statement ends with its cursor, even if its rows were not fetched."""
-        unfinished, self._unfinished, self.adapt = self._unfinished, weakref.WeakSet(), adapt
+        self.adapt = adapt
         try:
             yield
         finally:
+            self.adapt = None
             self.finish_statements()
-            self._unfinished, self.adapt = unfinished, None
+
+    def _track(self, opened: Any) -> None:
+        self._unfinished.add(weakref.ref(opened, self._unfinished.discard))
 
     def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
-        self._unfinished.add(blob := super().blobopen(*arguments, **options))
+        self._track(blob := super().blobopen(*arguments, **options))
         return blob
 
     # Those of the base class do not call `cursor` in every version of Python.
@@ -123,7 +136,8 @@ class _Connection(sqlite3.Connection):
 
     def finish_statements(self) -> None:
         while self._unfinished:
-            self._unfinished.pop().close()
+            if (opened := self._unfinished.pop()()) is not None:
+                opened.close()
 
     def close(self) -> None:
         raise sqlite3.NotSupportedError("self.db serves all commands and queries: its node closes it")
@@ -148,7 +162,6 @@ class Reader(_Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
         super().__init__(*arguments, **options)
-        self._unfinished = weakref.WeakSet()
         sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # a temporary table could hide one of the state
 
     def __del__(self) -> None:
@@ -167,13 +180,25 @@ class Reader(_Connection):
     def cursor(self, factory: Any = None) -> Any:
         if self.thread_id != threading.get_ident():
             return self.of_current_thread().cursor(factory)
-        cursor = sqlite3.Connection.cursor(self, factory or _ReadCursor)
-        self._unfinished.add(cursor)
+        cursor = _new_cursor(self, factory or _ReadCursor)
+        self._track(cursor)
         return cursor
+
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        if self.is_aborted or self.adapt is not None or self.thread_id != threading.get_ident():
+            return super().execute(sql, parameters)
+        # Each Python call would add several percent to a point read.
+        cursor = _new_cursor(self, _ReadCursor)
+        self._unfinished.add(weakref.ref(cursor, self._unfinished.discard))
+        return _execute(cursor, sql, parameters)
 
     def set_progress_handler(self, progress_handler: Any, n: int) -> None:
         super().set_progress_handler(progress_handler, n)
         self._progress = progress_handler, n
+
+    @property
+    def has_cursors(self) -> bool:
+        return bool(self._unfinished)
 
     def pin_state(self) -> sqlite3.Cursor:
         """Keep the current state until the cursor is closed. Unlike BEGIN, this outlasts the application's COMMIT.
@@ -206,7 +231,7 @@ class _ReadCursor(sqlite3.Cursor):
         reader: Any = self.connection
         if reader.is_aborted:
             raise sqlite3.OperationalError("interrupted")
-        sqlite3.Cursor.execute(self, sql if reader.adapt is None else reader.adapt(sql), parameters)
+        _execute(self, sql if reader.adapt is None else reader.adapt(sql), parameters)
         return self
 
     def executescript(self, script: str, /) -> sqlite3.Cursor:
@@ -221,10 +246,12 @@ class Writer(_Connection, RecordingConnection):
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        # Strong references: when a statement ends must not depend on the garbage collector.
-        self._unfinished = set()
+        self._of_entry: list[sqlite3.Cursor | sqlite3.Blob] = []
+        """Strong references: when an entry's statement ends must not depend on the garbage collector."""
         self.own: sqlite3.Cursor = _OwnCursor(self)
         """For the statements of `SQLiteStateMachine`."""
+        self.run_own: Callable[..., sqlite3.Cursor] = functools.partial(_execute, self.own)
+        """As `own.execute`, without a Python call. It takes the result of `own_statement`."""
         self.is_checking = False
         """Whether the user's code runs."""
         self.errors: list[Exception] = []
@@ -240,9 +267,22 @@ class Writer(_Connection, RecordingConnection):
     def cursor(self, factory: Any = None) -> Any:
         if factory is not None:
             raise sqlite3.NotSupportedError("a cursor of another class would skip the checks of self.db: leave it out")
-        cursor = sqlite3.Connection.cursor(self, _CheckedCursor)
-        self._unfinished.add(cursor)
+        self._track(cursor := _new_cursor(self, _CheckedCursor))
         return cursor
+
+    def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+        self._track(cursor := _new_cursor(self, _CheckedCursor))
+        return cursor._run(_execute, sql, parameters)
+
+    def _track(self, opened: Any) -> None:
+        if self.adapt is None:
+            self._of_entry.append(opened)
+        else:  # as on a plain connection, a pragma ends with its cursor, even if its rows were not fetched
+            super()._track(opened)
+
+    def finish_entry(self) -> None:
+        while self._of_entry:
+            self._of_entry.pop().close()
 
     def pragma(self, text: str) -> Any:
         """Run a pragma of our own, and return its first value, if any."""
@@ -326,7 +366,7 @@ class _OwnCursor(sqlite3.Cursor):
     __slots__ = ()
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        sqlite3.Cursor.execute(self, sql + _UNCHECKED_MARK, parameters)
+        _execute(self, sql + _UNCHECKED_MARK, parameters)
         return self
 
 
@@ -353,7 +393,7 @@ class _CheckedCursor(sqlite3.Cursor):
     __next__ = _recording_errors(sqlite3.Cursor.__next__)
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        return self._run(sqlite3.Cursor.execute, sql, parameters)
+        return self._run(_execute, sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         return self._run(sqlite3.Cursor.executemany, sql, parameters)

@@ -52,7 +52,7 @@ class Copies:
         """Raise if SQLite reports corruption. It copies pages without looking at them."""
         try:
             with self._readers.for_maintenance(copy) as cursor:
-                cursor.execute("PRAGMA ignore_check_constraints = ON")  # they may depend on the date of their entry
+                # A read-only connection skips CHECK constraints, which may depend on the date of their entry.
                 problems = [text for (text,) in cursor.execute("PRAGMA main.quick_check") if text != "ok"]
         except Exception as error:
             if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
@@ -62,8 +62,8 @@ class Copies:
         for problem in problems:
             if not _ABOUT_VIRTUAL_TABLE.match(problem):
                 raise sqlite3.DatabaseError(
-                    f"{self._path} is corrupt ({' '.join(problem.split())[:200]}): stop this node, move the files in "
-                    "that folder away, and take another node's state with `aioraft replay DATA_DIR --from NODE`"
+                    "the database is corrupt: stop this node, move its folder state-machine away, and run `aioraft "
+                    f"replay DATA_DIR --from NODE`. quick_check of {self._path}: {' '.join(problem.split())[:200]}"
                 )
             _log.warning("a virtual table in %s is inconsistent, and should be rebuilt: %r", self._path, problem)
 

@@ -1,12 +1,13 @@
 """`Readers`: a read-only connection for each thread, and a pool for the queries that run in threads.
 
 `sqlite3` crashes the process if one thread closes a cursor or a connection that another is using. So a thread does
-nothing to another thread's connection but interrupt it, and the last reference to a connection closes it.
+nothing to another thread's connection but interrupt it, and leaves it to its thread or to the garbage collector.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import pathlib
 import sqlite3
 import threading
@@ -17,8 +18,20 @@ from .._binding._database import UNFINISHED
 from ._connections import Reader, connect
 
 
+class _ThreadEnd:
+    """Kept in a thread-local, it calls a function when its thread ends."""
+
+    def __init__(self, function: Callable[[], None]) -> None:
+        self._function, self._thread_id = function, threading.get_ident()
+
+    def __del__(self) -> None:
+        if threading.get_ident() == self._thread_id:
+            self._function()
+
+
 class _OfThread(threading.local):
     reader: Reader | None = None
+    end: _ThreadEnd | None = None
     lent: sqlite3.Connection | None = None
     """Replaces `reader` for a while: the writer in a command, or the connection of a `PinnedRead`."""
 
@@ -45,7 +58,15 @@ class Readers:
         reader = of_thread.reader = self._open(self._path)
         with self._lock:
             self._of_other_threads.add(reader)
+        of_thread.end = _ThreadEnd(functools.partial(self._close_unless_used, reader))
         return reader
+
+    def _close_unless_used(self, reader: Reader) -> None:
+        """A connection is part of a reference cycle. With a thread for each request, its files would pile up."""
+        if not reader.has_cursors:
+            with self._lock:
+                self._of_other_threads.discard(reader)
+                reader.close_for_good()
 
     def of_node(self) -> Reader:
         """Return the reader of the thread that applies the entries. Each entry closes its cursors, so `sqlite3` must

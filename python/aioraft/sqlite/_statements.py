@@ -97,6 +97,7 @@ def _recomputed_parts(statement: str) -> Iterator[str]:
                     break
 
 
+@functools.lru_cache(maxsize=128)
 def is_plain(sql: str) -> bool:
     """A quick test, which nearly all statements pass: it changes no schema, and `why_refused` would find nothing."""
     capitals = sql.upper()

@@ -30,6 +30,11 @@ _QUERY_BUDGET_S: Final = 0.003
 """With threads, a query may run on the event loop for once or twice this time."""
 _DEADLINE_TICK_S: Final = 0.02
 
+_DUMPED_VIRTUAL_TABLE: Final = (
+    ". A dump does that for a virtual table: use its CREATE VIRTUAL TABLE statement instead, leave out its shadow "
+    "tables, and insert its rows"
+)
+
 _log: Final = logging.getLogger("aioraft.sqlite")
 
 
@@ -97,7 +102,8 @@ class Store:
         except sqlite3.Error as error:
             if self._machine.is_fault(error, self._path.parent):
                 raise
-            raise ConfigError(f"{name}.schema[1] cannot be run: {error}") from error
+            advice = _DUMPED_VIRTUAL_TABLE if "sqlite_master may not be modified" in str(error) else ""
+            raise ConfigError(f"{name}.schema[1] cannot be run: {error}{advice}") from error
 
     def _check_stored_schema(self, db: sqlite3.Connection) -> None:
         """With edited SQL, a new node would get other tables than the ones that have run the old text."""

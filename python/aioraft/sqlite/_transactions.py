@@ -15,7 +15,7 @@ from .. import Entry, StateMachine
 from .._binding._runtime import runtime
 from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
-from ._connections import InterruptedWrite, Writer
+from ._connections import InterruptedWrite, Writer, own_statement
 from ._readers import Readers
 from ._statements import drops_table
 
@@ -25,7 +25,14 @@ _OWN_TABLES: Final = (
 )
 
 # It also gives `last_insert_rowid()` and `changes()` the same values on all nodes, whatever has run there before.
-_STORE_POSITION: Final = "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ?, ?)"
+_STORE_POSITION: Final = own_statement(
+    "INSERT OR REPLACE INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, ?, ?)"
+)
+_SAVEPOINT: Final = own_statement("SAVEPOINT aioraft_command")
+_RELEASE: Final = own_statement("RELEASE aioraft_command")
+_BEGIN: Final = own_statement("BEGIN IMMEDIATE")
+_COMMIT: Final = own_statement("COMMIT")
+_DATA_VERSION: Final = own_statement("PRAGMA data_version")
 
 _LOCAL_CODES: Final = frozenset(
     {sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_PERM, sqlite3.SQLITE_PROTOCOL}
@@ -45,10 +52,38 @@ class _Full(Exception):
         self.error = error
 
 
+class _Transaction:
+    """A reusable context manager, in whose body `db` is the writer."""
+
+    def __init__(self, path: pathlib.Path, writer: Writer, readers: Readers) -> None:
+        self._path, self._writer, self._readers = path, writer, readers
+        self._changes_by_others = writer.run_own(_DATA_VERSION).fetchall()
+
+    def __enter__(self) -> None:
+        self._writer.run_own(_BEGIN)
+        if (count := self._writer.run_own(_DATA_VERSION).fetchall()) != self._changes_by_others:
+            self._changes_by_others = count
+            _log.warning(
+                "another program has written to %s, or has reset its WAL. If it has changed data, this copy differs "
+                "from the others: take another node's state with `aioraft repair`",
+                self._path,
+            )
+        self._readers.of_thread.lent = self._writer
+
+    def __exit__(self, raised: object, *_: object) -> None:
+        writer, self._readers.of_thread.lent = self._writer, None
+        try:
+            if raised is None:
+                writer.run_own(_COMMIT)
+        finally:
+            if writer.in_transaction:
+                writer.own.execute("ROLLBACK")
+
+
 class Transactions:
     def __init__(self, machine: StateMachine[Any], path: pathlib.Path, writer: Writer, readers: Readers) -> None:
-        self._machine, self._path, self._writer, self._readers = machine, path, writer, readers
-        self._changes_by_others = writer.pragma("data_version")
+        self._machine, self._path, self._writer = machine, path, writer
+        self._transaction = _Transaction(path, writer, readers)
 
     # Commands
 
@@ -65,13 +100,13 @@ class Transactions:
         with contextlib.suppress(_Full), self._without_files(error):
             self._apply_into(outcomes, entries[:1], until_s)
             return outcomes
-        with self._transaction():
+        with self._transaction:
             self._begin_entry(entries[0])
         return [error]
 
     def _apply_into(self, outcomes: list[Any], entries: Sequence[Entry], until_s: float) -> None:
         writer, now = self._writer, runtime.monotonic
-        with self._transaction():
+        with self._transaction:
             writer.has_changed_schema = False
             tracked = TrackedEntries(entries)
             for entry in tracked:
@@ -84,7 +119,7 @@ class Transactions:
     def _apply_one(self, entry: Entry) -> Any:
         writer = self._writer
         self._begin_entry(entry)
-        writer.own.execute("SAVEPOINT aioraft_command")
+        writer.run_own(_SAVEPOINT)
         writer.is_checking, writer.veto, writer.refusal = True, None, None
         try:
             outcome = self._machine.apply(entry)
@@ -94,14 +129,14 @@ class Transactions:
             outcome = sqlite3.NotSupportedError(writer.refusal) if is_refused else error
         finally:
             writer.is_checking = False
-        writer.finish_statements()
+        writer.finish_entry()
         if writer.callback_errors:
             self._raise_fault_of_callback()
         if writer.veto is not None and not isinstance(outcome, Exception):
             outcome = writer.veto
         if writer.errors or isinstance(outcome, Exception) or not writer.in_transaction:
             self._handle_errors(outcome if isinstance(outcome, Exception) else None)
-        writer.own.execute("RELEASE aioraft_command")
+        writer.run_own(_RELEASE)
         return outcome
 
     def _handle_errors(self, raised: Exception | None) -> None:
@@ -139,7 +174,7 @@ class Transactions:
 
     def _run_version(self, version: int, script: str, entry: Entry | None, *, checks_keys_at_end: bool) -> None:
         def run() -> None:
-            with self._transaction():
+            with self._transaction:
                 if entry is None:
                     for statement in _OWN_TABLES:
                         self._writer.own.execute(statement)
@@ -179,7 +214,7 @@ class Transactions:
         finally:
             writer.is_checking = False
             writer.errors.clear()
-            writer.finish_statements()
+            writer.finish_entry()
             self._raise_fault_of_callback()
 
     def _check_foreign_keys(self) -> None:
@@ -219,8 +254,6 @@ class Transactions:
         ):
             yield
 
-    # Transactions
-
     @contextlib.contextmanager
     def _pragma_set(self, name: str, value: str, *, afterwards: object) -> Generator[None]:
         self._writer.pragma(f"{name} = {value}")
@@ -230,31 +263,8 @@ class Transactions:
             self._writer.pragma(f"{name} = {afterwards}")
 
     def _begin_entry(self, entry: Entry) -> None:
-        self._writer.own.execute(_STORE_POSITION, (entry.index, entry.term))
+        self._writer.run_own(_STORE_POSITION, (entry.index, entry.term))
         self._writer.functions.date_s = entry.wall_time or 0.0
-
-    @contextlib.contextmanager
-    def _transaction(self) -> Generator[None]:
-        writer, of_thread = self._writer, self._readers.of_thread
-        writer.own.execute("BEGIN IMMEDIATE")
-        of_thread.lent = writer
-        try:
-            self._warn_of_other_writers()
-            yield
-            writer.own.execute("COMMIT")
-        finally:
-            of_thread.lent = None
-            if writer.in_transaction:
-                writer.own.execute("ROLLBACK")
-
-    def _warn_of_other_writers(self) -> None:
-        if (count := self._writer.pragma("data_version")) != self._changes_by_others:
-            self._changes_by_others = count
-            _log.warning(
-                "another program has written to %s, or has reset its WAL. If it has changed data, this copy differs "
-                "from the others: take another node's state with `aioraft repair`",
-                self._path,
-            )
 
 
 def _is_full(error: Exception) -> bool:

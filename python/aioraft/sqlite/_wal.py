@@ -104,7 +104,8 @@ class Wal:
             self._can_shrink = bool(self._writer.pragma("auto_vacuum"))
             if self._can_shrink:
                 self._writer.own.executescript(f"PRAGMA incremental_vacuum({_VACUUM_PAGES_MAX})")
-            self._can_shrink &= self._copy_and_commit("PASSIVE")
+            self._can_shrink &= self._copy("PASSIVE")
+            self._commit()
             if (size_bytes := self._size_bytes()) > max(self._patient_bytes, self._interval_bytes):
                 self._patient_bytes = 2 * size_bytes if size_bytes > BYTES_MAX else min(2 * size_bytes, BYTES_MAX)
                 self._outwait_readers(size_bytes)
@@ -117,9 +118,12 @@ class Wal:
         is_at_limit = size_bytes > BYTES_MAX or shutil.disk_usage(self._path).free < 2 * size_bytes
         if is_at_limit:
             self._interrupt_reads()
-        if self._copy_and_commit("RESTART", _INTERRUPTED_WAIT_MS if is_at_limit else _READER_WAIT_MS):
-            return
-        if is_at_limit:
+        lock_wait_ms = self._writer.pragma("busy_timeout")
+        self._writer.pragma(f"busy_timeout = {_INTERRUPTED_WAIT_MS if is_at_limit else _READER_WAIT_MS}")
+        is_complete = self._copy("RESTART")
+        self._writer.pragma(f"busy_timeout = {lock_wait_ms}")
+        self._commit()
+        if is_at_limit and not is_complete:
             _log.warning(
                 "the WAL of %s has %d MiB, and grows until a long read transaction ends: look for another program that "
                 "has the database open, a cursor that a thread has not read to its end, or a running backup",
@@ -127,14 +131,9 @@ class Wal:
                 size_bytes >> 20,
             )
 
-    def _copy_and_commit(self, mode: str, wait_ms: int = 0) -> bool:
+    def _copy(self, mode: str) -> bool:
         """Return whether no reader was in the way."""
-        writer = self._writer
-        lock_wait_ms = writer.pragma("busy_timeout")
-        writer.pragma(f"busy_timeout = {wait_ms}")
-        [(is_busy, frames, copied_frames)] = writer.own.execute(f"PRAGMA main.wal_checkpoint({mode})").fetchall()
-        writer.pragma(f"busy_timeout = {lock_wait_ms}")
-        self._commit()
+        [(is_busy, frames, copied_frames)] = self._writer.own.execute(f"PRAGMA main.wal_checkpoint({mode})").fetchall()
         return not is_busy and bool(frames == copied_frames)
 
     def _commit(self) -> None:
@@ -142,4 +141,4 @@ class Wal:
         self._writer.pragma(f"user_version = {self._writer.pragma('user_version')}")
 
     def _size_bytes(self) -> int:
-        return os.fstat(self._file.fileno()).st_size
+        return self._file.seek(0, os.SEEK_END)

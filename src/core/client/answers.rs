@@ -14,7 +14,7 @@ use crate::engine::versions;
 use crate::engine::{epoch, NodeId};
 use crate::messages::admin::{ListedPeer, LockList, Status};
 use crate::messages::client::answers::{decode_claims, decode_range};
-use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply};
+use crate::messages::client::{read_answers, ClientRead, ClientRequest, ReadFailure, Reply, DEFERRED_BIT};
 use crate::messages::wire::printable;
 use crate::messages::Address;
 use crate::mutants::{self, Mutant};
@@ -128,6 +128,10 @@ impl<C: Connection> Client<C> {
             }
             Reply::Answered { call: NUDGE, .. } | Reply::Failed { call: NUDGE, problem: ReadFailure::TimedOut, .. } => {
                 host.is_nudged = false;
+            }
+            Reply::Answered { call, .. } if call & DEFERRED_BIT != 0 => {
+                host.health.stuck_at = None;
+                self.calls.mark_deferred(call & !DEFERRED_BIT, self.now_ns);
             }
             Reply::Answered { call, index, answer } => self.handle_call_answer(host, call, index, answer),
             Reply::Failed { call: HEARTBEAT, .. } => self.handle_heartbeat_answer(host),
@@ -342,7 +346,8 @@ impl<C: Connection> Client<C> {
         let (now, applied_index) = (self.now, status.application_applied);
         let has_work = std::mem::take(&mut host.health.is_checking)
             || applied_index < status.commit
-            || self.calls.awaits_query(status.leader != 0);
+            || self.calls.awaits_query(status.leader != 0)
+            || status.stall.is_some() && self.calls.has_deferred();
         let stuck_at = host.health.stuck_at.filter(|(before, _)| *before == applied_index && has_work);
         let Some((_, since)) = stuck_at else {
             (host.health.stuck_at, host.health.is_hung) = (has_work.then_some((applied_index, now)), false);

@@ -90,6 +90,8 @@ pub struct PendingCall {
     pub question: Question,
     /// Whether it was sent on the current connection.
     pub is_sent: bool,
+    /// Whether the current host finishes it in a thread.
+    pub is_deferred: bool,
     /// The bytes with which it counts as in flight.
     counted_bytes: usize,
     times: RequestTimes,
@@ -118,6 +120,8 @@ pub struct Calls {
     last_number: u64,
     pending: BTreeMap<u64, PendingCall>,
     queues: [Queue; 3],
+    /// How many pending calls are deferred.
+    deferred_count: usize,
     /// The numbers of the waits, by their tokens.
     waits: BTreeMap<Token, u64>,
     /// The same for the watches of holders.
@@ -132,6 +136,7 @@ impl Default for Calls {
     fn default() -> Self {
         Self {
             last_number: 0,
+            deferred_count: 0,
             pending: BTreeMap::new(),
             queues: Default::default(),
             waits: BTreeMap::new(),
@@ -153,13 +158,15 @@ impl Calls {
         self.next_deadline_ns = self.next_deadline_ns.min(deadline_ns);
         self.queues[question.lane() as usize].unsent.push_back(self.last_number);
         let times = RequestTimes { made_ns: now_ns, sent_ns: now_ns };
-        let call = PendingCall { token, deadline_ns, question, is_sent: false, counted_bytes: 0, times };
+        let call =
+            PendingCall { token, deadline_ns, question, is_sent: false, is_deferred: false, counted_bytes: 0, times };
         self.pending.insert(self.last_number, call);
     }
 
     /// Removes and returns a call, because it is answered.
     pub fn take(&mut self, number: u64, now_ns: u64) -> Option<PendingCall> {
         let call = self.pending.remove(&number)?;
+        self.deferred_count -= usize::from(call.is_deferred);
         self.waits.remove(&call.token);
         self.holder_watches.remove(&call.token);
         self.queues[call.question.lane() as usize].in_flight.record_answer(call.counted_bytes, call.times, now_ns);
@@ -243,8 +250,9 @@ impl Calls {
     /// Marks all calls as not sent, because there is a new connection.
     pub fn mark_all_unsent(&mut self) {
         self.queues = Default::default();
+        self.deferred_count = 0;
         for (number, call) in &mut self.pending {
-            (call.is_sent, call.counted_bytes) = (false, 0);
+            (call.is_sent, call.is_deferred, call.counted_bytes) = (false, false, 0);
             self.queues[call.question.lane() as usize].unsent.push_back(*number);
         }
     }
@@ -257,7 +265,19 @@ impl Calls {
     pub fn awaits_query(&self, has_leader: bool) -> bool {
         let is_due =
             |question: &Question| matches!(question, Question::Query { is_stale, .. } if *is_stale || has_leader);
-        self.pending.values().any(|call| call.is_sent && is_due(&call.question))
+        self.pending.values().any(|call| call.is_sent && !call.is_deferred && is_due(&call.question))
+    }
+
+    /// The host finishes this query in a thread. It no longer counts as in flight, or slow queries would block all reads.
+    pub fn mark_deferred(&mut self, number: u64, now_ns: u64) {
+        let Some(call) = self.pending.get_mut(&number) else { return };
+        let bytes = std::mem::take(&mut call.counted_bytes);
+        self.queues[call.question.lane() as usize].in_flight.record_answer(bytes, call.times, now_ns);
+        self.deferred_count += usize::from(!std::mem::replace(&mut call.is_deferred, true));
+    }
+
+    pub fn has_deferred(&self) -> bool {
+        self.deferred_count > 0
     }
 
     /// Whether a pending call waits for this query of the host.
@@ -284,6 +304,7 @@ impl Calls {
             self.pending.iter().filter(|(_, call)| predicate(call)).map(|(number, _)| *number).collect();
         let taken: Vec<_> = numbers.into_iter().filter_map(|number| self.pending.remove_entry(&number)).collect();
         for (_, call) in &taken {
+            self.deferred_count -= usize::from(call.is_deferred);
             self.waits.remove(&call.token);
             self.holder_watches.remove(&call.token);
             self.queues[call.question.lane() as usize].in_flight.record_given_up(call.counted_bytes);

@@ -2,7 +2,7 @@
 //!
 //! A query blocks its node's event loop, and a client resends all pending calls to each new host. If the client moved, a
 //! slow query would block one node after the other. So the client leaves only a host that is lost, closing, or without
-//! a leader.
+//! a leader. A query in a thread blocks nothing, but a move would waste its work.
 
 use super::link::{Connection, Host};
 use super::session::Client;
@@ -20,7 +20,7 @@ impl<C: Connection> Client<C> {
 
     /// Whether the client must move neither to the leader nor back to its own node.
     pub(super) fn stays_for_query(&self) -> bool {
-        self.working_host().is_some_and(|host| self.is_running_query_at(host))
+        self.working_host().is_some_and(|host| self.is_running_query_at(host) || self.calls.has_deferred())
     }
 
     /// Whether an optional move has to wait for answers. The host may have begun a slow query, and not reported that yet.

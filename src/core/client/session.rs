@@ -313,12 +313,13 @@ impl<C: Connection> Client<C> {
             };
             self.fail(token, failure);
         }
-        for (number, PendingCall { token, is_sent, question, .. }) in self.calls.take_timed_out(now_ns) {
+        for (number, PendingCall { token, is_sent, is_deferred, question, .. }) in self.calls.take_timed_out(now_ns) {
             self.cancel_at_host(number, is_sent);
             let reason = match question {
                 Question::LocalQuery { .. } if !self.calls.has_local_host => {
                     "this machine's node did not answer".to_owned()
                 }
+                _ if is_deferred => "the query was still running in a thread, or waiting for one".to_owned(),
                 _ => self.obstacle(),
             };
             self.fail(token, Failure::TimedOutUnsent { reason });

@@ -50,6 +50,10 @@ impl fmt::Display for Address {
 /// The largest body of a ClientAnswer frame.
 pub const ANSWERS_BYTES_MAX: usize = 128 << 20;
 
+/// An answer with this bit in its call number says that a thread is running that query, and that the real answer follows.
+/// An older client has no such call, and ignores it.
+pub const DEFERRED_BIT: u64 = 1 << 59;
+
 /// The longest answer. It fits into a frame even after other answers.
 pub const ANSWER_BYTES_MAX: usize = ANSWERS_BYTES_MAX - FRAME_BYTES_SOFT_MAX - ANSWER_FIXED_BYTES;
 

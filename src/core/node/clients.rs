@@ -20,7 +20,7 @@ use crate::engine::command::{ClientHeader, Command, CommandKind};
 use crate::engine::{coordination, group_table, CallEnd, Failure, NodeId, Reader, Token, FIRST_GROUP};
 use crate::ids::CLIENT_TOKEN;
 use crate::messages::client::answers::{encode_claims, encode_range, WANTS_VERSIONS};
-use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests};
+use crate::messages::client::{ClientRead, ClientRequest, ReadFailure, Requests, DEFERRED_BIT};
 use crate::mutants::{self, Mutant};
 use crate::port::measures::Limit;
 use crate::port::{ApplicationAnswer, ClientCommandMetrics, Completion, CLAIM_TEXT_BYTES_MAX};
@@ -145,8 +145,6 @@ struct ConnectedClient {
     last_call_at: Duration,
     /// The commands that wait for the application's check, in order.
     checks: VecDeque<Check>,
-    /// The queries that the application finishes in threads. Some may have ended.
-    deferred_queries: Vec<Token>,
 }
 
 impl ConnectedClient {
@@ -163,7 +161,6 @@ impl ConnectedClient {
             connected_at: now,
             last_call_at: now,
             checks: VecDeque::new(),
-            deferred_queries: Vec::new(),
         }
     }
 
@@ -271,11 +268,6 @@ impl HostedClients {
             ClientCall::DeliveredQuery { connection: origin, call, .. } if *origin == connection => Some(*call),
             _ => None,
         }
-    }
-
-    /// The client's number for one of its queries that the application is finishing in a thread.
-    pub(super) fn deferred_call(&self, connection: u64) -> Option<u64> {
-        self.connected.get(&connection)?.deferred_queries.iter().find_map(|token| self.call_of(*token, connection))
     }
 
     fn next_token(&mut self) -> Token {
@@ -814,12 +806,9 @@ impl HostedClients {
                 (Some(ClientCall::DeliveredQuery { connection, call, .. }), Some(answer)) => {
                     context.send(connection, ToClient::Answered { call, index, answer });
                 }
-                (Some(deferred @ ClientCall::DeliveredQuery { connection, .. }), None) => {
+                (Some(deferred @ ClientCall::DeliveredQuery { connection, call, .. }), None) => {
                     self.calls.insert(token, deferred);
-                    if let Some(client) = self.connected.get_mut(&connection) {
-                        client.deferred_queries.retain(|token| self.calls.contains_key(token));
-                        client.deferred_queries.push(token);
-                    }
+                    context.answer_call(connection, call | DEFERRED_BIT, Vec::new());
                 }
                 (Some(ClientCall::Propose { connection, client, number, arrived_ns, .. }), None) => {
                     context.count_applied(arrived_ns);

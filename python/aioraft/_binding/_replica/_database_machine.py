@@ -10,7 +10,7 @@ from ..._core import Core, Entry
 from .._database import EmbeddedDatabase
 from .._runtime._threads import run_in_thread
 from .._wire._entries import APPLICATION
-from ._compared_machine import ComparedMachine
+from ._compared_machine import ComparedMachine, _entry_kind
 
 
 class DatabaseMachine(ComparedMachine):
@@ -45,6 +45,8 @@ class DatabaseMachine(ComparedMachine):
     def _commands_through_comparison(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the leading commands, through the first one after which the replicas compare their states."""
         due_ns = self.copies.due_ns
+        if entries[-1].timestamp_ns < due_ns and set(map(_entry_kind, entries)) == {APPLICATION}:
+            return entries
         for position, entry in enumerate(entries):
             if entry.kind != APPLICATION:
                 return entries[:position]

@@ -27,6 +27,13 @@ WAITING_MAX: Final = 256
 
 _CALLER_POLL_S: Final = 0.05
 
+_OVERRUNS_PER_TURN: Final = 2
+"""After this many slow queries, no other begins in the same turn of the loop."""
+
+_QUICK_CPU_S: Final = 0.001
+_LOOP_RETRIES: Final = 3
+"""While no thread is free, a query gets up to this many more attempts on the loop, until one has used that CPU time."""
+
 _SLOW_CPU_S: Final = 0.02
 _SLOW_QUESTIONS_MAX: Final = 1024
 """A question that took this much CPU time goes directly to a thread next time. Its time may be spent in Python code,
@@ -59,7 +66,7 @@ class DatabaseQueries:
         self._client_tasks: set[asyncio.Task[None]] = set()
         self._slow_questions: dict[int, None] = {}
         """Their hashes, oldest first."""
-        self._is_turn_used_up = False
+        self._overruns_in_turn = 0
         self._next_turn = asyncio.Lock()
 
     def close(self) -> None:
@@ -77,7 +84,7 @@ class DatabaseQueries:
         Without threads, raise `ReadTimeoutError` once the caller `has_given_up`.
         """
         if self.has_threads:
-            return UNFINISHED if self._is_turn_used_up else self._try_on_loop(question)
+            return self._try_on_loop(question) if self._overruns_in_turn < _OVERRUNS_PER_TURN else UNFINISHED
         if (answer := self._database.query_until(question, has_given_up)) is UNFINISHED:
             raise self._deadline_error()
         return answer
@@ -88,8 +95,8 @@ class DatabaseQueries:
         if not runtime.has_threads and runtime.random.getrandbits(1):  # a simulated query takes no time
             return UNFINISHED
         if (answer := self._database.query_until(question, _always)) is UNFINISHED:
-            self._is_turn_used_up = True
-            asyncio.get_running_loop().call_soon(setattr, self, "_is_turn_used_up", False)
+            self._overruns_in_turn += 1
+            asyncio.get_running_loop().call_soon(setattr, self, "_overruns_in_turn", 0)
         return answer
 
     # In a thread
@@ -125,10 +132,14 @@ class DatabaseQueries:
     async def _retry_on_loop(self, question: bytes) -> LateAnswer:
         """A point read must not queue behind reports because it followed one, or because the process was preempted."""
         async with self._next_turn:
-            await asyncio.sleep(0)
-            await self._host.entry_ended()
-            index = self._host.running_core().applied
-            return LateAnswer(self._try_on_loop(question), index)
+            attempts_left = _LOOP_RETRIES
+            while True:
+                await asyncio.sleep(0)
+                await self._host.entry_ended()
+                index, began = self._host.running_core().applied, runtime.work_time()
+                value, attempts_left = self._try_on_loop(question), attempts_left - 1
+                if value is not UNFINISHED or not attempts_left or runtime.work_time() - began > _QUICK_CPU_S:
+                    return LateAnswer(value, index)
 
     async def _run_until_finished(self, question: bytes) -> LateAnswer:
         """A restore or the WAL's limit interrupts all reads. They begin again on the newer state."""

@@ -250,12 +250,13 @@ class Replica(Route):
         return None if found is None else FirstCall.from_core(*found)
 
     async def query_machine(self, question: bytes, stale: bool, seconds: float | None) -> Any:
-        core, queries = self.running_core(), self.database_queries
+        core = self.running_core()
+        queries = self.database_queries if self.database_queries and self.database_queries.has_threads else None
         began = 0.0 if queries is None else runtime.monotonic()
         await self.wait_until_readable(stale, seconds)
         try:
             core.begin_query()
-            if queries is None or not queries.has_threads:
+            if queries is None:
                 return self.state_machine.query(question)
             if (answer := queries.begin(question)) is not UNFINISHED:
                 return answer

@@ -67,14 +67,10 @@ impl PortService<'_> {
     }
 
     fn running_query(&self, group: GroupId, connection: u64) -> Option<RunningQuery> {
-        let (activity, clients) = (self.node.stalls.activity, self.node.clients(group)?);
-        // A stalled application cannot deliver the answer of a thread.
-        if let Some(call) = clients.deferred_call(connection).filter(|_| self.node.stalls.of(self.node.id).is_none()) {
-            return Some(RunningQuery::Call(call));
-        }
+        let activity = self.node.stalls.activity;
         match activity.work {
             _ if activity.group != group => None,
-            Work::ClientQuery(token) => clients.call_of(token, connection).map(RunningQuery::Call),
+            Work::ClientQuery(token) => self.node.clients(group)?.call_of(token, connection).map(RunningQuery::Call),
             Work::WatchedQuery(checksum) => Some(RunningQuery::Watch(checksum)),
             _ => None,
         }

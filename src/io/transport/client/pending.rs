@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::messages::client::channels::WINDOW_BYTES;
-use crate::messages::client::{read_requests, ClientRead, ClientRequest, Reply, REQUEST_WEIGHT};
+use crate::messages::client::{read_requests, ClientRead, ClientRequest, Reply, DEFERRED_BIT, REQUEST_WEIGHT};
 use crate::messages::wire::WireError;
 
 /// A channel is full while its unanswered stale queries have this many bytes. A client may send a command of an object
@@ -84,6 +84,9 @@ impl PendingRequests {
         match answer {
             Reply::Outcome { .. } | Reply::WithoutResult { .. } | Reply::Refused { .. } | Reply::Declined { .. } => {
                 self.proposals = self.proposals.saturating_sub(1);
+            }
+            Reply::Answered { call, .. } if call & DEFERRED_BIT != 0 => {
+                return self.bytes_by_call.contains_key(&(call & !DEFERRED_BIT));
             }
             Reply::Answered { call, .. } | Reply::Failed { call, .. } => return self.remove_call(*call),
             // Proposals of an expired session are never answered.

@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 
 import aioraft
+from aioraft._binding._database import UNFINISHED
 from aioraft.testing import Cluster
 from databases import Statements, configured, fill, run, sql
 from waiting import until
@@ -93,6 +94,19 @@ async def test_a_hanging_checkpoint_is_a_stall_and_its_node_sees_that_it_no_long
                         break
             assert "checkpoint" in leader.status().stall
         await until(lambda: leader.status().stall is None, "the end of the stall")
+
+
+async def test_a_client_takes_a_deferred_query_away_from_a_stalled_node():
+    always_slow = mock.patch("aioraft.sqlite._store.Store.query_until", return_value=UNFINISHED)
+    async with Cluster(3, configured("PRAGMA wal_autocheckpoint = 50", query_threads=1)) as cluster:
+        host = await cluster.leader()
+        async with cluster.connect(host.address) as client:
+            await host.propose(sql())
+            await asyncio.sleep(2)  # the entries of its comparison would reveal the hang earlier
+            with always_slow, hanging_checkpoints(host):
+                await host.propose(sql(fill(300)))
+                assert await client.query(COUNT, timeout=60) == [[300]]
+                assert host.status().stall
 
 
 async def test_a_failed_sync_is_not_repeated(opened):

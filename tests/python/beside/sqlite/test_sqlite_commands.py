@@ -439,6 +439,8 @@ def test_the_first_version_may_be_a_dump_and_later_ones_keep_their_foreign_keys(
     assert opened(with_schema(people + bills + "DELETE FROM person")).query(b"SELECT * FROM bill") == []
     with pytest.raises(aioraft.ConfigError, match="a row of bill would refer to none in person"):
         opened(with_schema(bills + people.replace("(1)", "(2)")))
+    with pytest.raises(aioraft.ConfigError, match="use its CREATE VIRTUAL TABLE"):
+        opened(with_schema("INSERT INTO sqlite_schema VALUES ('table', 't', 't', 0, 'CREATE VIRTUAL TABLE t')"))
 
 
 def test_a_bom_is_not_an_edit(opened, tmp_path):

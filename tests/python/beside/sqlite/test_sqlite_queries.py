@@ -1,12 +1,14 @@
 """Slow queries are interrupted, or run in threads (rules C11, H6). These tests need real threads."""
 
 import asyncio
+import concurrent.futures
 import contextlib
 import contextvars
 import dataclasses
 import queue
 import sqlite3
 import threading
+import time
 from unittest import mock
 
 import pytest
@@ -45,8 +47,10 @@ class Reports(Statements):
 
     def many_statements(self):
         cursor = self.db.cursor()
-        while True:
+        for _ in range(30):
             cursor.execute(COUNT)
+            time.sleep(0.1)  # the interrupt arrives between two statements
+        self.begun.append("not interrupted")
 
     def careless(self):
         with contextlib.suppress(sqlite3.Error):
@@ -108,7 +112,7 @@ async def test_a_query_is_interrupted_at_its_deadline(kind, caller, question):
         with pytest.raises(aioraft.ReadTimeoutError):
             await calls.query(question, timeout=0.2)
         await until(lambda: not machine.running, "the interrupt")
-        assert await node.query(COUNT.encode()) == [(0,)]
+        assert (await node.query(COUNT.encode()), machine.begun) == ([(0,)], [])
 
 
 async def test_a_worker_is_interrupted_too(tmp_path):
@@ -241,14 +245,44 @@ async def test_a_watch_keeps_up_in_order_and_a_new_watcher_gets_no_older_run(cal
         machine.gate.release(2)
         assert await last == 3
 
+        # The same for a run that an entry has begun, while the watcher was already waiting.
+        last = asyncio.ensure_future(anext(watch))
+        assert not (await asyncio.wait([last], timeout=0.2))[0]
+        await (await begun(machine, node.propose(sql()), 6))
+        await node.propose(ADD)
+        await node.read_barrier()
+        machine.gate.release(2)
+        assert await last == 4
+
 
 async def test_a_client_stays_at_the_node_whose_thread_runs_its_query():
     async with Cluster(3, Threaded) as cluster, cluster.connect() as client:
-        report = asyncio.ensure_future(client.query(b"gated", timeout=None))
-        await asyncio.sleep(2)  # three times as long as a client waits at a node that hangs
+        leader = await cluster.leader()
+        await until(lambda: any(it.connected and it.id == leader.id for it in client.status().peers), "the move")
+        report = await begun(leader.state_machine, client.query(b"gated", timeout=None))
+        await leader.transfer_leader()
+        await asyncio.sleep(4)  # much longer than a client waits at a node that hangs
         [machine] = [it.state_machine for it in cluster.nodes if it.state_machine.begun]
         machine.gate.release()
         assert await report == 0
+
+
+async def test_a_client_leaves_a_hanging_node_whose_thread_has_its_query():
+    async with Cluster(3, Threaded) as cluster, cluster.connect() as client:
+        report = asyncio.ensure_future(client.query(b"endless_if_empty", timeout=None))
+        await until(lambda: any(it.state_machine.begun for it in cluster.nodes), "the query to begin")
+        [host] = [it for it in cluster.nodes if it.state_machine.begun]
+        with cluster.pause_loop(host.id):
+            await client.propose(ADD, timeout=None)
+            assert await report == 1
+
+
+async def test_many_slow_queries_of_a_client_do_not_hold_up_its_point_reads():
+    async with serving(caller="client") as (_, machine, client):
+        reports = await begun(machine, asyncio.gather(*(client.query(b"gated", timeout=None) for _ in range(99))), 2)
+        assert await client.query(COUNT.encode()) == [[0]]
+        machine.gate.release(99)
+        assert await reports == [0] * 99
 
 
 async def test_closing_interrupts_reads_and_a_client_asks_another_node():
@@ -347,3 +381,14 @@ async def test_each_thread_reads_through_its_own_connection_even_during_a_comman
             await reading
         with pytest.raises(sqlite3.ProgrammingError, match="same thread"):
             await asyncio.to_thread(machine.db.execute(COUNT).fetchall)
+
+
+async def test_a_thread_closes_its_connection_at_its_end_unless_a_cursor_has_escaped(opened):
+    def in_new_thread(function):
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            return pool.submit(function).result()
+
+    machine = opened()
+    with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
+        in_new_thread(lambda: machine.db).commit()
+    assert in_new_thread(lambda: machine.db.execute(COUNT)).fetchall() == [(0,)]
