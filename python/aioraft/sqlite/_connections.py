@@ -188,7 +188,7 @@ class Reader(_Connection):
         if self.is_aborted or self.adapt is not None or self.thread_id != threading.get_ident():
             return super().execute(sql, parameters)
         # Each Python call would add several percent to a point read.
-        cursor = _new_cursor(self, _ReadCursor)
+        cursor: sqlite3.Cursor = _new_cursor(self, _ReadCursor)
         self._unfinished.add(weakref.ref(cursor, self._unfinished.discard))
         return _execute(cursor, sql, parameters)
 

@@ -84,7 +84,7 @@ class Readers:
         try:
             reader.set_progress_handler(None, 0)
             reader.set_authorizer(None)
-            reader.text_factory = lambda text: text.decode(errors="replace")
+            reader.text_factory = functools.partial(bytes.decode, errors="replace")
             with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
                 yield cursor
         finally:

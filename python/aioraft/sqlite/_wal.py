@@ -45,7 +45,8 @@ class Wal:
         self._path, self._writer, self._interrupt_reads = path, writer, interrupt_reads
         self._page_bytes: int = writer.pragma("page_size")
         self._interval_bytes: int = (writer.pragma("wal_autocheckpoint") or _CHECKPOINT_PAGES) * self._page_bytes
-        self._due_bytes, self._patient_bytes = self._interval_bytes, PATIENT_BYTES
+        self._due_bytes: int = self._interval_bytes
+        self._patient_bytes = PATIENT_BYTES
         self._can_shrink = bool(writer.pragma("auto_vacuum"))
         writer.pragma("wal_autocheckpoint = 0")
         # A reset truncates the file to this size. So a larger file means that a checkpoint is due.
