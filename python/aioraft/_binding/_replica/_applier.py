@@ -42,6 +42,9 @@ class Applier(abc.ABC):
     def attach(self, site: CopySite) -> None:  # noqa: B027 - a state machine needs nothing of its node
         """The core runs."""
 
+    def after_upgrade(self) -> None:  # noqa: B027
+        """The state machine's `upgrade` has returned."""
+
     @abc.abstractmethod
     def hide_state(self) -> None:
         """The copy has ended. Make direct reads of its state raise an error."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Sequence
 from typing import Any
 
@@ -36,11 +37,21 @@ class DatabaseMachine(ComparedMachine):
         self._note_raised(entries, outcomes)
         if (last := entries[len(outcomes) - 1]).timestamp_ns >= self.copies.due_ns:
             self._compare(last, outcomes[-1])
+        self._begin_checkpoint_if_due()
+        return outcomes
+
+    def after_upgrade(self) -> None:
+        """Each of several migrations in a row may rewrite the whole database."""
+        try:
+            self._begin_checkpoint_if_due()
+        except Exception as error:  # it must stop the node, and not count as the upgrade's failure
+            raise OSError(errno.EIO, f"a checkpoint could not begin: {error}") from error
+
+    def _begin_checkpoint_if_due(self) -> None:
         if self._database.needs_checkpoint():
             self.checkpoint = run_in_thread("aioraft-checkpoint", self._database.checkpoint)
             self.checkpoint.add_done_callback(self._end_checkpoint)
             self._core.set_checkpointing(True)
-        return outcomes
 
     def _commands_through_comparison(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the leading commands, through the first one after which the replicas compare their states."""

@@ -155,7 +155,8 @@ class Replica(Route):
             if node.is_in_test and _overrides(self.state_machine, "state_digest"):
                 snapshot_check = SnapshotCheck(self.state_machine)
             self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
-        self.upgrades = Upgrades(self.state_machine, self.name, node.id, None if group is None else group.kind)
+        kind = None if group is None else group.kind
+        self.upgrades = Upgrades(self.state_machine, self.name, node.id, kind, applier.after_upgrade)
         if has_schedule(self.state_machine):
             self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
         for_core = applier.open(self, self.replay, self.copies.raised)

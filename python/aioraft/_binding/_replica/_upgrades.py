@@ -11,7 +11,7 @@ import functools
 import inspect
 import logging
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ..._core import Core, Entry
@@ -44,15 +44,19 @@ class Upgrades:
         "_machine",
         "_name",
         "_node_id",
+        "_on_success",
         "_ran_at",
         "_retry_at_s",
         "own_error",
         "sql",
     )
 
-    def __init__(self, machine: StateMachine[Any], name: str, node_id: int, kind: str | None) -> None:
+    def __init__(
+        self, machine: StateMachine[Any], name: str, node_id: int, kind: str | None, on_success: Callable[[], None]
+    ) -> None:
         """`name` is that of the replica in errors. `kind` is None for the cluster's own log."""
         self._machine, self._name, self._node_id, self._kind = machine, name, node_id, kind
+        self._on_success = on_success
         self.sql = machine.__sql_digests__()
         # This replica's last call of `upgrade`.
         self._ran_at = 0
@@ -88,6 +92,7 @@ class Upgrades:
             raise
         finally:
             self._duration_ms = math.ceil((runtime.monotonic() - began_s) * 1000)
+        self._on_success()
 
     def encode_failure(self) -> tuple[int, bytes]:
         """Describe the last `run`, which has raised, for `on_failed` on all replicas."""

@@ -14,8 +14,9 @@ import pytest
 import aioraft
 from aioraft._binding._database import UNFINISHED
 from aioraft.testing import Cluster
-from databases import Statements, configured, fill, run, sql
+from databases import Statements, configured, fill, run, sql, with_versions
 from waiting import until
+from warehouses import Deployment
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual, pytest.mark.slow]
 
@@ -107,6 +108,27 @@ async def test_a_client_takes_a_deferred_query_away_from_a_stalled_node():
                 await host.propose(sql(fill(300)))
                 assert await client.query(COUNT, timeout=60) == [[300]]
                 assert host.status().stall
+
+
+async def test_each_large_migration_is_followed_by_a_checkpoint(tmp_path):
+    newer = type("Newer", (Frequent,), {"schema": with_versions(*[fill(300)] * 4).schema})
+    async with Deployment(3, Frequent, tmp_path) as cluster:
+        await cluster.nodes[0].propose(sql())
+        await cluster.deploy(newer)
+        await cluster.nodes[0].upgrade_to(5)
+        for node in cluster.nodes:
+            assert await node.query(COUNT) == [(1200,)]
+            assert (tmp_path / f"node-{node.id}/state-machine/state.sqlite3-wal").stat().st_size < 500_000
+
+
+async def test_a_checkpoint_that_cannot_begin_is_no_failure_of_its_migration(tmp_path):
+    async with Deployment(1, Statements, tmp_path) as cluster:
+        await cluster.nodes[0].propose(sql())
+        await cluster.deploy(with_versions(fill(5000)))
+        no_thread = mock.patch("aioraft._binding._replica._database_machine.run_in_thread", side_effect=RuntimeError)
+        with no_thread, pytest.raises(aioraft.FatalError, match="checkpoint could not begin"):
+            await cluster.nodes[0].upgrade_to(2)
+        assert await (await cluster.restart(1)).query(COUNT, needs=2) == [(5000,)]
 
 
 async def test_a_failed_sync_is_not_repeated(opened):
