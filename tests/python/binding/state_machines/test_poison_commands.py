@@ -1,7 +1,7 @@
 """`aioraft replay --skip` drops only the entry that has stopped the node, also within a batch (rule E4)."""
 
 import contextlib
-import sqlite3
+import functools
 
 import pytest
 
@@ -81,17 +81,16 @@ async def test_sqlite_names_the_exact_entry(tmp_path, capsys):
 
 @pytest.mark.parametrize("statement", ["SELECT 1", "CREATE TABLE other (x)"])
 async def test_sqlite_blames_no_entry_for_a_failed_commit(tmp_path, statement):
-    class FailingCursor(sqlite3.Cursor):
-        def execute(self, sql, parameters=()):
-            if sql == "COMMIT":
-                raise OSError("disk failure")
-            return super().execute(sql, parameters)
+    def fail_commit(run, sql, *parameters):
+        if sql.startswith("COMMIT"):
+            raise OSError("disk failure")
+        return run(sql, *parameters)
 
     class FailingCommit(StoredNames):
         def apply(self, entry):
             if entry.data == b"bad":
                 self.db.execute(statement)
-                self.db.own = FailingCursor(self.db)
+                self.db.run_own = functools.partial(fail_commit, self.db.run_own)
 
     assert not (await poison(FailingCommit, tmp_path))["is_exact"]
 
