@@ -155,7 +155,7 @@ class Reader(_Connection):
     """Whether all statements fail until `end_reads`."""
     thread_id: int | None = None
     of_current_thread: Callable[[], sqlite3.Connection]
-    """Returns the connection that runs the statements of any other thread, as of `to_thread(machine.db.execute)`."""
+    """Returns the calling thread's own connection, to which a call like `to_thread(db.execute, sql)` is redirected."""
 
     _progress: tuple[Any, int] = None, 0
 
@@ -366,7 +366,7 @@ class _OwnCursor(sqlite3.Cursor):
     __slots__ = ()
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        _execute(self, sql + _UNCHECKED_MARK, parameters)
+        _execute(self, own_statement(sql), parameters)
         return self
 
 
@@ -407,7 +407,7 @@ class _CheckedCursor(sqlite3.Cursor):
     def _run(self, method: Callable[[Self, str, Any], object], sql: str, parameters: Any) -> Self:
         writer: Any = self.connection
         if not writer.is_checking:
-            method(self, (sql if writer.adapt is None else writer.adapt(sql)) + _UNCHECKED_MARK, parameters)
+            method(self, own_statement(sql if writer.adapt is None else writer.adapt(sql)), parameters)
             return self
         if not writer.in_transaction:  # this statement would be committed at once, without the entry's position
             raise sqlite3.OperationalError("an earlier error of this command has ended its transaction")

@@ -128,7 +128,7 @@ class WatchedQuestions:
         """See `Route.next_answer`."""
         watched = self._enter(question, caller)
         try:
-            # Not a wait for the index `after`: a client may have that from a cluster that has begun anew since.
+            # Not a wait for the index `after`: a client may have that from a cluster that was recreated since.
             await self._copy.wait_until_readable(self._copy.running_core().applied >= after, None)
             asked_index = self._core.applied
             while True:
