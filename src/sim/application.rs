@@ -15,7 +15,7 @@ use super::world::{ScheduledEvent, World};
 use crate::caller::CopyChange;
 use crate::engine::bookmark::Bookmark;
 use crate::engine::{AppliedCommand, CallEnd, Failure, GroupId, SnapshotMarker, Token, BOOTSTRAP, FIRST_GROUP};
-use crate::port::{self, Completion, Request};
+use crate::port::{self, Completion, ReplayRequest, Request};
 use crate::storage::snapshot::{Head, SnapshotFile, SnapshotForm, SnapshotName, SnapshotStore};
 use crate::storage::StorageError;
 
@@ -287,13 +287,14 @@ impl World {
 
     /// Replaces the application's state with the state in a snapshot.
     fn restore(&mut self, machine: MachineId, process: &mut Process, file: Arc<dyn SnapshotFile>) {
-        let SnapshotName { index, term, .. } = *file.name();
+        let name @ SnapshotName { index, term, .. } = *file.name();
         assert!(!Bookmark::is_in(&file.head().meta), "a bookmark has no state to restore");
         process.queues.results.restore(&file.head().meta);
         let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
         process.application.state = ApplicationState::from_bytes(&bytes).expect("an application wrote it");
         process.application.applied = index;
         process.application.unchecked.take_if(|check| check.index <= index);
+        process.queues.inbox.requests.push(Request::Replay(ReplayRequest::Restored(name)));
         self.figures.restored += 1;
         let digest = process.application.state.digest;
         self.trace.note(self.now, &[18, machine as u64, index, digest], || {

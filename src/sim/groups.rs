@@ -21,7 +21,7 @@ use crate::engine::coordination::ClaimAnswer;
 use crate::engine::group_table::TableAction;
 use crate::engine::{CallEnd, GroupId, Token};
 use crate::port::results::Results;
-use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal, Request};
+use crate::port::{ApplicationAnswer, Completion, Cursor, Proposal, ReplayRequest, Request};
 
 /// The kind of all groups.
 const KIND: &str = "sim";
@@ -342,12 +342,13 @@ impl World {
                 self.report(machine, &MachineEvent::GroupAppliedThrough { group, through, digest });
             }
             Completion::Restore { file, .. } => {
-                let index = file.name().index;
+                let name = *file.name();
                 application.results.restore(&file.head().meta);
                 let bytes = file.chunks().collect::<Result<Vec<_>, _>>().expect("the file is whole").concat();
                 application.restore_state(&bytes);
-                application.cursor.set_applied(index);
+                application.cursor.set_applied(name.index);
                 let (through, digest) = application.final_state();
+                process.groups.requests.push((group, Request::Replay(ReplayRequest::Restored(name))));
                 self.report(machine, &MachineEvent::GroupAppliedThrough { group, through, digest });
             }
             Completion::Ended(token, CallEnd::Answered { answer, .. }) => {

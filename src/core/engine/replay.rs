@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::versions::{SqlDigest, VersionHistory};
 use super::NodeId;
+use crate::storage::snapshot::SnapshotName;
 use crate::storage::GroupState;
 
 /// The key of the record in [`GroupState::records`].
@@ -41,6 +42,10 @@ pub struct ReplayRecord {
     /// The SQL with which this node's database was created (rule E23). Release 0.3.0 drops this field.
     #[prost(fixed64, tag = "8")]
     pub first_sql: SqlDigest,
+    /// The snapshot of the last repair. A durable state of the same index may still be the one that it replaces
+    /// (rule E3). Release 0.3.0 drops this field.
+    #[prost(message, optional, tag = "9")]
+    pub replacement: Option<SnapshotName>,
 }
 
 /// What the application's state was after an entry.

@@ -73,10 +73,11 @@ impl Node {
         routes: &dyn Routes,
     ) -> Result<(), Fault> {
         let (mut proposals, requests) = (proposals.into_iter().peekable(), Vec::from_iter(requests));
-        // These concern no peer, and follow for each changed group long after it has begun to rest.
+        // These concern no peer, and follow for each changed group long after it has begun to rest. A repair keeps its
+        // group awake by itself.
         let is_local = |request: &Request| {
-            use ReplayRequest::{Check, Checkpoint, Memo};
-            matches!(request, Request::Replay(Check { .. } | Checkpoint | Memo { .. }))
+            use ReplayRequest::{Check, Checkpoint, Memo, Restored};
+            matches!(request, Request::Replay(Check { .. } | Checkpoint | Memo { .. } | Restored(_)))
         };
         let _ = match group != self.replica.group && proposals.peek().is_none() && requests.iter().all(is_local) {
             true => self.groups.poll_soon(group),

@@ -234,6 +234,7 @@ impl Replica {
             }
             Request::Replay(ReplayRequest::Checkpoint) => self.engine.handle_checkpoint(),
             Request::Replay(ReplayRequest::TailApplied) => self.engine.handle_tail_applied(),
+            Request::Replay(ReplayRequest::Restored(name)) => self.engine.handle_restored(name),
             Request::Replay(ReplayRequest::Check { index, digests, is_in_doubt }) => {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }

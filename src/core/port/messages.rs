@@ -22,7 +22,7 @@ use crate::engine::{AppliedCommand, CallEnd, GroupId, Leadership, NodeId, Token,
 use crate::ids::DRIVER_TOKEN;
 use crate::messages::admin::groups::{Filter, GroupLockList, ListedGroup};
 use crate::messages::{MachineReport, MemoryReport};
-use crate::storage::snapshot::SnapshotFile;
+use crate::storage::snapshot::{SnapshotFile, SnapshotName};
 
 /// Marks a token of the application whose answer is delivered before all other completions, and does not wait for the
 /// application's cursor. Together with [`DRIVER_TOKEN`], the bit has another meaning: it marks the calls that a node
@@ -328,6 +328,8 @@ pub enum ReplayRequest {
     Checkpoint,
     /// Take a snapshot, because the restored one has a tail (rule A3).
     TailApplied,
+    /// The answer to [`Completion::Restore`], for which a repair waits (rule E3).
+    Restored(SnapshotName),
     /// Store digests of the state, which come back in the next [`Completion::Replay`] (rule E2).
     Check {
         /// The application's cursor.

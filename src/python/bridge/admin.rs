@@ -108,7 +108,8 @@ impl AdminClient {
         }
     }
 
-    /// Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
+    /// Make the member `node` replace its state by that of `source`. Return the index of that state once it is restored,
+    /// or 0 if `node` runs release 0.3.0, which answers earlier.
     #[pyo3(signature = (node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None))]
     fn repair(&self, py: Python<'_>, node: u64, source: u64, timeout: f64, group: Option<GroupName>) -> PyResult<u64> {
         match self.call(py, GroupOperation::Repair(Repair { node, source }).into_request(group), timeout)? {

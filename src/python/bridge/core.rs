@@ -690,7 +690,7 @@ impl Core {
     }
 
     /// Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
-    /// index of that state once it is durable.
+    /// index of that state once it is restored.
     #[pyo3(signature = (source: "int", timeout: "float | None"))]
     fn repair<'py>(&self, py: Python<'py>, source: u64, timeout: Option<f64>) -> PyResult<FutureOf<'py, u64>> {
         let (port, _, deadline_ns) = self.port_and_deadline(py, timeout, errors::no_time_for_snapshot)?;

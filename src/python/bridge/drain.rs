@@ -792,7 +792,9 @@ impl Drain<'_> {
                 self.core.machine.versions.report_after_tail().into_iter().chain([ReplayRequest::TailApplied]);
             reports.for_each(|report| self.port.inbox.request(Request::Replay(report)));
         }
-        self.core.machine.replay.on_restore(py, head.index, rest.source).map(|()| None)
+        self.core.machine.replay.on_restore(py, head.index, rest.source)?;
+        self.port.inbox.request(Request::Replay(ReplayRequest::Restored(*rest.file.name())));
+        Ok(None)
     }
 
     /// Reports that entries of this size are applied. Wakes the driver if it can now deliver more entries.

@@ -120,7 +120,8 @@ class AdminClient:
         """
     def repair(self, /, node: "int", source: "int", timeout: "float", group: "tuple[str, str] | None" = None) -> int:
         """
-        Make the member `node` replace its state by that of `source`. Return the index of that state once it is durable.
+        Make the member `node` replace its state by that of `source`. Return the index of that state once it is restored,
+        or 0 if `node` runs release 0.3.0, which answers earlier.
         """
     def revive_group(self, /, group: "tuple[str, str]", confirmed: "bool", timeout: "float") -> dict[str, Any]:
         """
@@ -619,7 +620,7 @@ class Core:
     def repair(self, /, source: "int", timeout: "float | None") -> Future[int]:
         """
         Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
-        index of that state once it is durable.
+        index of that state once it is restored.
         """
     def roam(self, /, lineage: "int", peers: "list[str]", member: "int", question: "bytes") -> None:
         """

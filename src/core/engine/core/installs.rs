@@ -97,6 +97,9 @@ impl Engine {
     /// The snapshot that the application was asked to take at `index` ([`crate::engine::ApplicationStep::Capture`]) is
     /// durable, or could not be taken.
     pub fn handle_captured(&mut self, index: u64, outcome: Result<SnapshotName, String>) {
+        if outcome.is_err() {
+            self.refuse_state_requests(index);
+        }
         if self.finish_export(index, &outcome) {
             return;
         }
@@ -136,7 +139,7 @@ impl Engine {
     pub fn handle_snapshot_recorded(&mut self, name: SnapshotName) {
         let index = name.index;
         self.snapshots.record(name);
-        self.finish_repair(name);
+        self.release_adopted_state(name);
         let answered = self.calls.snapshots.take_where(|at| *at <= index).into_iter();
         self.effects.extend(answered.map(|Waiter { token, .. }| Effect::Ended(token, CallEnd::Snapshot(index))));
     }

@@ -147,7 +147,10 @@ impl Engine {
         let founded = Membership::from_founders(&settings.voters, &settings.identities);
         let mut applier = Applier::new(own, begin, settings.max_buffered_bytes, founded);
         applier.begin_group(&start);
-        applier.resume(snapshot, durable.map(|(index, _)| index))?;
+        // Only a later entry proves that a durable state comes from the snapshot of a repair (rule E3).
+        let is_replacement = snapshot.as_ref().is_some_and(|(name, _)| Some(*name) == replay.replacement);
+        let kept_index = durable.map(|(index, _)| index).filter(|index| !is_replacement || *index > snapshot_index);
+        applier.resume(snapshot, kept_index)?;
         if bookmark.is_some() && !mutants::on(Mutant::RestoreBookmark) {
             applier.queue.skip_restore();
         }

@@ -341,6 +341,7 @@ impl TestCluster {
                     machine.applied = machine.files[&name].1.clone();
                     machine.restored.push(name.index);
                     machine.engine.handle_application_applied(name.index);
+                    machine.engine.handle_restored(name);
                     continue;
                 }
             };

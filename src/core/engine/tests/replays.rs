@@ -90,7 +90,7 @@ fn e3_the_leader_takes_the_state_of_a_follower_on_the_order_of_a_third_node() {
 #[test]
 fn e3_a_node_goes_on_with_its_own_state_if_the_source_sends_none() {
     let mut world = with_commands(ON_DEMAND, &[b"a"]);
-    world.machine(2).engine.set_snapshots_possible(false);
+    world.machine(2).captures_stalled = true;
     let call = Reader { deadline_ns: world.now.boottime_ns + 5 * TICK_NS, ..CALL };
     world.machine(1).engine.handle_repair(call, Some(3), 2);
     world.settle();
@@ -100,6 +100,84 @@ fn e3_a_node_goes_on_with_its_own_state_if_the_source_sends_none() {
     assert_eq!(payloads(world.machine(3)), [b"a"]);
     world.tick(3 * ELECTION_TICKS);
     assert_eq!(payloads(world.machine(3)), [b"a", b"b"]);
+}
+
+#[test]
+fn e3_a_repair_fails_at_once_if_the_snapshot_of_its_source_fails() {
+    let mut world = with_commands(ON_DEMAND, &[b"a"]);
+    world.machine(2).captures_stalled = true;
+    world.machine(1).engine.handle_repair(CALL, Some(3), 2);
+    world.tick(2);
+    let index = world.machine(2).captured[0].index;
+    world.machine(2).engine.handle_captured(index, Err("it is corrupt".into()));
+    world.propose(1, 9, b"b");
+    world.tick(2);
+    assert!(matches!(world.machine(1).failed[..], [(100, Failure::Refused { .. })]));
+    assert_eq!(payloads(world.machine(3)), [b"a", b"b"]);
+}
+
+#[test]
+fn e3_opposite_repairs_do_not_wait_for_each_other() {
+    let mut world = with_commands(ON_DEMAND, &[b"a"]);
+    world.machine(1).engine.handle_repair(CALL, None, 2);
+    world.machine(2).engine.handle_repair(CALL, None, 1);
+    world.propose(1, 9, b"b");
+    world.tick(2);
+    assert!(matches!(world.machine(1).failed[..], [(100, Failure::Refused { .. })]));
+    assert_eq!(world.agreed_payloads(), [b"a", b"b"]);
+}
+
+/// On the order of node 1, node 3 has stored the state of node 2. Its application has not restored that yet.
+fn before_restore() -> TestCluster {
+    let mut world = with_commands(ON_DEMAND, &[b"a"]);
+    world.machine(2).applied[0].1 = b"2".to_vec();
+    world.machine(3).application_stalled = true;
+    world.machine(1).engine.handle_repair(CALL, Some(3), 2);
+    world.tick(5 * ELECTION_TICKS);
+    assert!(recorded_snapshot(&world.machine(3).state).is_some());
+    world
+}
+
+#[test]
+fn e3_a_repair_ends_only_after_the_restore() {
+    let mut world = before_restore();
+    assert_eq!(world.machine(1).snapshots, []);
+    world.machine(3).application_stalled = false;
+    world.tick(2);
+    assert_eq!(world.machines[&1].snapshots, [(CALL.token, world.machines[&3].restored[0])]);
+}
+
+#[test]
+fn e3_a_repeated_order_gets_its_lost_answer_again() {
+    let mut world = before_restore();
+    world.machine(3).application_stalled = false;
+    (0..2).for_each(|_| world.poll(3));
+    world.network.clear();
+    world.tick(2 * ELECTION_TICKS);
+    assert_eq!((world.machine(1).snapshots.len(), world.machine(3).restored.len()), (1, 1));
+}
+
+#[test]
+fn e3_a_restore_answers_only_a_later_order_with_the_same_source() {
+    for (source, restores, state) in [(2, 1, b"2"), (1, 2, b"a")] {
+        let mut world = before_restore();
+        world.machine(1).engine.handle_repair(Reader { token: 101, ..CALL }, Some(3), source);
+        world.settle();
+        world.machine(3).application_stalled = false;
+        world.tick(2 * ELECTION_TICKS);
+        assert!(matches!(world.machine(1).snapshots[..], [(101, _)]));
+        assert_eq!(world.machine(3).restored.len(), restores);
+        assert_eq!(payloads(world.machine(3)), [state]);
+    }
+}
+
+#[test]
+fn e3_a_restart_finishes_the_restore_of_a_durable_state_with_the_same_index() {
+    let mut world = before_restore();
+    let name = recorded_snapshot(&world.machine(3).state).unwrap();
+    world.restart_with(3, Some((name.index, name.term)));
+    world.poll(3);
+    assert_eq!(world.machine(3).restored, [name.index]);
 }
 
 #[test]
