@@ -81,6 +81,10 @@ class Config:
     the process has ended. It knows that when the process's node starts again, or when the leader (for a client, its
     node) sees the exit, which takes the same Linux machine, user and PID namespace. Set it to False if work under a
     lock can outlive the process, for example in a subprocess: the locks then always wait for their `ttl`."""
+    consistency_checks: bool = True
+    """If True, a node with a state in SQLite compares its rows with those of the other members in the background, which
+    takes at most 3 % of a core. With False, this node takes no part in that. It does not affect other comparisons, such
+    as that of `state_digest`."""
     max_entry_bytes: int = 8 * _MIB
     """The size of the largest command or transaction. A larger one is refused with `ProposalTooLargeError`."""
     max_state_bytes: int | None = None
@@ -175,6 +179,7 @@ class Config:
             join_only: bool = ...,
             leave_on_close: bool = ...,
             release_locks_on_exit: bool = ...,
+            consistency_checks: bool = ...,
             max_entry_bytes: int = ...,
             max_state_bytes: int | None = ...,
             max_pending_proposals: int = ...,
@@ -227,7 +232,7 @@ class Config:
         _check_int_field(self, "max_clients", least=0, most=1_000_000)
         _check_int_field(self, "max_clients_per_address", least=0, most=1_000_000)
         _check_seconds_field(self, "handshake_timeout", least=0.1, most=600)
-        for flag in ("join_only", "leave_on_close", "release_locks_on_exit", "insecure"):
+        for flag in ("join_only", "leave_on_close", "release_locks_on_exit", "consistency_checks", "insecure"):
             if not isinstance(getattr(self, flag), bool):
                 raise ConfigError(f"Config.{flag} = {safe_repr(getattr(self, flag))}: it must be True or False")
         if self.tls is not None and not isinstance(self.tls, TLS):

@@ -1,4 +1,5 @@
-"""`EmbeddedDatabase`: what a node needs of a state machine's database to keep its event loop responsive.
+"""`EmbeddedDatabase`: what a node needs of a state machine's database to keep its event loop responsive, and to
+compare its rows with other replicas.
 
 `aioraft.sqlite` implements this without asyncio. The node decides what runs when, and on which thread.
 """
@@ -7,7 +8,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from .._core import Entry
 
@@ -33,15 +34,75 @@ class PinnedRead(Protocol):
         """End `run` at its current or next statement. Call this from any thread, at any time."""
 
 
+UNREADABLE: Final = -1
+"""The digest of a corrupt table. It equals no digest, not even itself."""
+
+
+class Position(NamedTuple):
+    """A point in a database, whose tables are ordered by name, and their rows by key."""
+
+    table: str
+    after: str | None = None
+    """Where the table continues, in the scanner's own encoding; None at its start."""
+
+    @classmethod
+    def after_table(cls, table: str) -> Position:
+        """Unlike the name of the next table, this skips no table that only a peer has."""
+        return cls(f"{table}\0")
+
+
+START: Final = Position("")
+
+
+class RangeDigests(NamedTuple):
+    """The result of hashing a range."""
+
+    tables: dict[str, int | None]
+    """A digest of each table's rows in the range; None if this replica cannot compare them."""
+    next_table: str | None
+    """The range finishes all tables with a lower name; None at the end of the database."""
+
+    def finishes(self, table: str) -> bool:
+        return self.next_table is None or table < self.next_table
+
+    def reaches(self, table: str) -> bool:
+        """Whether `tables` would have this table if it existed, provided that it is not before the range."""
+        return table in self.tables or self.finishes(table)
+
+
+class RowScanner(Protocol):
+    """Hashes one range of rows at a time. An exception ends that scan."""
+
+    spellings: dict[str, str]
+    """What the user calls each name in `RangeDigests.tables`, as of the last scan."""
+
+    def begin(self, start: Position, budget_bytes: int) -> None:
+        """Pin the current state."""
+
+    def proceed(self, until_s: float) -> tuple[RangeDigests, Position | None] | None:
+        """Read rows until this monotonic time. At the end, return the digests, and the start of the next range."""
+
+    def cancel(self) -> None:
+        """Release the state."""
+
+
 class EmbeddedDatabase(Protocol):
+    release: str
     query_threads: int
     """How many queries may run in threads at a time."""
+
+    @property
+    def scanner(self) -> RowScanner: ...
 
     def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
         """Apply entries for about 10 ms, at least one, without an fsync. Return their outcomes."""
         ...
 
     def needs_checkpoint(self) -> bool: ...
+
+    def is_checkpoint_urgent(self) -> bool:
+        """Whether a scan must make way for the checkpoint that is due."""
+        ...
 
     def checkpoint(self) -> None:
         """Wait for the disk, while only queries may run. If that fails, the next entry raises the error."""

@@ -53,6 +53,7 @@ __all__ = [
     "ApplyError",
     "Compacted",
     "ConfigError",
+    "DivergenceWarning",
     "FatalError",
     "JobError",
     "KeyReusedError",
@@ -544,6 +545,13 @@ class UsageWarning(UserWarning):
     """A call is accepted, but probably does not do what was meant. The text says what to write instead.
 
     Make it an error in your tests, with `filterwarnings = error::aioraft.UsageWarning` in `pytest.ini`.
+    """
+
+
+class DivergenceWarning(RuntimeWarning):
+    """At the end of a test cluster, replicas that have applied the same entries differ in their `state_digest`.
+
+    Make it an error in your tests, with `filterwarnings = error::aioraft.DivergenceWarning` in `pytest.ini`.
     """
 
 

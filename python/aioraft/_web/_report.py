@@ -18,6 +18,8 @@ from .._binding._wire._status import PeerStatus, Status, describe_disconnected_p
 # By default load balancers and Kubernetes wait a second for a probe. `readyz` should answer within that time, also
 # when it has to say why the node is not ready.
 _READY_TIMEOUT_S: Final = 0.5
+_COMPARISON_POLLS: Final = 15
+_COMPARISON_POLL_S: Final = 0.02
 _HOLDERS_MAX: Final = 100
 """The maximum number of lock holders in the state that is sent to the dashboard every second."""
 
@@ -36,6 +38,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         or _why_unavailable(status)
         or ("hung disk" in impairments_of(status).values() and status.voters_trouble)
         or _describe_stalls(status)
+        or (status.machine and status.machine.readiness_trouble)
         or (status.difference and f"the copies of the state differ: {status.difference}")
         or (troubles and f"node {status.id} is not connected to {troubles}")
         or status.memory_trouble
@@ -98,6 +101,7 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
         reason = _why_unavailable(node.status())
         if reason is None:
             await node._on_own_loop(lambda: node.ready(timeout=_READY_TIMEOUT_S))
+            reason = await node._on_own_loop(lambda: _why_diverged(node))
         return reason
     except (CopiesMissingError, AwayError) as error:
         return str(error)
@@ -105,6 +109,16 @@ async def why_not_ready(node: Calls[Any]) -> str | None:
         return _why_read_timed_out(node.status())
     except RaftError as error:  # not started, closed, or stopped
         return str(error)
+
+
+async def _why_diverged(node: Calls[Any]) -> str | None:
+    """Rule H7. If `apply` has raised while the node caught up, its first probes briefly wait for the comparison."""
+    for _ in range(_COMPARISON_POLLS):
+        reason, is_undecided = await node._probe_readiness(_READY_TIMEOUT_S)
+        if reason is not None or not is_undecided:
+            return reason
+        await asyncio.sleep(_COMPARISON_POLL_S)
+    return None
 
 
 def _why_unavailable(status: Status) -> str | None:

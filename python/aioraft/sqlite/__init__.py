@@ -15,6 +15,7 @@ It uses Python's `sqlite3`.
 # | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
 # | `_functions` | SQL's clock, and the functions whose values differ between nodes |
 # | `_statements` | reads the text of SQL |
+# | `_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
 # | `_copies` | copies a database for a snapshot, for a restore, and for a comparison |
 
 from ._machine import SQLiteStateMachine

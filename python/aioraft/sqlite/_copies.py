@@ -14,6 +14,8 @@ from typing import Final
 
 from ._connections import connect
 from ._readers import Readers
+from ._statements import quoted, sql_digest
+from ._tables import Tables
 
 _CHUNK_BYTES: Final = 1 << 20
 
@@ -106,14 +108,10 @@ def _rowid_ranges(cursor: sqlite3.Cursor) -> dict[str, object]:
     """Renumbering closes the gaps between rowids, which changes the lowest or the highest one of a table."""
     ranges: dict[str, object] = {}
     for (name,) in cursor.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND rootpage").fetchall():
-        ends = (f"(SELECT {end}(_rowid_) FROM {_quoted(name)})" for end in ("min", "max"))  # noqa: S608
+        ends = (f"(SELECT {end}(_rowid_) FROM {quoted(name)})" for end in ("min", "max"))  # noqa: S608
         with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID
             ranges[name] = cursor.execute(f"SELECT {', '.join(ends)}").fetchall()
     return ranges
-
-
-def _quoted(name: str) -> str:
-    return '"' + name.replace('"', '""') + '"'
 
 
 def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
@@ -133,16 +131,12 @@ def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
 
 
 def content_of(cursor: sqlite3.Cursor) -> bytes:
-    """Return the schema and all rows, a line for each. Unlike the pages, these do not depend on the batches."""
-    schema = cursor.execute("SELECT type, name, sql FROM sqlite_master ORDER BY type, name").fetchall()
-    # The tables behind a full-text index do depend on them. Its rows are compared instead.
-    shadows = {row[1] for row in cursor.execute("PRAGMA table_list").fetchall() if row[2] == "shadow"}
-    lines = [repr(row) for row in schema]
-    for name in (name for kind, name, _ in schema if kind == "table" and name not in shadows):
-        quoted = _quoted(name)
-        try:
-            cursor.execute(f"SELECT _rowid_, * FROM {quoted} ORDER BY 1")  # noqa: S608
-        except sqlite3.OperationalError:  # WITHOUT ROWID
-            cursor.execute(f"SELECT * FROM {quoted} NOT INDEXED")  # noqa: S608
-        lines += (f"{name} {row!r}" for row in cursor)
+    """Return the schema without its layout, and the rows that replicas compare, a line for each."""
+    schema = cursor.execute("SELECT type, lower(name), sql FROM sqlite_master ORDER BY 1, 2").fetchall()
+    lines = [f"CREATE {kind.upper()} {name}, with the SQL digest {sql_digest(sql or '')}" for kind, name, sql in schema]
+    tables = Tables(cursor)
+    for name in tables.names:
+        with contextlib.suppress(sqlite3.NotSupportedError):
+            for statement, _ in tables.ordered(name).statements():
+                lines += (f"{name} {row!r}" for row in cursor.execute(statement))
     return "\n".join(lines).encode()

@@ -13,9 +13,12 @@ import sqlite3
 import threading
 import weakref
 from collections.abc import Callable, Generator
+from typing import Final
 
 from .._binding._database import UNFINISHED
 from ._connections import Reader, connect
+
+decode_text: Final = functools.partial(bytes.decode, errors="replace")
 
 
 class _ThreadEnd:
@@ -77,14 +80,18 @@ class Readers:
             reader = self.of_thread.reader = self._open(self._path, is_confined=True)
         return reader
 
-    @contextlib.contextmanager
-    def for_maintenance(self, path: pathlib.Path) -> Generator[sqlite3.Cursor]:
+    def open_unlimited(self, path: pathlib.Path) -> Reader:
         """Open the database or a copy with the application's functions and collations, but without its limits."""
         reader = self._open(path)
+        reader.set_progress_handler(None, 0)
+        reader.set_authorizer(None)
+        reader.text_factory = decode_text
+        return reader
+
+    @contextlib.contextmanager
+    def for_maintenance(self, path: pathlib.Path) -> Generator[sqlite3.Cursor]:
+        reader = self.open_unlimited(path)
         try:
-            reader.set_progress_handler(None, 0)
-            reader.set_authorizer(None)
-            reader.text_factory = functools.partial(bytes.decode, errors="replace")
             with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
                 yield cursor
         finally:

@@ -131,3 +131,7 @@ def split_script(script: str) -> Iterator[str]:
             yield script[begin : token.end()]
             begin = token.end()
     yield script[begin:]
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'

@@ -17,7 +17,8 @@ from .._core import inspect
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
 from ._copies import Copies, content_of, replace_content
-from ._readers import PinnedRead, Readers
+from ._readers import PinnedRead, Readers, decode_text
+from ._row_scans import RowScanner
 from ._statements import normalised
 from ._transactions import Transactions
 from ._wal import Wal
@@ -43,6 +44,8 @@ class UnusedDatabase(Exception):
 
 
 class Store:
+    release = sqlite3.sqlite_version
+
     def __init__(
         self,
         path: pathlib.Path,
@@ -60,11 +63,13 @@ class Store:
         """A node does not call its state machine during a checkpoint or a restore, but the application may."""
         self.readers = Readers(path, self._configuration.set_up_reader)
         self.copies = Copies(path, self.readers)
+        self.scanner = RowScanner(path, self.readers)
         provide_temporary_directory(path.parent)
         with contextlib.ExitStack() as opened:
             writer = self._writer = connect(path, Writer)
             opened.callback(writer.close_for_good)
             opened.callback(self.readers.close)
+            opened.callback(self.scanner.close)
             self._configuration.set_up_writer(writer)
             self._transactions = Transactions(machine, path, writer, self.readers)
             self._create_or_check()
@@ -167,6 +172,10 @@ class Store:
         with self._writer_lock:
             return self.wal.needs_checkpoint()
 
+    def is_checkpoint_urgent(self) -> bool:
+        with self._writer_lock:
+            return self.wal.is_checkpoint_urgent()
+
     def checkpoint(self) -> None:
         try:
             with self._writer_lock:
@@ -222,7 +231,7 @@ class Store:
     def content(self) -> bytes:
         writer = self._writer
         with self._writer_lock:
-            text_factory, writer.text_factory = writer.text_factory, str
+            text_factory, writer.text_factory = writer.text_factory, decode_text
             try:
                 return content_of(writer.own)
             finally:

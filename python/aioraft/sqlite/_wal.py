@@ -23,6 +23,9 @@ from ._connections import Writer
 _CHECKPOINT_PAGES: Final = 1000
 """SQLite's default for `wal_autocheckpoint`."""
 
+_GROWTH_BESIDE_SCAN_BYTES: Final = 24 << 20
+"""How far the WAL may grow before the consistency check has to end its read."""
+
 PATIENT_BYTES: Final = 64 << 20
 """Overlapping reads can keep the WAL from ever being reset. At this size, and each time it has doubled, a checkpoint
 waits for them."""
@@ -93,11 +96,17 @@ class Wal:
     def needs_checkpoint(self) -> bool:
         size_bytes = self._size_bytes()
         if self._can_shrink and size_bytes <= self._interval_bytes:
-            # A DELETE can free much more than it writes, and only a checkpoint truncates the database.
-            used_pages: int = self._writer.pragma("page_count") - self._writer.pragma("freelist_count")
-            unused_bytes: int = self._path.stat().st_size - used_pages * self._page_bytes
-            return unused_bytes > self._interval_bytes
+            return self._has_space_to_return()
         return size_bytes > self._due_bytes
+
+    def is_checkpoint_urgent(self) -> bool:
+        is_long = self._size_bytes() > self._interval_bytes + _GROWTH_BESIDE_SCAN_BYTES
+        return is_long or (self._can_shrink and self._has_space_to_return())
+
+    def _has_space_to_return(self) -> bool:
+        """A DELETE can free much more than it writes, and only a checkpoint truncates the database."""
+        used_pages: int = self._writer.pragma("page_count") - self._writer.pragma("freelist_count")
+        return self._path.stat().st_size - used_pages * self._page_bytes > self._interval_bytes
 
     def checkpoint(self) -> None:
         """Copy the WAL to the database and reset it, as far as readers allow."""

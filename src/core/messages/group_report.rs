@@ -51,6 +51,9 @@ pub struct GroupReport {
     /// Why scheduled commands fail in a log that the sender leads.
     #[prost(string, optional, tag = "13")]
     pub schedule_trouble: Option<String>,
+    /// The release of SQLite in which the sender keeps its state.
+    #[prost(string, optional, tag = "14")]
+    pub sqlite_release: Option<String>,
 }
 
 /// One run of a member.

@@ -1,6 +1,10 @@
 //! What a node reports about the application's state machines.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
+
+use crate::ids::NodeId;
 
 /// The fields of `aioraft.MachineStatus`. No text contains a payload.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -20,4 +24,10 @@ pub struct MachineReport {
     /// Why scheduled commands fail.
     #[prost(string, optional, tag = "5")]
     pub schedule_trouble: Option<String>,
+    /// Why `/readyz` fails although the node has caught up (rule H7).
+    #[prost(string, optional, tag = "6")]
+    pub readiness_trouble: Option<String>,
+    /// The SQLite release of this node, and of each connected member that reports one.
+    #[prost(btree_map = "uint64, string", tag = "7")]
+    pub sqlite_releases: BTreeMap<NodeId, String>,
 }

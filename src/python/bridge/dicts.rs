@@ -51,7 +51,15 @@ impl<'py> IntoPyObject<'py> for AsDict<Stop> {
     }
 }
 
-as_dict!(MachineReport { folder_bytes, undeclared_exceptions, last_exception, has_recent_exception, schedule_trouble });
+as_dict!(MachineReport {
+    folder_bytes,
+    undeclared_exceptions,
+    last_exception,
+    has_recent_exception,
+    schedule_trouble,
+    readiness_trouble,
+    sqlite_releases
+});
 as_dict!(SessionStatus { origin, boot, floor, applied_ahead });
 as_dict!(EntryCounts { application, no_op, membership, coordination, unknown });
 as_dict!(LogReport { first_index, last_index, truncated_term, last_term, files, bytes, entries => AsDict(entries) });
@@ -116,5 +124,7 @@ pub fn read_machine(machine: &Bound<'_, PyAny>) -> PyResult<MachineReport> {
         last_exception: machine.getattr("last_exception")?.extract()?,
         has_recent_exception: machine.getattr("has_recent_exception")?.extract()?,
         schedule_trouble: machine.getattr("schedule_trouble")?.extract()?,
+        readiness_trouble: machine.getattr("readiness_trouble")?.extract()?,
+        sqlite_releases: machine.getattr("sqlite_releases")?.extract()?,
     })
 }

@@ -406,8 +406,8 @@ impl Machine {
         let returned = match self.fast_path.as_ref().filter(may_bypass) {
             Some(fast_path) => {
                 let returned = fast_path.apply.bind(py).call1((entry,));
-                if returned.is_err() {
-                    self.replay.on_raised(py, applied.index)?;
+                if let Err(error) = &returned {
+                    self.replay.on_raised(py, applied.index, Some(error))?;
                 }
                 returned
             }

@@ -1,6 +1,6 @@
 //! Lets Python check a replay (rule E2), and stores an operator's orders for one. `aioraft._binding._replica._checks._replay` has the digests, and
 //! decides when they are stored. Also passes the events of a run to `aioraft._binding._replica._checks._raised`, which remembers
-//! where `apply` has raised.
+//! where `apply` has raised, and to the consistency checks of a database.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -29,6 +29,8 @@ pub struct Replay {
     check: Option<Py<PyAny>>,
     /// The `RaisedEntries`; `None` unless the application has a state machine of its own.
     raised: Option<Py<PyAny>>,
+    /// The `RowChecks`; `None` unless the state machine has a database.
+    row_checks: Option<Py<PyAny>>,
     /// The index at which the replay is checked; 0 if it is not, or has passed.
     pending: AtomicU64,
     /// The entry at which the application has stopped or stalled in its last run; 0 for none.
@@ -40,10 +42,15 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Uses the attributes `replay` and `_raised` of the state machine's wrapper, if it has them.
+    /// Uses the attributes `replay`, `_raised` and `_row_checks` of the state machine's wrapper, if it has them.
     pub fn new(machine: &Bound<'_, PyAny>) -> PyResult<Self> {
         let part = |name| PyResult::Ok(optional_attribute(machine, name)?.map(Bound::unbind));
-        Ok(Self { check: part("replay")?, raised: part("_raised")?, ..Self::default() })
+        Ok(Self {
+            check: part("replay")?,
+            raised: part("_raised")?,
+            row_checks: part("_row_checks")?,
+            ..Self::default()
+        })
     }
 
     /// Whether the state must not be shown yet.
@@ -73,13 +80,15 @@ impl Replay {
         let index = if source == 0 { index } else { index.max(1) };
         self.pending.store(if self.check.is_some() { index } else { 0 }, Relaxed);
         call(py, &self.raised, "begin", (&memos, snapshot, source))?;
+        call(py, &self.row_checks, "begin", (&memos,))?;
         call(py, &self.check, "begin", (index, PyBytes::new(py, &digests), source, is_in_doubt, &memos, snapshot))
             .map(drop)
     }
 
-    /// The user's `apply` has raised for the entry at `index`, and was not called through its wrapper.
-    pub fn on_raised(&self, py: Python<'_>, index: u64) -> Result<(), ApplyFailed> {
-        call(py, &self.raised, "add", (index,)).map(drop)
+    /// The user's `apply` has raised `error` for the entry at `index`, and was not called through its wrapper. Without
+    /// an error, the entry is an upgrade that has failed.
+    pub fn on_raised(&self, py: Python<'_>, index: u64, error: Option<&PyErr>) -> Result<(), ApplyFailed> {
+        call(py, &self.raised, "add", (index, error.map(|error| error.value(py)))).map(drop)
     }
 
     /// Adds the outcome of the entry at `index`, which `is_of_batch` if later entries are applied already.
@@ -139,6 +148,7 @@ impl Replay {
             self.pending.store(0, Relaxed);
         }
         call(py, &self.raised, "on_restore", (index, source))?;
+        call(py, &self.row_checks, "on_restore", ())?;
         let verdict = call(py, &self.check, "on_restore", (index, self.results.load(Relaxed)))?;
         match verdict.and_then(|verdict| verdict.extract::<String>().ok()) {
             Some(message) => Err(ApplyFailed { message, cause: None, stop: None }),
@@ -149,6 +159,7 @@ impl Replay {
     /// For the garbage collector.
     pub fn traverse(&self, visit: &pyo3::PyVisit<'_>) -> Result<(), PyTraverseError> {
         visit.call(self.check.as_ref())?;
+        visit.call(self.row_checks.as_ref())?;
         visit.call(self.raised.as_ref())
     }
 }

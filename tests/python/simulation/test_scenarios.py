@@ -38,7 +38,13 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "bug"),
-    [("takeover", "keys-not-restored"), ("terms", "term-not-sent"), ("versions", "last-member-not-awaited")],
+    [
+        ("takeover", "keys-not-restored"),
+        ("terms", "term-not-sent"),
+        ("versions", "last-member-not-awaited"),
+        ("divergence", "state-not-pinned"),
+        ("divergence", "early-report-dropped"),
+    ],
 )
 def test_a_planted_bug_is_found(name, bug):
     """`make sim-mutants` tries all."""

@@ -1,7 +1,10 @@
 """State machines that keep their state in the folder that their node gives them."""
 
+import contextlib
 import json
 import os
+import pathlib
+import sqlite3
 
 import aioraft
 from aioraft.sqlite import SQLiteStateMachine
@@ -109,3 +112,19 @@ def run(machine, *statements):
     if isinstance(outcome, Exception):
         raise outcome
     return outcome
+
+
+def tamper(folder, script):
+    """Change the only database below `folder`, as another program would."""
+    (path,) = pathlib.Path(folder).rglob("state.sqlite3")
+    with contextlib.closing(sqlite3.connect(path)) as db:
+        db.executescript(script)
+
+
+def overwrite(folder, old, new):
+    """Change bytes in the only database below `folder`, as a faulty disk would."""
+    for changed in [*folder.rglob("state.sqlite3"), *folder.rglob("state.sqlite3-wal")]:
+        with changed.open("r+b") as file:
+            content = file.read()
+            file.seek(0)
+            file.write(content.replace(old, new))

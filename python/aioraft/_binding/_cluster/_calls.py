@@ -162,6 +162,10 @@ class Calls(CoordinationCalls, abc.ABC, Generic[R]):
         # The error's own text may quote a command, and anybody may ask a probe.
         return f"{self._display_name} is stopped for good: see its log, and start the process again"
 
+    async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
+        """Return `Readiness.answer_probe` of this machine's node. A client has no such node."""
+        return None, False
+
     async def __aenter__(self) -> Self:
         await self.start()
         return self

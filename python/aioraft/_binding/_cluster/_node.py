@@ -58,6 +58,7 @@ from .._wire._questions import (
     ListContents,
     NodeQuestion,
     Operate,
+    ProbeReadiness,
     WhyStopped,
 )
 from .._wire._status import GroupInfo, GroupOrder
@@ -663,6 +664,16 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 return self._groups.has_copies()
             case LifetimeOfKeys():
                 return self._config.key_lifetime
+            case ProbeReadiness():
+                return self._answer_probe()
+
+    def _answer_probe(self) -> tuple[str | None, bool]:
+        core = self._log.core()
+        readiness = self._copy("a readiness probe").node.health.readiness
+        return (None, False) if readiness is None else readiness.answer_probe(core)
+
+    async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
+        return self._answer_probe()
 
     def _close_core(self, seconds: float) -> asyncio.Future[None] | None:
         began = runtime.monotonic()

@@ -14,7 +14,8 @@ from .._log._route import Route
 from .._state_machine import StateMachine
 from .._wire._contents import Contents, InGroup
 from .._wire._outcomes import NO_OBJECTS
-from ._checks._comparison import Digests, StateComparison
+from ._checks._comparison import StateComparison
+from ._checks._digests import Digests
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._site import CopySite

@@ -16,8 +16,10 @@ from .._hooks import is_deferred_work
 from .._log._route import Route
 from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
 from .._wire._entries import APPLICATION, NOTE, OBJECT
+from .._wire._reports import decode_report, encode_report
 from ._applier import Applier
-from ._checks._comparison import STATE_DIGEST_PART, Digests, StateComparison, decode_report, encode_report, value_digest
+from ._checks._comparison import StateComparison
+from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
 from ._outdated import hide_machine
@@ -82,8 +84,8 @@ class ComparedMachine(Applier):
             return None
         try:
             result = self.own_apply(entry)
-        except Exception:
-            self.copies.note_raised(entry)
+        except Exception as error:
+            self.copies.note_raised(entry, error)
             raise
         if entry.timestamp_ns >= self.copies.due_ns:
             self._compare(entry, result)
@@ -124,7 +126,7 @@ class ComparedMachine(Applier):
     def _note_raised(self, entries: Sequence[Entry], results: list[object]) -> None:
         for entry, result in zip(entries, results, strict=False):
             if isinstance(result, Exception):
-                self.copies.note_raised(entry)
+                self.copies.note_raised(entry, result)
 
     def _is_refusal(self, _: Entry, error: BaseException) -> bool:
         """Called by the core, which does not log a declared exception."""

@@ -4,29 +4,55 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..._core import Core, Entry
-from .._database import EmbeddedDatabase
+from .._log._route import Route
 from .._runtime._threads import run_in_thread
 from .._wire._entries import APPLICATION
+from ._checks._raised import RaisedEntries
+from ._checks._replay import ReplayCheck
+from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
+from ._site import CopySite
 
 
 class DatabaseMachine(ComparedMachine):
     """Applies entries in short steps, and runs the checkpoints between them in a thread."""
 
-    # The core looks for these two only in an object's own class.
+    # The core looks for this, and for `_restore_in_steps`, only in an object's own class.
     _APPLIES_IN_STEPS = True
-    _restore_in_steps = ComparedMachine._restore_in_steps
 
     checkpoint: asyncio.Future[object] | None = None
     """Exists while a checkpoint runs."""
 
-    def connect(self, database: EmbeddedDatabase, core: Core) -> None:
+    _row_checks: RowChecks | None = None
+    """Also used by the core."""
+
+    def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
+        self._database = self._machine.__embedded_database__()
+        if raised is not None and route.config.consistency_checks:
+            self._row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
+            self.copies.rows = self._row_checks
+        return super().open(route, replay, raised)
+
+    def connect(self, core: Core) -> None:
         """Call this before the core starts."""
-        self._database, self._core = database, core
+        self._core = core
+
+    def attach(self, site: CopySite) -> None:
+        if self._row_checks is not None:
+            self._row_checks.attach(site.core)
+
+    def pause_checks(self) -> None:
+        """The database is about to be replaced or closed."""
+        if self._row_checks is not None:
+            self._row_checks.pause()
+
+    def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
+        self.pause_checks()
+        return super()._restore_in_steps(data)
 
     def _apply_step(self, entries: Sequence[Entry]) -> list[Any]:
         """Called by the core. Return the outcomes of the first entries."""
@@ -37,18 +63,23 @@ class DatabaseMachine(ComparedMachine):
         self._note_raised(entries, outcomes)
         if (last := entries[len(outcomes) - 1]).timestamp_ns >= self.copies.due_ns:
             self._compare(last, outcomes[-1])
-        self._begin_checkpoint_if_due()
+        self._after_write()
         return outcomes
 
     def after_upgrade(self) -> None:
         """Each of several migrations in a row may rewrite the whole database."""
         try:
-            self._begin_checkpoint_if_due()
+            self._after_write()
         except Exception as error:  # it must stop the node, and not count as the upgrade's failure
             raise OSError(errno.EIO, f"a checkpoint could not begin: {error}") from error
 
-    def _begin_checkpoint_if_due(self) -> None:
+    def _after_write(self) -> None:
+        checks = self._row_checks
+        if checks is not None and not checks.schedule.needs_pass:
+            checks.require_pass()
         if self._database.needs_checkpoint():
+            if checks is not None and checks.scan.can_be_given_up and self._database.is_checkpoint_urgent():
+                checks.scan.give_up()
             self.checkpoint = run_in_thread("aioraft-checkpoint", self._database.checkpoint)
             self.checkpoint.add_done_callback(self._end_checkpoint)
             self._core.set_checkpointing(True)

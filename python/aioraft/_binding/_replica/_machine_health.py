@@ -14,6 +14,7 @@ from ..._core import Core
 from .._runtime import runtime
 from .._state_machine import StateMachine, declared_classes
 from .._wire._status import MachineStatus
+from ._checks._readiness import Readiness
 
 _RECENT_NS: Final = 300 * 10**9
 """For how long after its entry an exception counts as recent."""
@@ -29,6 +30,9 @@ class MachineHealth:
     """The node calls `report` with each of its heartbeats, so this needs no timer, and never visits idle groups."""
 
     def __init__(self, folder: pathlib.Path | None) -> None:
+        self.readiness: Readiness | None = None
+        self.sqlite_releases: dict[int, str] = {}
+        """Only this node's. The core adds those of its peers."""
         self._has_machine = False
         self._folder = None if folder is None else _FolderSize(folder)
         self._exceptions = 0
@@ -70,6 +74,8 @@ class MachineHealth:
             last_exception=self._last_exception,
             has_recent_exception=self._has_recent_exception(),
             schedule_trouble=self._describe_schedules(),
+            readiness_trouble=None if self.readiness is None else self.readiness.review(core),
+            sqlite_releases=self.sqlite_releases,
         )
         if status != self._reported:
             self._reported = status

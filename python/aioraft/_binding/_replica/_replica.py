@@ -27,6 +27,7 @@ from .._state_machine import (
     has_schedule,
     has_snapshot,
     is_durable,
+    is_refusal,
 )
 from .._wire._answers import Answer
 from .._wire._entries import plain_index
@@ -38,6 +39,7 @@ from .._wire._versions import VersionReport
 from ._applier import Applier
 from ._checks._comparison import StateComparison
 from ._checks._raised import RaisedEntries
+from ._checks._readiness import Readiness
 from ._checks._replay import CheckSchedule, ReplayCheck
 from ._checks._snapshot_check import SnapshotCheck
 from ._client_waits import ClientWaits
@@ -146,7 +148,11 @@ class Replica(Route):
             self.copies.begin_group(group.path, group.first.copies)
             self.clock = asyncio.get_running_loop().time
         if own is not None:
-            self.copies.raised = RaisedEntries(self.copies, durable_index)
+            raised = self.copies.raised = RaisedEntries(self.copies, durable_index)
+            if group is None:
+                readiness = Readiness(self.copies, raised, functools.partial(is_refusal, own))
+                node.health.readiness = raised.readiness = readiness
+                self.copies.on_report = readiness.receive
             self.is_fault = fault_check(own, node.data_dir)
             self.keep_outcome = keep if own.__keeps_results__ else None
             self.on_exception = node.health.add_machine(own, None if group is None else group.path)
@@ -162,7 +168,9 @@ class Replica(Route):
         for_core = applier.open(self, self.replay, self.copies.raised)
         self.core = core = make_core(for_core, has_batch(machine), has_snapshot(machine))
         if isinstance(applier, DatabaseMachine):
-            applier.connect(database := machine.__embedded_database__(), core)
+            applier.connect(core)
+            database = machine.__embedded_database__()
+            node.health.sqlite_releases = {node.id: database.release}
             self.database_queries = DatabaseQueries(self, applier, database)
         if self.replay is not None:
             self.replay.attach(core)
@@ -186,6 +194,8 @@ class Replica(Route):
 
     def close_state(self, close_folder: Callable[[], None]) -> None:
         """The core has ended."""
+        if isinstance(self.applier, DatabaseMachine):
+            self.applier.pause_checks()
         close_folder()
         if self.database_queries is not None:
             self.database_queries.close()

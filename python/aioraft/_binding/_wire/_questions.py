@@ -27,6 +27,10 @@ class HasCopies(NamedTuple):
     """Has the node got its copies of groups?"""
 
 
+class ProbeReadiness(NamedTuple):
+    """Answered by `Readiness.answer_probe`."""
+
+
 class HasCode(NamedTuple):
     """Does the node run all the replicated code of a worker on another machine?"""
 
@@ -76,7 +80,9 @@ class NextAnswer(NamedTuple):
 
 
 CopyQuestion: TypeAlias = FindFirstCall | ReportVersion
-NodeQuestion: TypeAlias = WhyStopped | HasGroup | HasCopies | HasCode | LifetimeOfKeys | ListContents | Operate
+NodeQuestion: TypeAlias = (
+    WhyStopped | HasGroup | HasCopies | ProbeReadiness | HasCode | LifetimeOfKeys | ListContents | Operate
+)
 
 ABOUT_NODE: Final = b"\xc1"
 
@@ -89,6 +95,8 @@ def encode_question(question: NodeQuestion | CopyQuestion) -> bytes:
             return ABOUT_NODE + f"?{kind}/{name}".encode()
         case HasCopies():
             return ABOUT_NODE + b"!"
+        case ProbeReadiness():
+            return ABOUT_NODE + b"r"
         case HasCode(code):
             return ABOUT_NODE + b"h" + json.dumps(code).encode()
         case LifetimeOfKeys():
@@ -130,4 +138,5 @@ def decode_node_question(data: bytes) -> NodeQuestion | CopyQuestion:
     if text.startswith("?"):
         kind, _, name = text[1:].partition("/")
         return HasGroup(kind, name)
-    return HasCopies() if text == "!" else LifetimeOfKeys() if text == "k" else WhyStopped(int(text))
+    without_arguments: dict[str, NodeQuestion] = {"!": HasCopies(), "k": LifetimeOfKeys(), "r": ProbeReadiness()}
+    return without_arguments[text] if text in without_arguments else WhyStopped(int(text))

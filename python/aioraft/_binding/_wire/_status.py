@@ -148,6 +148,12 @@ class MachineStatus:
     """Whether that entry is less than five minutes old."""
     schedule_trouble: str | None
     """Why a scheduled command fails on this node or a connected member, in one sentence; None if none does."""
+    readiness_trouble: str | None = None
+    """Why `/readyz` fails on this node although it has caught up: its `apply` has raised an undeclared exception for an
+    entry that a majority has applied successfully. None otherwise."""
+    sqlite_releases: dict[int, str] = dataclasses.field(default_factory=dict[int, str], hash=False)
+    """For a state in SQLite: the release on this node and on each connected member, by member ID. A member that runs
+    aioraft 0.3.0 is missing."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

@@ -36,7 +36,7 @@ def _add_query_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _show_status(arguments: argparse.Namespace) -> ExitStatus:
-    status = call_cluster(arguments, _fetch_status, changes=False)
+    status = call_cluster(arguments, fetch_status, changes=False)
     write_result(arguments, status, *sections(_status_sections(status)), indent=2)
     health = status["group_health"]
     is_troubled = status["leader"] is None or (health is not None and health["trouble"] is not None)
@@ -47,7 +47,7 @@ def _show_status(arguments: argparse.Namespace) -> ExitStatus:
     return ExitStatus.PROBLEM_FOUND if has_problem else ExitStatus.OK
 
 
-def _fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
+def fetch_status(client: _core.AdminClient, timeout: float) -> StatusAnswer:
     status, membership = status_and_members(client, timeout)
     voters = [it for it in membership["members"] if it["votes"]]
     connected = sum(it["connected"] for it in voters)
@@ -85,7 +85,7 @@ schedules are shown, but do not change the exit status.
 def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
     starts = f"started {plural(status['boot'], 'time')}"
     yield "node", [f"{status['id']} of cluster {status['cluster']!r} at {status['address']}, {starts}"]
-    yield "version", [f"aioraft {status['version']}", *_machine_version_lines(status)]
+    yield "version", [f"aioraft {status['version']}", *_machine_version_lines(status), *_sqlite_lines(status)]
     yield "role", [f"{status['role']} in term {status['term']}{_leader_suffix(status)}"]
     if troubles := [*filter(None, [status["trouble"], status["memory_trouble"]])]:
         yield "trouble", troubles
@@ -131,6 +131,16 @@ def _machine_version_lines(status: StatusAnswer) -> list[str]:
     return [f"state machine: {status['machine_version']} is in effect; the builds know {builds}"]
 
 
+def _sqlite_lines(status: StatusAnswer) -> list[str]:
+    releases = {} if status["machine"] is None else status["machine"]["sqlite_releases"]
+    if not releases:
+        return []
+    members = sorted(member["id"] for member in (status, *status["peers"]))
+    listed = ", ".join(f"node {member}: {releases.get(member, 'not known')}" for member in members)
+    warning = "; mixed releases can make replicas diverge" if len(set(releases.values())) > 1 else ""
+    return [f"SQLite on {listed}{warning}"]
+
+
 def _machine_lines(machine: NodeMachine) -> Iterator[str]:
     if machine["folder_bytes"] is not None:
         yield f"{format_bytes(machine['folder_bytes'])} in the state machine's folder"
@@ -138,6 +148,8 @@ def _machine_lines(machine: NodeMachine) -> Iterator[str]:
     yield f"{plural(machine['undeclared_exceptions'], 'undeclared exception')} in apply since this node's start{last}"
     if machine["schedule_trouble"] is not None:
         yield machine["schedule_trouble"]
+    if machine["readiness_trouble"] is not None:
+        yield f"/readyz fails: {machine['readiness_trouble']}"
 
 
 def _voters_line(status: StatusAnswer) -> str:
@@ -300,6 +312,8 @@ class NodeMachine(TypedDict):
     last_exception: str | None
     has_recent_exception: bool
     schedule_trouble: str | None
+    readiness_trouble: str | None
+    sqlite_releases: dict[int, str]
 
 
 class NodeStatus(TypedDict):

@@ -10,7 +10,7 @@ from typing import Final
 from ..._binding._errors import FatalError
 from ..._binding._log._route import Route
 from ..._binding._replica._applier import Applier, Collector, begin_test_checks
-from ..._binding._replica._checks._comparison import Digests
+from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._raised import RaisedEntries
 from ..._binding._replica._checks._replay import ReplayCheck
 from ..._binding._replica._replica import Replica, make_applier

@@ -13,7 +13,8 @@ from typing import Any, Final, cast
 
 from ..._binding._errors import ConfigError, NodeClosedError, RaftError, ReentrantCallError, safe_repr
 from ..._binding._log._route import Route
-from ..._binding._replica._checks._comparison import Digests, StateComparison
+from ..._binding._replica._checks._comparison import StateComparison
+from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._raised import RaisedEntries
 from ..._binding._replica._checks._replay import ReplayCheck
 from ..._binding._replica._result_copies import ResultCopies
@@ -491,8 +492,8 @@ class Objects(StateMachine[Any]):
                 [result] = self.own.apply_batch([entry])
                 if isinstance(result, Exception):
                     raise result
-        except Exception:
-            self.copies.note_raised(entry)
+        except Exception as error:
+            self.copies.note_raised(entry, error)
             raise
         if type(result) not in IMMUTABLE and self._result_copies is not None:
             self._result_copies.make(entry.index, result)

@@ -7,11 +7,12 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
-from ..._binding._replica._checks._comparison import Digests
+from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._compared_machine import digests_of
 from ..._binding._replica._replica import Replica
 from ...objects._queues._state import QueueState
 from ...objects._replica._objects import Objects
+from .._digests import replicas_by_log
 from .._replicas import describe_difference
 from ._machines import Machine, Process, Site
 
@@ -138,13 +139,7 @@ def _unfinished_rounds(machines: Sequence[Machine]) -> Iterator[str]:
 
 
 def _copies(machines: Sequence[Machine]) -> dict[str, list[Replica]]:
-    logs: dict[str, list[Replica]] = {}
-    for node in (it.node for it in machines if it.node is not None):
-        logs.setdefault("the cluster's log", []).append(node._copy("a comparison"))
-        for group in node._groups:
-            if isinstance(group, Replica) and group.started_core().stopped is None:
-                logs.setdefault(group.name, []).append(group)
-    return logs
+    return replicas_by_log(machine.node for machine in machines if machine.node is not None)
 
 
 def _differences(machines: Sequence[Machine], equal: set[str]) -> Iterator[str]:

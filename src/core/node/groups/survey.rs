@@ -69,6 +69,10 @@ pub(in crate::node) struct Survey {
     builds: BTreeMap<String, Build>,
     /// See [`GroupReport::schedule_trouble`].
     schedule_trouble: Option<String>,
+    /// See [`GroupReport::sqlite_release`].
+    sqlite_release: Option<String>,
+    /// The other releases that were logged, by peer.
+    logged_releases: BTreeMap<NodeId, String>,
     /// How far back the members' logs reached at the last survey.
     pub history: ClusterHistory,
 }
@@ -98,6 +102,7 @@ impl Survey {
         let is_news = |before: &GroupReport| {
             (&before.health, before.inquiry, before.reach_ns) != (&report.health, report.inquiry, report.reach_ns)
                 || (&before.admitted, &before.twins) != (&report.admitted, &report.twins)
+                || before.sqlite_release != report.sqlite_release
         };
         if before.is_none_or(is_news) {
             self.request();
@@ -131,6 +136,36 @@ impl Survey {
     pub fn schedule_trouble(&self) -> Option<String> {
         let of_peers = self.peers.values().filter_map(|report| report.schedule_trouble.as_ref());
         self.schedule_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
+    }
+
+    /// See [`GroupReport::sqlite_release`].
+    pub fn set_sqlite_release(&mut self, release: Option<String>) {
+        if release != self.sqlite_release {
+            self.sqlite_release = release;
+            self.request();
+        }
+    }
+
+    /// The SQLite releases of the connected peers, and of this node, whose ID is `me`.
+    pub fn sqlite_releases(&self, me: NodeId) -> BTreeMap<NodeId, String> {
+        let of_peers = self.peers.iter().map(|(id, report)| (*id, &report.sqlite_release));
+        let all = of_peers.chain([(me, &self.sqlite_release)]);
+        all.filter_map(|(id, release)| Some((id, printable(release.as_ref()?)))).collect()
+    }
+
+    /// Logs each peer with another SQLite release once.
+    fn warn_of_other_releases(&mut self, node: NodeId) {
+        let Some(own) = &self.sqlite_release else { return };
+        for (peer, release) in self.sqlite_releases(node) {
+            if release != *own && self.logged_releases.insert(peer, release.clone()).as_ref() != Some(&release) {
+                tracing::warn!(
+                    node,
+                    peer,
+                    "node {node} runs SQLite {own}, and node {peer} runs SQLite {release}. Releases can compute \
+                     different values, which makes replicas diverge: run the same one on all members"
+                );
+            }
+        }
     }
 
     /// See [`Request::StateBuild`](crate::port::Request::StateBuild).
@@ -309,11 +344,14 @@ impl Node {
             || survey.own.failed_jobs != survey.led_failed_jobs
             || survey.own.builds != survey.builds
             || survey.own.schedule_trouble != survey.schedule_trouble
+            || survey.own.sqlite_release != survey.sqlite_release
             || (&survey.own.admitted, &survey.own.twins) != (&admitted, &self.twins)
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
         survey.own.schedule_trouble.clone_from(&survey.schedule_trouble);
+        survey.own.sqlite_release.clone_from(&survey.sqlite_release);
+        survey.warn_of_other_releases(me);
         survey.own.builds.clone_from(&survey.builds);
         (survey.own.admitted, survey.own.twins) = (admitted, self.twins.clone());
         let due_at = due_at.into_iter().chain(lag_due_at).chain(links_due_at).chain(self.survey_arrivals(&dead)).min();

@@ -43,7 +43,7 @@ pub(super) struct StatusState {
     pub unswitched_logs: u64,
     /// Which voters are short of memory, as the application has reported it.
     pub memory_trouble: Option<String>,
-    /// The application's last report about its state machines. The survey has its `schedule_trouble`.
+    /// The application's last report about its state machines. The survey has the fields that include peers.
     pub machine: Option<MachineReport>,
     /// Whether this node was the leader or a candidate at the last update.
     pub is_active: bool,
@@ -115,7 +115,9 @@ impl PortService<'_> {
             voters_trouble: self.node.describe_impaired_voters(self.network.routes()),
             groups: Some(self.node.group_counts()),
             machine: self.ports.reported.machine.clone().map(|report| {
-                Box::new(MachineReport { schedule_trouble: self.node.groups.survey.schedule_trouble(), ..report })
+                let survey = &self.node.groups.survey;
+                let sqlite_releases = survey.sqlite_releases(self.node.id);
+                Box::new(MachineReport { schedule_trouble: survey.schedule_trouble(), sqlite_releases, ..report })
             }),
             ..self.members_status(self.node.first(), &engine)
         };

@@ -156,7 +156,7 @@ impl Machine {
             return Ok(());
         }
         if self.versions.history.lock().has_succeeded_at(index) != Some(true) {
-            return self.replay.on_raised(py, index);
+            return self.replay.on_raised(py, index, None);
         }
         let error = if self.versions.unconfirmed.swap(0, Relaxed) == index {
             None

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.unit
 SECONDS = ["election_timeout", "heartbeat_interval", "close_timeout", "handshake_timeout"]
 SECONDS += ["absence_timeout", "key_lifetime", "propose_timeout", "read_timeout", "membership_timeout", "log_retention"]
 OPTIONAL = ["snapshot_entries", "snapshot_bytes", "max_state_bytes"]
-OTHERS = ["tls", "insecure", "release_locks_on_exit", "admin_from", "join_only", "leave_on_close"]
+OTHERS = ["tls", "insecure", "release_locks_on_exit", "admin_from", "join_only", "leave_on_close", "consistency_checks"]
 COUNTS = [field.name for field in dataclasses.fields(aioraft.Config) if field.name not in [*SECONDS, *OTHERS]]
 
 

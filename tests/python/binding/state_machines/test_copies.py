@@ -108,6 +108,7 @@ CASES: list[tuple[Callable[[], Any], Callable[[], Any], Callable[[aioraft.Node[A
 
 
 @pytest.mark.parametrize(("make", "make_other", "change", "part"), CASES)
+@pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")
 async def test_all_nodes_report_a_replica_whose_state_differs(
     make: Callable[[], Any],
     make_other: Callable[[], Any],

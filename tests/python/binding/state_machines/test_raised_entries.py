@@ -7,8 +7,8 @@ import pytest
 
 import aioraft
 from aioraft._binding._replica._checks import _comparison
-from aioraft.objects import Counter, Objects
 from aioraft.testing import Cluster
+from machine_forms import beside_objects, in_batches
 from machines import Kept
 from test_objects_versions import builds
 from waiting import until
@@ -37,22 +37,6 @@ class New(Old):
             return super().apply(entry)
         self.total *= 2
         return None
-
-
-def in_batches(kind):
-    class Batches(kind):
-        def apply_batch(self, entries):
-            for entry in entries:
-                try:
-                    yield self.apply(entry)
-                except ValueError as error:
-                    yield error
-
-    return Batches
-
-
-def beside_objects(kind):
-    return lambda: Objects({"hits": Counter()}, kind())
 
 
 def with_digest(kind):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Final, TypeVar
@@ -18,6 +19,7 @@ from ..._errors import (
 )
 from ..._runtime._pacing import Deadline, paced_calls
 from ..._wire._members import MemberInfo
+from ..._wire._questions import ProbeReadiness
 from ..._wire._status import GroupInfo, GroupOrder
 from .._calls import Calls
 from .._changes import ChangesMembers, EncodedChange
@@ -169,6 +171,15 @@ class Worker(Client, ChangesMembers):
             await wait_for_own_node(self._session, deadline)
         if self._environment.node is not None:
             await wait_for_copies("the node", lambda: host_has_copies(self._session, deadline.seconds()), deadline)
+
+    async def _probe_readiness(self, seconds: float) -> tuple[str | None, bool]:
+        answer: tuple[str | None, bool] = None, False
+        if self._environment.node is not None:
+            with contextlib.suppress(ValueError):  # during a reload, the node may still run release 0.3.0
+                answer = await self._session.ask(
+                    ProbeReadiness(), tuple[str | None, bool], seconds, stale=True, local=True
+                )
+        return answer
 
     async def wait_stopped(self) -> None:
         """Wait until this worker is closed. Raises `FatalError` if the node stops by itself in this process.

@@ -14,27 +14,21 @@ import functools
 import itertools
 import json
 import logging
-import struct
-import zlib
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from ...._core import Core, Entry
 from ..._errors import FatalError, NodeClosedError, WrongLoopError
 from ..._runtime._chores import Chores
 from ..._runtime._pacing import has_succeeded, ignore_failure
 from ..._wire._entries import NOTE, plain_index
-from ..._wire._reports import DigestReport
+from ..._wire._reports import ANNOUNCEMENT, DigestReport
 from ..._wire._status import describe_doubt, is_only_doubt
+from ._digests import DIFFERING_PART, RAISED_PART, Digests, differs, has_equal_digest, history_in
 from ._doubt import Doubt
 from ._quiet import Quiet
 from ._raised import History, RaisedEntries
-
-Digests: TypeAlias = Mapping[str, tuple[int, ...]]
-"""For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
-nodes have it, with the same type. A `Table` of a replicated object has a third number: if only one row differs, the
-second and third numbers together identify that row."""
 
 FindKey: TypeAlias = Callable[[str, int], "str | int | None"]
 """Returns the key of a table's row, given the part's name and the row's number in `Table._digest`."""
@@ -59,21 +53,17 @@ _REPAIR_TIMEOUT_S: Final = 300.0
 _MIGRATION_PART: Final = "migrations"
 """The part of a report that has `StateComparison.migrated`. Its digest is always 0, so it never differs."""
 
-_RAISED_PART: Final = "raised"
-"""The part of a report that has the node's `History`. It follows two zeros, so it never differs as a digest."""
-
-STATE_DIGEST_PART: Final = "state_digest()"
-
 _OVERDUE_S: Final = 2.0
 """How long after the end of a period its comparison counts as missing."""
 
-_SCALAR_TYPES: Final = frozenset({bool, bytes, float, int, str, type(None)})
-
-_ELEMENTS_MAX: Final = 1000
-"""Results of `apply` with more elements are not compared, because that would take too long. Every 64 characters or
-bytes of a string count as one element."""
-
 _log = logging.getLogger("aioraft.copies")
+
+
+class RowObserver(Protocol):
+    """What `StateComparison` tells the `RowChecks` of a database."""
+
+    def receive(self, index: int, node: int, parts: Mapping[str, Any]) -> None: ...
+    def handle_history(self, peer: int, history: History) -> None: ...
 
 
 class StateComparison:
@@ -111,6 +101,9 @@ class StateComparison:
         """All groups of a node share them."""
         self.raised: RaisedEntries | None = None
         """Set if the application has a state machine of its own."""
+        self.rows: RowObserver | None = None
+        self.on_report: Callable[[int, DigestReport], None] | None = None
+        """Set if the node has a `Readiness`. It gets each report and announcement, with its sender."""
         self._is_requested = False
         self._election: asyncio.Future[None] | None = None
         self._repair: asyncio.Future[int] | None = None
@@ -124,6 +117,8 @@ class StateComparison:
         self._digests_by_index: OrderedDict[int, Digests] = OrderedDict()
         self._pending_report: asyncio.Future[Any] | None = None
         self._differences: dict[int, str] = {}
+        self._table_differences: dict[int, str] = {}
+        """Those that `rows` has found. Equal digests do not end them."""
         self._group: str | None = None
         self._of_node: StateComparison | None = None
         """For a group: the comparison of the node's own state, which shows all differences in the node's status."""
@@ -133,8 +128,11 @@ class StateComparison:
     def attach(self, core: Core) -> None:
         """Called by the node once it runs."""
         self._core, self._loop = core, asyncio.get_running_loop()
-        for node in self._differences:
+        for node in self.differing_peers():
             self._update_status(node)
+
+    def differing_peers(self) -> list[int]:
+        return sorted({*self._differences, *self._table_differences})
 
     @property
     def is_in_doubt(self) -> bool:
@@ -146,10 +144,10 @@ class StateComparison:
         """Within this time after a command, a comparison covers it if further commands follow."""
         return PERIOD_NS / 1e9 + _OVERDUE_S
 
-    def note_raised(self, entry: Entry) -> None:
+    def note_raised(self, entry: Entry, error: Exception) -> None:
         """The state machine's `apply` has raised for this entry."""
         if self.raised is not None:
-            self.raised.add(entry.index)
+            self.raised.add(entry.index, error)
 
     def begin_group(self, group: str, of_node: StateComparison) -> None:
         """This is the state of `group`, "kind/name", on the node whose own state has the comparison `of_node`."""
@@ -176,8 +174,8 @@ class StateComparison:
                 self._update_status(node)
 
     def _update_status(self, node: int) -> None:
-        """Update the status, which has one sentence for each other node."""
-        difference = self._differences.get(node)
+        """Update the status, which has one text for each other node."""
+        difference = "; ".join(filter(None, [self._differences.get(node), self._table_differences.get(node)])) or None
         if difference is None and self._doubt is not None and node in self._doubt.shown:
             difference = describe_doubt(node, self._group)
         if self._of_node is not None and self._group is not None:
@@ -219,6 +217,20 @@ class StateComparison:
             self._doubt = Doubt(self._ask_again) if self._doubt is None or not self._doubt.unsettled else self._doubt
             self._doubt.add([self.node, *peers])
         self.chores.add(functools.partial(self._propose_request, self._core))
+
+    def request_once(self) -> None:
+        """As `request`, without further attempts."""
+        _ = self._try_to_propose(0, {})
+
+    def announce(self, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any] | None:
+        """Send `parts` to all nodes. Return None if this node has no leader, or has ended."""
+        return self._try_to_propose(ANNOUNCEMENT, parts)
+
+    def _try_to_propose(self, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any] | None:
+        with contextlib.suppress(NodeClosedError, FatalError):
+            if self._core is not None and self._core.leadership[2] is not None:
+                return self._propose(self._core, index, parts)
+        return None
 
     def _propose_request(self, core: Core) -> asyncio.Future[Any] | None:
         with contextlib.suppress(NodeClosedError, FatalError):
@@ -285,7 +297,7 @@ class StateComparison:
         if self.migrated is not None:
             digests = {**digests, _MIGRATION_PART: (self.migrated[0], 0, self.migrated[1])}
         if self.raised is not None:
-            digests = {**digests, _RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
+            digests = {**digests, RAISED_PART: (0, 0, *self.raised.history.as_numbers())}
         self._digests_by_index[index] = digests
         if len(self._digests_by_index) > _DIGEST_HISTORY_MAX:
             self._digests_by_index.popitem(last=False)
@@ -313,19 +325,25 @@ class StateComparison:
         if max(self._digests_by_index) > index:
             self._report()
 
-    def _propose(self, core: Core, index: int, digests: Digests) -> asyncio.Future[Any]:
-        report = json.dumps(DigestReport(index, digests), separators=(",", ":")).encode()
+    def _propose(self, core: Core, index: int, parts: Mapping[str, Sequence[Any]]) -> asyncio.Future[Any]:
+        if self.on_report is not None and index != 0:
+            parts = {**parts, DIFFERING_PART: self.differing_peers()}
+        report = json.dumps(DigestReport(index, parts), separators=(",", ":")).encode()
         proposed = core.propose(self._encode_note(self.node, report), _REPORT_TIMEOUT_S, NOTE)
         ignore_failure(proposed)  # a failed report does no harm
         return proposed
 
     def receive(self, entry: Entry, node: int, report: bytes, digests: Callable[[], Digests]) -> None:
         """Compare the report of another node with this node's digests, or answer a `request`. Called inside `apply`."""
-        index, theirs = DigestReport(*json.loads(report))
+        index, theirs = decoded = DigestReport(*json.loads(report))
         if index == 0:
             if self._quiet is not None and entry.timestamp_ns >= self.due_ns:  # the next command reaches `compare`
                 self._quiet.rest()
             return self._compare_at(entry, digests)
+        if self.on_report is not None:
+            self.on_report(node, decoded)
+        if self.rows is not None and index == ANNOUNCEMENT:
+            self.rows.receive(plain_index(entry.index), node, theirs)
         ours = self._digests_by_index.get(index)
         if ours is None:
             return
@@ -339,7 +357,7 @@ class StateComparison:
             self.on_doubt()
 
     def _compare_reports(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> None:
-        part = next((part for part, digest in sorted(ours.items()) if _differs(digest, theirs.get(part))), None)
+        part = next((part for part, digest in sorted(ours.items()) if differs(digest, theirs.get(part))), None)
         match self.migrated, theirs.get(_MIGRATION_PART):
             case (count, at), [their_count, _, their_index] if their_count == count and their_index != at:
                 if part is None:
@@ -353,19 +371,21 @@ class StateComparison:
         described = self._compare_raised(node, index, ours, theirs)
         if described is None and part is not None:
             described = self.describe_part(part, ours[part], theirs[part])
-        if described is None:
-            if self._differences.pop(node, None) is not None:
-                self._update_status(node)
-                fields = {"node": self.node, "peer": node, "index": index}
-                _log.warning(
-                    "the copies of node %d and node %d are equal again%s",
-                    self.node,
-                    node,
-                    self._where,
-                    extra={"aioraft": fields},
-                )
-            return
-        self.show_difference(node, described, index)
+        if described is not None:
+            self.show_difference(node, described, index)
+        elif self._differences.pop(node, None) is not None:
+            self._end_difference(node, index=index)
+
+    def _end_difference(self, node: int, **fields: int) -> None:
+        self._update_status(node)
+        if node not in self.differing_peers():
+            _log.warning(
+                "the copies of node %d and node %d are equal again%s",
+                self.node,
+                node,
+                self._where,
+                extra={"aioraft": {"node": self.node, "peer": node, **fields}},
+            )
 
     @property
     def _where(self) -> str:
@@ -374,15 +394,26 @@ class StateComparison:
     def _compare_raised(self, node: int, index: int, ours: Digests, theirs: Mapping[str, Any]) -> str | None:
         if self.raised is None:
             return None
-        our_history = History.from_numbers(ours[_RAISED_PART][2:])
-        their_history = History.from_numbers(theirs[_RAISED_PART][2:]) if _RAISED_PART in theirs else None
-        is_equal = STATE_DIGEST_PART in ours and theirs.get(STATE_DIGEST_PART) == [*ours[STATE_DIGEST_PART]]
+        our_history = History.from_numbers(ours[RAISED_PART][2:])
+        their_history = history_in(theirs)
+        if self.rows is not None and their_history is not None:
+            self.rows.handle_history(node, their_history)
+        is_equal = has_equal_digest(ours, theirs)
         return self.raised.compare(node, index, our_history, their_history, has_equal_digest=is_equal)
+
+    def show_tables(self, node: int, difference: tuple[str, int] | None) -> None:
+        """Put into the status which tables differ on `node`, and as of which entry; or that none does."""
+        if difference is not None:
+            self._show(self._table_differences, node, *difference)
+        elif self._table_differences.pop(node, None) is not None:
+            self._end_difference(node)
 
     def show_difference(self, node: int, part: str, index: int) -> None:
         """Put into the status that `part` differs on `node`, as of the entry at `index`. Log it if it is news."""
-        part += self._where
-        if node not in self._differences:
+        self._show(self._differences, node, part + self._where, index)
+
+    def _show(self, differences: dict[int, str], node: int, part: str, index: int) -> None:
+        if node not in differences:
             _log.error(
                 "the copies of the state differ: %s is not the same on node %d and node %d, as of entry %d; do all "
                 "nodes run the same program, does applying an entry depend only on the log and the state, and does a "
@@ -393,7 +424,7 @@ class StateComparison:
                 index,
                 extra={"aioraft": {"node": self.node, "peer": node, "index": index, "part": part}},
             )
-        self._differences[node] = f"{part} differs on node {node}, as of entry {index}"
+        differences[node] = f"{part} differs on node {node}, as of entry {index}"
         self._update_status(node)
 
     def _take_state(self, node: int, index: int) -> None:
@@ -423,45 +454,6 @@ class StateComparison:
         return part if key is None else f"{part}[{key!r}]"
 
 
-def _differs(ours: Sequence[int], theirs: Any) -> bool:
-    return theirs is not None and theirs[0] == ours[0] and theirs[1] != ours[1]
-
-
-def value_digest(value: Any) -> int | None:
-    """Return a digest of a value. None if it is too large, or if equal values of its type could differ in digest."""
-    form = _canonical_text(value, [_ELEMENTS_MAX])
-    return None if form is None else zlib.crc32(form.encode(errors="replace"))
-
-
-def _canonical_text(value: Any, budget: list[int]) -> str | None:
-    """Return the same text for equal values of builtin types; None for other types, or more than `budget` elements.
-
-    The order of a dict does not matter, because a snapshot can change it.
-    """
-    kind: Any = value.__class__
-    budget[0] -= 1 + len(value) // 64 if kind in (bytes, str) else 1
-    if budget[0] < 0:
-        return None
-    if kind in _SCALAR_TYPES:
-        return repr(value)
-    if kind not in (dict, list, tuple) or len(value) > budget[0]:
-        return None
-    forms = [_canonical_text(part, budget) for part in (value.items() if kind is dict else value)]
-    texts = [form for form in forms if form is not None]
-    if len(texts) < len(forms):
-        return None
-    return f"{kind.__name__}({', '.join(sorted(texts) if kind is dict else texts)})"
-
-
-# A report is sent in a *note*: the MessagePack entry in which a node lists the commands of its replicated objects (see
-# `Note` of the objects). A node without objects sends an empty list. It builds the note from the bytes below, because
-# every release recognises it by exactly these.
-
-_NOTE_PREFIX: Final = b"\x85\xa4node\xcf"
-_NOTE_MIDDLE: Final = b"\xa5knows\x80\xa3new\x80\xa4asks\xc2\xa5state\xc6"
-_FRAME: Final = struct.Struct(f">{len(_NOTE_PREFIX)}sQ{len(_NOTE_MIDDLE)}sI")
-
-
 def _most_certain(differences: Iterable[str]) -> str | None:
     """The status has room for one difference with each node. A doubt must not hide a confirmed one."""
     first_doubt = None
@@ -470,15 +462,3 @@ def _most_certain(differences: Iterable[str]) -> str | None:
             return difference
         first_doubt = first_doubt or difference
     return first_doubt
-
-
-def encode_report(node: int, report: bytes) -> bytes:
-    return _FRAME.pack(_NOTE_PREFIX, node, _NOTE_MIDDLE, len(report)) + report
-
-
-def decode_report(note: bytes) -> tuple[int, bytes] | None:
-    """Return the node and its report; None for any other note."""
-    if len(note) < _FRAME.size:
-        return None
-    beginning, node, middle, _ = _FRAME.unpack_from(note)
-    return (node, note[_FRAME.size :]) if (beginning, middle) == (_NOTE_PREFIX, _NOTE_MIDDLE) else None

@@ -15,8 +15,8 @@ import contextlib
 import json
 import weakref
 import zlib
-from collections.abc import Container, Mapping, Sequence
-from typing import Final, NamedTuple, Protocol
+from collections.abc import Container, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, Protocol
 
 from ...._core import Core
 from ..._errors import WrongLoopError
@@ -68,7 +68,7 @@ class History(NamedTuple):
         repeated = [index for index in self.recent if index > start]
         kept = tuple(index for index in self.recent if index <= start)
         if start <= known_through:
-            return self._replace(total=self.total - sum(map(_digest, repeated)), recent=kept)
+            return self._replace(total=self.total - sum_of_digests(repeated), recent=kept)
         # There is room for one gap, so the list now begins after the former one.
         recent_since = max(self.recent_since, self.gap_end)
         kept = tuple(index for index in kept if index > recent_since)
@@ -81,6 +81,11 @@ class History(NamedTuple):
 
 def _digest(index: int) -> int:
     return zlib.crc32(index.to_bytes(8))
+
+
+def sum_of_digests(indexes: Iterable[int]) -> int:
+    """Return what these entries add to `History.total`."""
+    return sum(map(_digest, indexes))
 
 
 class Verdict(NamedTuple):
@@ -155,8 +160,19 @@ class Comparison(Protocol):
     def overdue_s(self) -> float: ...
 
     def peers(self) -> dict[int, bool]: ...
+    def differing_peers(self) -> list[int]: ...
     def request(self) -> None: ...
     def show_difference(self, node: int, part: str, index: int) -> None: ...
+
+
+class Observer(Protocol):
+    """What `RaisedEntries` tells the node's `Readiness`."""
+
+    def load(self, stored: Mapping[str, Any], start: int) -> None: ...
+    def save(self) -> dict[str, Any]: ...
+    def add(self, index: int, error: BaseException) -> None: ...
+    def on_restore(self, still_differing: Container[int]) -> None: ...
+    def on_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> bool: ...
 
 
 class RaisedEntries:
@@ -170,17 +186,23 @@ class RaisedEntries:
         "_compared_through",
         "_comparison",
         "_core",
+        "_drifted_at",
         "_durable_index",
         "_own_snapshot",
         "_start",
         "_timer",
         "_verdicts",
         "history",
+        "readiness",
     )
 
     def __init__(self, comparison: Comparison, durable_index: int) -> None:
         """`durable_index` is the position of a state that is durable by itself, and otherwise 0."""
         self.history = History()
+        self.readiness: Observer | None = None
+        """None in a group."""
+        self._drifted_at = 0
+        """The last comparison that has shown further entries for which only one side has raised."""
         self._durable_index = durable_index
         self._comparison = comparison
         self._core: Core | None = None
@@ -207,16 +229,20 @@ class RaisedEntries:
         self.history = History.from_numbers(memo["history"]).resumed(memo["through"], start)
         self._verdicts = {int(peer): Verdict(*numbers) for peer, numbers in memo["verdicts"].items()}
         self._compared_through = memo["compared"]
+        if self.readiness is not None and "readiness" in memo:  # release 0.3.0 drops this key
+            self.readiness.load(memo["readiness"], start)
         for peer, verdict in self._verdicts.items():
             if (part := verdict.describe()) is not None:
                 self._comparison.show_difference(peer, part, verdict.compared_at)
         self._remind()
 
-    def add(self, index: int) -> None:
-        """`apply` has raised for this entry."""
+    def add(self, index: int, error: BaseException | None) -> None:
+        """`apply` has raised for this entry. Without `error`, it is an upgrade that has failed."""
         if self._start is not None and plain_index(index) <= self._start:
             return  # it is in the tail of a restored backup, and so a part of the snapshot
         self.history = self.history.with_raised(plain_index(index))
+        if self.readiness is not None and error is not None:
+            self.readiness.add(plain_index(index), error)
         self._remind()
 
     def on_capture(self, _: int) -> None:
@@ -228,16 +254,18 @@ class RaisedEntries:
         own_snapshot, self._own_snapshot = self._own_snapshot, 0
         if index == own_snapshot:
             return
-        differing = self._differing()
+        differing = self.differing()
         self.history = History(replaced_at=index, total_since=index, recent_since=index, source=source)
         # A node that only catches up from a peer with the same state differs from the others as it did.
         is_same_state = source != 0 and source not in differing
         self._verdicts = {peer: self._verdicts[peer] for peer in differing if is_same_state}
+        if self.readiness is not None:
+            self.readiness.on_restore(self._verdicts)
         self.store()
-        if differing:  # the peers show it until they get this node's next report
+        if self._comparison.differing_peers():  # the peers show it until they get this node's next report
             self._comparison.request()
 
-    def _differing(self) -> list[int]:
+    def differing(self) -> list[int]:
         return [peer for peer, verdict in self._verdicts.items() if verdict.differs_through]
 
     def compare(
@@ -252,26 +280,46 @@ class RaisedEntries:
         if index <= max(before.compared_at, self.history.replaced_at):
             return before.describe()
         if theirs is not None:
-            verdict = judge(before, index, ours, theirs, has_equal_digest=has_equal_digest, differing=self._differing())
+            verdict = judge(before, index, ours, theirs, has_equal_digest=has_equal_digest, differing=self.differing())
         elif has_equal_digest:
             verdict = before._replace(compared_at=index, equal_at=index, differs_after=0, differs_through=0)
         else:
             verdict = before._replace(compared_at=index)
-        self._verdicts[peer] = verdict
-        if verdict.describe() != before.describe():
-            self.store()
+        if verdict.offset != before.offset:
+            self._drifted_at = index
+        self._set_verdict(peer, before, verdict, theirs)
         return verdict.describe()
+
+    def note_equal_state(self, peer: int, index: int) -> None:
+        """All data was equal on `peer`, each part at `index` or later. So the earlier entries no longer matter."""
+        before = self._verdicts.get(peer, Verdict())
+        if before.differs_through and max(before.differs_through, self._drifted_at) <= index:
+            self._set_verdict(peer, before, before._replace(equal_at=index, differs_after=0, differs_through=0), None)
+            asyncio.get_running_loop().call_soon(self._comparison.request)  # which updates the status
+
+    def _set_verdict(self, peer: int, before: Verdict, verdict: Verdict, theirs: History | None) -> None:
+        self._verdicts[peer] = verdict
+        affects_readiness = self.readiness is not None and self.readiness.on_verdict(peer, before, verdict, theirs)
+        if affects_readiness or verdict.describe() != before.describe():
+            self.store()
+
+    def is_compared(self, index: int) -> bool:
+        """Whether this entry was compared with all connected peers. An absent one compares when it returns."""
+        connected = [peer for peer, is_connected in self._comparison.peers().items() if is_connected]
+        return all(self._verdicts.get(peer, Verdict()).compared_at >= index for peer in connected)
 
     def store(self) -> None:
         """Store what the next run needs."""
         if self._core is None or self._start is None:
             return
-        memo = {
+        memo: dict[str, object] = {
             "through": max(self._start, plain_index(self._core.applied)),
             "history": self.history.as_numbers(),
             "verdicts": self._verdicts,
             "compared": self._compared_through,
         }
+        if self.readiness is not None:
+            memo["readiness"] = self.readiness.save()
         self._core.store_memo(_MEMO, json.dumps(memo, separators=(",", ":")).encode())
 
     def _remind(self) -> None:
@@ -293,9 +341,7 @@ class RaisedEntries:
                 return
             peers = self._comparison.peers()
             self._verdicts = {peer: verdict for peer, verdict in self._verdicts.items() if peer in peers}
-            # A peer that is away compares by itself when it returns.
-            connected = [peer for peer, is_connected in peers.items() if is_connected]
-            if any(self._verdicts.get(peer, Verdict()).compared_at < index for peer in connected):
+            if not self.is_compared(index):
                 self._comparison.request()
             self._compared_through = index
             self.store()

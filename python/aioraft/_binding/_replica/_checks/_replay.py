@@ -24,7 +24,8 @@ from ..._errors import WrongLoopError
 from ..._former.checks import parts_for_check, parts_in_check
 from ..._runtime import runtime
 from ..._runtime._pacing import UNREACHABLE_INDEX, JobQueue
-from ._comparison import Digests, StateComparison
+from ._comparison import StateComparison
+from ._digests import Digests
 from ._snapshot_check import SnapshotCheck
 
 _CHECK_PAUSE_S: Final = 0.5

@@ -15,7 +15,7 @@ from typing import Any, Final
 from ...._core import Core
 from ..._runtime._code_digest import digest_of
 from ..._state_machine import StateMachine
-from ._comparison import value_digest
+from ._digests import value_digest
 
 _MEMO: Final = "snapshot"
 

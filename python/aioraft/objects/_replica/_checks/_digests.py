@@ -10,7 +10,7 @@ from zlib import crc32
 from ...._binding._codec._offsets import in_utc
 from ...._binding._codec._shapes import shape_of
 from ...._binding._codec._values import has_floats
-from ...._binding._replica._checks._comparison import STATE_DIGEST_PART, Digests, value_digest
+from ...._binding._replica._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ...._binding._state_machine import StateMachine
 from ..._classes._replicated import Replicated, Schema
 from ..._evolution._describe._encoding import encoding_digest

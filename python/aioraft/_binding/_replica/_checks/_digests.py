@@ -1,0 +1,80 @@
+"""The parts of a report: how a value is digested, and what the reports of two nodes say about each other."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, TypeAlias
+
+from ..._wire._entries import plain_index
+from ..._wire._reports import DigestReport
+from ._raised import History, Verdict, judge
+
+Digests: TypeAlias = Mapping[str, tuple[int, ...]]
+"""For each part of the state, a digest of its declared type and one of its content. A part is compared only if both
+nodes have it, with the same type. A `Table` of a replicated object has a third number: if only one row differs, the
+second and third numbers together identify that row."""
+
+RAISED_PART: Final = "raised"
+"""The part of a report that has the node's `History`. It follows two zeros, so it never differs as a digest."""
+
+DIFFERING_PART: Final = "differs from"
+"""The part of a report or an announcement that has `differing_peers`. No node has it among its own digests."""
+
+STATE_DIGEST_PART: Final = "state_digest()"
+
+_SCALAR_TYPES: Final = frozenset({bool, bytes, float, int, str, type(None)})
+
+_ELEMENTS_MAX: Final = 1000
+"""Results of `apply` with more elements are not compared, because that would take too long. Every 64 characters or
+bytes of a string count as one element."""
+
+
+def differs(ours: Sequence[int], theirs: Any) -> bool:
+    return theirs is not None and theirs[0] == ours[0] and theirs[1] != ours[1]
+
+
+def history_in(digests: Mapping[str, Sequence[int]]) -> History | None:
+    return History.from_numbers(digests[RAISED_PART][2:]) if RAISED_PART in digests else None
+
+
+def has_equal_digest(ours: Mapping[str, Sequence[int]], theirs: Mapping[str, Sequence[int]]) -> bool:
+    return STATE_DIGEST_PART in ours and theirs.get(STATE_DIGEST_PART) == [*ours[STATE_DIGEST_PART]]
+
+
+def are_in_conflict(one: DigestReport, other: DigestReport) -> bool:
+    """Whether the reports of two peers on the same entry show a difference between them."""
+    if any(differs(digest, other.digests.get(part)) for part, digest in one.digests.items()):
+        return True
+    first, second = history_in(one.digests), history_in(other.digests)
+    if first is None or second is None:
+        return False
+    is_equal = has_equal_digest(one.digests, other.digests)
+    verdict = judge(Verdict(), plain_index(one.at), first, second, has_equal_digest=is_equal, differing=())
+    return verdict.differs_through != 0
+
+
+def value_digest(value: Any) -> int | None:
+    """Return a digest of a value. None if it is too large, or if equal values of its type could differ in digest."""
+    form = _canonical_text(value, [_ELEMENTS_MAX])
+    return None if form is None else zlib.crc32(form.encode(errors="replace"))
+
+
+def _canonical_text(value: Any, budget: list[int]) -> str | None:
+    """Return the same text for equal values of builtin types; None for other types, or more than `budget` elements.
+
+    The order of a dict does not matter, because a snapshot can change it.
+    """
+    kind: Any = value.__class__
+    budget[0] -= 1 + len(value) // 64 if kind in (bytes, str) else 1
+    if budget[0] < 0:
+        return None
+    if kind in _SCALAR_TYPES:
+        return repr(value)
+    if kind not in (dict, list, tuple) or len(value) > budget[0]:
+        return None
+    forms = [_canonical_text(part, budget) for part in (value.items() if kind is dict else value)]
+    texts = [form for form in forms if form is not None]
+    if len(texts) < len(forms):
+        return None
+    return f"{kind.__name__}({', '.join(sorted(texts) if kind is dict else texts)})"

@@ -1,0 +1,111 @@
+"""`TableDifferences`: which tables differ from each peer's, given the digests of single ranges (rule E24)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Container, Mapping
+from typing import Final, NamedTuple
+
+from ..._database import START, UNREADABLE, Position, RangeDigests
+from ._raised import History
+
+_NAMED_TABLES_MAX: Final = 5
+
+
+class ScannedRange(NamedTuple):
+    """What this node has found in a range, as of the entry `at`."""
+
+    at: int
+    start: Position
+    end: Position | None
+    digests: RangeDigests
+
+
+class _EqualUpTo(NamedTuple):
+    """What is known about the rows before a position. There is none if its table has differed, or has a gap."""
+
+    pass_began_at: int | None
+    """The index of the pass's first range, if all earlier tables were equal too."""
+
+
+class TableDifferences:
+    """A table differs until all its ranges in a row are equal, or until one of the two replicas is replaced."""
+
+    def __init__(self, stored: bytes = b"{}") -> None:
+        self._found_at: dict[int, dict[str, int]] = {int(peer): tables for peer, tables in json.loads(stored).items()}
+        """For each peer, the tables that differ, each with the last index at which it did."""
+        self._progress: dict[int, dict[Position, _EqualUpTo]] = {}
+        """For each peer, the start and the end of its last range. The next one repeats it, or follows it."""
+
+    def encode(self) -> bytes:
+        return json.dumps(self._found_at, separators=(",", ":")).encode()
+
+    def describe(self, spellings: Mapping[str, str]) -> dict[int, tuple[str, int]]:
+        """Return what differs on each peer, and as of which entry."""
+        return {
+            peer: (_name([spellings.get(table, table) for table in sorted(found)]), max(found.values()))
+            for peer, found in self._found_at.items()
+            if found
+        }
+
+    def compare(self, peer: int, scanned: ScannedRange, theirs: RangeDigests) -> int | None:
+        """If this range ends a pass in which everything was equal, return the index at which that pass began."""
+        start, end, ours = scanned.start, scanned.end, scanned.digests
+        found = self._found_at.setdefault(peer, {})
+        before = _EqualUpTo(scanned.at) if start == START else self._progress.get(peer, {}).get(start)
+        tables = {*ours.tables, *theirs.tables, *(table for table in found if table >= start.table)}
+        equal_from_start: set[str] = set()
+        for table in tables:
+            is_equal = _is_equal(table, ours, theirs)
+            if is_equal is False:
+                found[table] = scanned.at
+            elif is_equal and (before is not None or table != start.table or start.after is None):
+                equal_from_start.add(table)
+                if ours.finishes(table):
+                    found.pop(table, None)
+
+        is_all_equal = ours == theirs and equal_from_start.issuperset(ours.tables)
+        pass_began_at = before.pass_began_at if before is not None and is_all_equal else None
+        progress = self._progress[peer] = {} if before is None else {start: before}
+        if end is None:
+            return pass_began_at
+        if end.after is None or end.table in equal_from_start:
+            progress[end] = _EqualUpTo(pass_began_at)
+        return None
+
+    def handle_peer_snapshot(self, peer: int, history: History) -> None:
+        """A peer no longer differs if it has taken the state of this node, or of one that agrees with it."""
+        if history.source and not self._found_at.get(history.source):
+            self._forget_through(peer, history.replaced_at)
+
+    def handle_own_snapshot(self, history: History) -> None:
+        """The rows that differed are gone if this node has taken the state of a peer from which it differed."""
+        self._progress.clear()
+        if any(index <= history.replaced_at for index in self._found_at.get(history.source, {}).values()):
+            for peer in self._found_at:
+                self._forget_through(peer, history.replaced_at)
+
+    def keep_members(self, members: Container[int]) -> None:
+        self._found_at = {peer: found for peer, found in self._found_at.items() if peer in members}
+
+    def _forget_through(self, peer: int, index: int) -> None:
+        self._found_at[peer] = {table: at for table, at in self._found_at.get(peer, {}).items() if at > index}
+
+
+def _is_equal(table: str, ours: RangeDigests, theirs: RangeDigests) -> bool | None:
+    """Compare the part of a table that is in a range. Return None if one of the replicas has not read it."""
+    if not (ours.reaches(table) and theirs.reaches(table)):
+        return None
+    if table not in ours.tables or table not in theirs.tables:
+        return (table in ours.tables) == (table in theirs.tables)
+    digests = {ours.tables[table], theirs.tables[table]}
+    if UNREADABLE in digests:
+        return False
+    return None if None in digests else len(digests) == 1
+
+
+def _name(tables: list[str]) -> str:
+    if len(tables) == 1:
+        return f"table {tables[0]!r}"
+    more = f" and {len(tables) - _NAMED_TABLES_MAX} more" if len(tables) > _NAMED_TABLES_MAX else ""
+    return f"the content of tables {', '.join(map(repr, tables[:_NAMED_TABLES_MAX]))}{more}"

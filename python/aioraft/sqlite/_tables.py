@@ -1,0 +1,149 @@
+"""Which tables and columns replicas compare, and the statements that read them in the order of their keys.
+
+Whatever can differ between equal replicas is left out: the text of the schema, statistics, virtual columns, and the
+indexes behind virtual tables, whose layout depends on the batches and the release.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from ._statements import normalised, quoted
+
+_OWN_TABLES: Final = frozenset({"aioraft_position", "aioraft_schema"})
+
+_FTS3_INDEX: Final = ("segments", "segdir", "docsize", "stat")
+_RTREE_INDEX: Final = ("node", "parent", "rowid")
+_INDEX_SUFFIXES: Final = {
+    "fts3": _FTS3_INDEX,
+    "fts4": _FTS3_INDEX,
+    "fts5": ("data", "idx", "docsize", "config"),
+    "rtree": _RTREE_INDEX,
+    "rtree_i32": _RTREE_INDEX,
+    "geopoly": _RTREE_INDEX,
+}
+"""The shadow tables to leave out, by module. The documents of a full-text table are compared in its `_content` table.
+`PRAGMA table_list` would name the shadow tables, but only from SQLite 3.37 on, and only for loaded modules."""
+
+_MODULE: Final = re.compile(r"\busing\W+(\w+)\W*?(?:\(|$)")
+
+_STORED_COLUMN_KINDS: Final = (0, 3)
+"""Values of `hidden` in `PRAGMA table_xinfo`: ordinary columns, and generated ones that are stored."""
+
+
+class KeyColumn(NamedTuple):
+    name: str
+    collation: str = ""
+    """The COLLATE clause."""
+    is_descending: bool = False
+
+    @property
+    def expression(self) -> str:
+        return f"{self.name} {self.collation}"
+
+    @property
+    def follows(self) -> str:
+        """The operator that selects later values."""
+        return "<" if self.is_descending else ">"
+
+
+class OrderedTable(NamedTuple):
+    source: str
+    """The FROM clause."""
+    key: Sequence[KeyColumn]
+    columns: Sequence[str]
+
+    def statements(self, after: Sequence[str] = ()) -> Iterator[tuple[str, int]]:
+        """Yield the statements that return all rows after a key, and how many of its values each one takes.
+
+        `after` has the SQL of that key's parameters. Each row begins with its key. A comparison of row values would
+        need only one statement, but cannot mix ASC and DESC.
+        """
+        if not after:
+            yield self._select(["1"], self.key), 0
+        for depth in reversed(range(len(after))):
+            conditions = [f"{self.key[number].expression} = {after[number]}" for number in range(depth)]
+            last = self.key[depth]
+            conditions.append(f"{last.expression} {last.follows} {after[depth]}")
+            yield self._select(conditions, self.key[depth:]), depth + 1
+
+    def last_key_statement(self) -> str:
+        backwards = [column._replace(is_descending=not column.is_descending) for column in self.key]
+        return self._replace(columns=())._select(["1"], backwards) + " LIMIT 1"
+
+    def _select(self, conditions: Sequence[str], order: Sequence[KeyColumn]) -> str:
+        values = ", ".join([*(column.expression for column in self.key), *self.columns])
+        terms = ", ".join(column.expression + (" DESC" if column.is_descending else "") for column in order)
+        return f"SELECT {values} FROM {self.source} WHERE {' AND '.join(conditions)} ORDER BY {terms}"  # noqa: S608
+
+
+class Tables:
+    """The compared tables of a database. The cursor must return text as `str`."""
+
+    def __init__(self, cursor: sqlite3.Cursor) -> None:
+        self._cursor = cursor
+        self._rtrees: set[str] = set()
+        # One row for all names, because fetching each row has to wait for the GIL.
+        stored = "SELECT group_concat(hex(name)) FROM main.sqlite_master WHERE type = 'table' AND rootpage"
+        [(listed,)] = cursor.execute(stored).fetchall()
+        spellings = [bytes.fromhex(name).decode(errors="replace") for name in (listed or "").split(",")]
+        self.spellings = {_folded(spelling): spelling for spelling in spellings}
+        names = {name for name in self.spellings if not name.startswith("sqlite_") or name == "sqlite_sequence"}
+        virtual = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage"
+        for spelling, sql in cursor.execute(virtual).fetchall():
+            self.spellings[name := _folded(spelling)] = spelling
+            module = _MODULE.search(normalised(sql).lower())
+            suffixes = _INDEX_SUFFIXES.get(module[1] if module else "")
+            if suffixes is None:  # an extension's shadow tables can have any suffix
+                names = {other for other in names if not other.startswith(f"{name}_")}
+            else:
+                names -= {f"{name}_{suffix}" for suffix in suffixes}
+            if suffixes is _RTREE_INDEX:
+                self._rtrees.add(name)
+            elif suffixes is not None:
+                self.spellings[f"{name}_content"] = spelling
+        self.names = sorted((names - _OWN_TABLES) | self._rtrees)
+        """In lower case, because the members' schemas may differ in the case of a name."""
+
+    def ordered(self, name: str) -> OrderedTable:
+        """Raises `sqlite3.NotSupportedError` if the table has no usable key."""
+        table = f"main.{quoted(name)}"
+        if name == "sqlite_sequence":  # a counter at 0 is the same as none
+            counters = "(SELECT lower(name) AS name, seq FROM main.sqlite_sequence WHERE seq)"
+            return OrderedTable(counters, [KeyColumn("name")], ["seq"])
+        if name in self._rtrees:  # it cannot be read in the order of its IDs, but its shadow table can
+            source = f"main.{quoted(f'{name}_rowid')} AS ids CROSS JOIN {table} AS boxes ON boxes.rowid = ids.rowid"
+            return OrderedTable(source, [KeyColumn("ids.rowid")], ["boxes.*"])
+
+        described = self._cursor.execute(f"PRAGMA main.table_xinfo({quoted(name)})").fetchall()
+        stored = {quoted(column): in_key for _, column, *_, in_key, kind in described if kind in _STORED_COLUMN_KINDS}
+        columns = [column for column, in_key in stored.items() if not in_key]
+        for _, index, _, origin, *_ in self._cursor.execute(f"PRAGMA main.index_list({quoted(name)})").fetchall():
+            if origin == "pk":
+                if key := self._key_without_rowid(index):
+                    return OrderedTable(f"{table} INDEXED BY {quoted(index)}", key, columns)
+                columns = [*stored]  # this primary key is not the rowid
+        taken = {column.lower() for _, column, *_ in described}
+        for alias in ("_rowid_", "rowid", "oid"):
+            if alias not in taken:
+                return OrderedTable(f"{table} NOT INDEXED", [KeyColumn(alias)], columns)
+        raise sqlite3.NotSupportedError("its columns hide all names of its rowid")
+
+    def _key_without_rowid(self, primary_index: str) -> list[KeyColumn]:
+        """Return the primary key of a WITHOUT ROWID table, and nothing for another table."""
+        parts = self._cursor.execute(f"PRAGMA main.index_xinfo({quoted(primary_index)})").fetchall()
+        if any(column_number == -1 for _, column_number, *_ in parts):
+            return []
+        return [
+            KeyColumn(quoted(column), f"COLLATE {quoted(collation)}", bool(is_descending))
+            for _, _, column, is_descending, collation, is_key in parts
+            if is_key
+        ]
+
+
+def _folded(name: str) -> str:
+    """SQLite ignores the case of ASCII letters only."""
+    return name.encode().lower().decode()
