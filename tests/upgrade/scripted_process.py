@@ -29,6 +29,7 @@ FIELDS = {
     "second version": {"count": (int, ...)},
     "database": {"count": (int, ...)},
     "database 2": {"count": (int, ...)},
+    "database broken": {"count": (int, ...)},
     "database unique": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
@@ -125,6 +126,8 @@ if BUILD.startswith("database"):
         schema = {1: "CREATE TABLE term (value)"} | MIGRATIONS
 
         def apply(self, entry):
+            if BUILD == "database broken":
+                return self.execute("INSERT INTO term (value, note) VALUES (?, 0)", int(entry.data))
             if entry.data == b"cursor":
                 return self.db.cursor()
             if entry.data == b"dedup":
@@ -251,6 +254,18 @@ async def fail_once_each(count):
     await asyncio.wait([consuming])
     assert failed == set(ids)
     return ids
+
+
+async def until(condition):
+    while not (found := condition()):
+        await asyncio.sleep(0.05)
+    return found
+
+
+async def readiness(node):
+    from aioraft._web._report import why_not_ready
+
+    return await why_not_ready(node)
 
 
 async def reach_of(node):

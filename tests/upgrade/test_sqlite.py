@@ -2,6 +2,7 @@
 
 import pytest
 
+from databases import tamper
 from releases import FORMER, HAS_VERSIONS, THIS
 from scripted import NODES
 
@@ -68,3 +69,45 @@ async def test_groups_need_no_switch_and_roll_back(run):
     await run.roll(FORMER, "database")
     for number, queue in zip(NODES, (old, old, new), strict=True):
         assert await run(number, f"(await {queue}.get()).item.count, calls.status().difference") == [number, None]
+
+
+DIFFERENT = "await until(lambda: calls.status().difference)"
+EQUAL = "await until(lambda: not calls.status().difference)"
+
+
+async def test_rows_are_compared_beside_the_previous_release_and_a_repair_there_ends_the_difference(run):
+    await run.start(NODES, FORMER, "database")
+    await run(1, "await calls.propose(b'3')")
+    for number in 2, 3:
+        await run.start([number], THIS, "database")
+    tamper(run.folder / "3", "UPDATE term SET value = 4")
+    for number in 2, 3:
+        difference = await run(number, DIFFERENT)
+        assert "table 'term'" in difference
+        assert "node 1" not in difference
+    assert await run(1, STATE) == [3, 1, None]
+
+    await run.start([3], FORMER, "database")
+    said = await run.tool("repair", "--from", "1", node=2)
+    assert ("node 2 has restored" in said, "node 3 has restored" in said) == (True, False)
+    await run.start([3], THIS, "database")
+    for number in 2, 3:
+        await run(number, EQUAL)
+    await run.roll(FORMER, "database")
+    assert [await run(number, STATE) for number in NODES] == [[3, 1, None]] * 3
+
+
+async def test_a_bad_build_is_unready_beside_a_majority_of_the_previous_release(run):
+    await run.start(NODES, FORMER, "database")
+    await run.start([1], FORMER, "database broken")
+    await run(2, "await calls.propose(b'3')")
+    await run(1, DIFFERENT)
+    await run.start([1], THIS, "database broken")
+    assert await run(1, "await readiness(calls)") is None, "that entry was applied by the previous release"
+
+    await run(2, "await calls.propose(b'4')")
+    assert "OperationalError" in await run(1, "await until(lambda: calls.status().machine.readiness_trouble)")
+    await run.start([1], THIS, "database")
+    await run(1, "await until(lambda: calls.status().machine.readiness_trouble)")
+    await run.tool("repair", "--from", "2", release=FORMER, node=2)
+    assert await run(1, "await readiness(calls), await calls.query(b'')") == [None, 7]

@@ -6,21 +6,25 @@ from __future__ import annotations
 
 import argparse
 import sys
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from typing import Final, NamedTuple, TypedDict
 
 from aioraft import _core
 from aioraft._binding._errors import RaftError
 
-from .._cluster._members import fetch_members, resolve_member_ids
+from .._cluster._members import StatusAnswer, fetch_status, resolve_member_ids
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
-from .._output import plural, printable, write_lines, write_result
+from .._output import plural, printable, write_lines, write_notice, write_result
 from .._parser import count, member, node_id
 from ._data_dir import FINDING_THE_ENTRY, Replay, Report, Stop, describe_log, read_report
 from ._owner import keeping_owner
 
 _REPAIRS_AT_ONCE: Final = 16
+
+_PROGRESS_INTERVAL_S: Final = 5
+
+_RELEASES_THAT_ANSWER_EARLY: Final = ("0.1.", "0.2.", "0.3.")
 
 
 class Repaired(TypedDict):
@@ -54,26 +58,38 @@ def _repair_arguments(parser: argparse.ArgumentParser) -> None:
         help="the id or name of the member whose state is right",
     )
     add_group_argument(parser)
-    add_node_arguments(parser, timeout=120)
+    add_node_arguments(parser, timeout=300)
 
 
 def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
     (source,) = resolve_member_ids(arguments, [arguments.source])
-    members = [it["id"] for it in fetch_members(arguments)["members"]]
+    status = call_cluster(arguments, fetch_status, changes=False)
+    members = [member["id"] for member in (status, *status["peers"])]
     if source not in members:
         raise CommandError(f"node {source} is not a member: `aioraft members` lists them", ExitStatus.REFUSED)
     copies, elsewhere = _copies_to_repair(arguments, source, members)
-    failures: list[tuple[_Copy, CommandError]] = []
-    for node in sorted({copy.node for copy in copies}):  # one at a time: a node applies nothing while it waits
-        failures += _repair_copies(arguments, [copy for copy in copies if copy.node == node], source)
-    if failures:
-        copy, error = failures[0]
-        more = f" and {len(failures) - 1} more" if failures[1:] else ""
-        raise CommandError(
-            f"{len(copies) - len(failures)} of {len(copies)} copies were repaired. Not {copy}{more}: {error}; "
-            "mend that, and repeat the command",
-            error.status,
-        )
+    nodes = _order_of_repair({copy.node for copy in copies}, status)
+    if status["id"] == source and status["machine"] and (trouble := status["machine"]["readiness_trouble"]):
+        write_notice("aioraft repair", f"warning: the source may lack acknowledged writes: {trouble}")
+    for done, node in enumerate(nodes):
+        _show_progress(arguments, f"node {node} ({done + 1} of {len(nodes)}) is taking the state of node {source}")
+        try:
+            is_confirmed = _repair_node(arguments, [copy for copy in copies if copy.node == node], source)
+        except CommandError as error:
+            raise CommandError(
+                f"the repair has stopped after {done} of {plural(len(nodes), 'node')}, at {error}. See the logs of "
+                f"nodes {node} and {source}, fix the cause or raise --timeout, and repeat the command",
+                error.status,
+            ) from error
+        if is_confirmed and not status["version"].startswith(_RELEASES_THAT_ANSWER_EARLY):
+            _show_progress(arguments, f"node {node} has restored it")
+        else:
+            write_notice(
+                "aioraft repair",
+                f"warning: node {node} has received it, but its restore is unconfirmed, because it or the node at "
+                "--node runs a release before 0.4.0: check "
+                "`aioraft status` afterwards",
+            )
     groups = len({copy.group for copy in copies} - {None})
     repaired: Repaired = {"source": source, "nodes": sorted({copy.node for copy in copies}), "groups": groups}
     write_result(arguments, repaired, _describe_repair(repaired, elsewhere))
@@ -98,18 +114,50 @@ def _copies_to_repair(arguments: argparse.Namespace, source: int, members: list[
     return copies, sum(source not in nodes for nodes in hosts.values())
 
 
-def _repair_copies(arguments: argparse.Namespace, copies: list[_Copy], source: int) -> list[tuple[_Copy, CommandError]]:
-    """Return the copies that were not repaired, with the reasons."""
+def _order_of_repair(nodes: set[int], status: StatusAnswer) -> list[int]:
+    """Put unreachable nodes last, because the repair fails there. Raises CommandError if one must return first."""
+    down = nodes & {peer["id"] for peer in status["peers"] if not peer["connected"]}
+    has_spare_voter = status["voters_connected"] > status["voters"] // 2 + 1
+    if down and status["voters_connected"] < status["voters"] and not has_spare_voter:
+        raise CommandError(
+            f"node {status['id']} is not connected to node {min(down)}, so the cluster would lose its quorum if a "
+            "restore failed: start or remove that node first. Nothing was changed",
+            ExitStatus.REFUSED,
+        )
+    return sorted(nodes - down) + sorted(down)
 
-    def repair(copy: _Copy) -> tuple[_Copy, CommandError] | None:
+
+def _repair_node(arguments: argparse.Namespace, copies: list[_Copy], source: int) -> bool:
+    """Repair the replicas on one node, and return whether it has confirmed their restores. Raises CommandError."""
+
+    def repair(copy: _Copy) -> int:
         try:
-            call_cluster(arguments, lambda it, timeout: it.repair(copy.node, source, timeout, copy.group), changes=True)
+            return call_cluster(
+                arguments, lambda client, timeout: client.repair(copy.node, source, timeout, copy.group), changes=True
+            )
         except CommandError as error:
-            return copy, error
-        return None
+            raise CommandError(f"{copy}: {error}", error.status) from error
 
-    with ThreadPoolExecutor(_REPAIRS_AT_ONCE) as threads:
-        return [failure for failure in threads.map(repair, copies) if failure is not None]
+    threads = ThreadPoolExecutor(_REPAIRS_AT_ONCE)
+    try:
+        repairs = [threads.submit(repair, copy) for copy in copies]
+        waited_s = 0
+        while True:
+            done, pending = wait(repairs, _PROGRESS_INTERVAL_S, FIRST_EXCEPTION)
+            indexes = [finished.result() for finished in done]
+            if not pending:
+                return 0 not in indexes
+            waited_s += _PROGRESS_INTERVAL_S
+            of_logs = f"; {len(done)} of its {len(copies)} replicas are restored" if len(copies) > 1 else ""
+            _show_progress(arguments, f"still waiting for node {copies[0].node} after {waited_s} s{of_logs}")
+    finally:
+        threads.shutdown(cancel_futures=True)
+
+
+def _show_progress(arguments: argparse.Namespace, text: str) -> None:
+    if not arguments.json:
+        write_lines([text])
+        sys.stdout.flush()
 
 
 def _describe_repair(repaired: Repaired, elsewhere: int) -> str:
@@ -255,8 +303,9 @@ For a cluster whose copies of the state differ, as after a deployment in which o
 all other nodes replace their state by that of one node, for good. This includes the groups of which that node has a
 copy. Run it once all nodes have the same code. To keep another node's state, take `aioraft backup --stale` from it.
 
-The cluster goes on meanwhile. One node after the other applies no entries until it has received the state. The command
-can be repeated. If not all nodes have all groups, run it on the machine of the node whose state is right.
+The cluster keeps serving, because the nodes are repaired one at a time. Each applies no entries until it has received
+and restored the state, which may take up to --timeout. The command shows its progress, stops at the first
+failure, and can be repeated. If not all nodes have all groups, run it on the machine of the source.
 """,
         add_arguments=_repair_arguments,
         run=_run_repair,
