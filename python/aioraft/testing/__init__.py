@@ -5,7 +5,7 @@ The pytest fixtures `raft_cluster`, `raft_simulation` and `raft_world` make them
 
 Inside, `_cluster`, `_simulation` and `_world` have these classes. `_replicas` checks that simulated replicas agree, by
 `_texts`. `_clocks` and `_sets` let them differ as on several machines, and `_round_trips` checks their snapshots.
-`_durable_replicas` restart from their `_folders`.
+`_durable_replicas` restart from their `_folders`. `_digests` compares the replicas of a `Cluster` at its end.
 `_states` makes the state of each node. `_time` moves the time, and waits for timers and consumers by `_followers`.
 `_builtins` redirects functions such as `time.time` and `datetime.now`.
 """

@@ -23,6 +23,7 @@ from .._binding._errors import FatalError, LockLostError, NodeClosedError, RaftE
 from .._binding._state_machine import StateMachine
 from .._core import Faults
 from ..coordination import Present
+from ._digests import wait_for_followers, warn_of_divergence
 from ._replicas import describe_difference
 from ._states import GivenGroups, GivenObjects, state_factory
 from ._time import ClusterTime
@@ -67,6 +68,8 @@ class Cluster(Generic[R]):
     `Node.groups` for each kind, or `(make, replicas)`: see `Cluster.groups`. Restarted and added nodes get both.
 
     Network faults drop packets silently: connections stay up. `heal` ends all network faults.
+
+    The end of `async with` issues a `DivergenceWarning` if the nodes' state machines differ in their `state_digest`.
     """
 
     def __init__(
@@ -182,18 +185,24 @@ class Cluster(Generic[R]):
     ) -> None:
         try:
             if kind is None:
+                await wait_for_followers(self._running_nodes(), self._are_in_touch)
                 self._compare_copies()
+                warn_of_divergence(self._running_nodes())
         finally:
             with contextlib.suppress(*() if kind is None else [LockLostError]):  # the body's exception takes precedence
                 await self.aclose()
 
+    def _running_nodes(self) -> list[Node[R]]:
+        started = [node for node in self._nodes.values() if node._running is not None]
+        return [node for node in started if node._core.stopped is None and not node._closing]
+
     def _compare_copies(self) -> None:
         """Raise AssertionError if running nodes that have applied the same entries differ by `comparable_state`."""
         first_at: dict[int, Node[R]] = {}
-        for node in self._nodes.values():
-            core = node._running
-            if core is None or core.stopped is not None or node._closing or node._copy("a comparison").is_midway:
+        for node in self._running_nodes():
+            if node._copy("a comparison").is_midway:
                 continue
+            core = node._core
             first = first_at.setdefault(core.applied, node)
             if first is not node and (difference := describe_difference(first.state_machine, node.state_machine)):
                 raise AssertionError(f"node {first.id} and node {node.id} differ at entry {core.applied}: {difference}")
