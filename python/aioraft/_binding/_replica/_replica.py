@@ -184,6 +184,9 @@ class Replica(Route):
             return await self.replay.wait()
         core = self.started_core()
         snapshot_index = plain_index(core.status()["snapshot_index"])
+        if durable_index and durable_index == snapshot_index:
+            # The snapshot of a repair is restored even then (rule E3). Any answer of the core waits behind that.
+            await core.locks(0)
         while max(durable_index, plain_index(core.applied)) < snapshot_index:
             await core.wait_applied(core.applied)
 

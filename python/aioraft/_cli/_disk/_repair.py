@@ -87,8 +87,7 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
             write_notice(
                 "aioraft repair",
                 f"warning: node {node} has received it, but its restore is unconfirmed, because it or the node at "
-                "--node runs a release before 0.4.0: check "
-                "`aioraft status` afterwards",
+                "--node runs a release before 0.4.0: check `aioraft status` afterwards",
             )
     groups = len({copy.group for copy in copies} - {None})
     repaired: Repaired = {"source": source, "nodes": sorted({copy.node for copy in copies}), "groups": groups}
@@ -304,8 +303,8 @@ all other nodes replace their state by that of one node, for good. This includes
 copy. Run it once all nodes have the same code. To keep another node's state, take `aioraft backup --stale` from it.
 
 The cluster keeps serving, because the nodes are repaired one at a time. Each applies no entries until it has received
-and restored the state, which may take up to --timeout. The command shows its progress, stops at the first
-failure, and can be repeated. If not all nodes have all groups, run it on the machine of the source.
+and restored the state, which may take up to --timeout. The command shows its progress, stops at the first failure,
+and can be repeated. If not all nodes have all groups, run it on the machine of the source.
 """,
         add_arguments=_repair_arguments,
         run=_run_repair,

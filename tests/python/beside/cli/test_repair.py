@@ -6,6 +6,7 @@ import threading
 
 import pytest
 
+import aioraft
 from aioraft import _cli
 from aioraft._binding._replica._checks import _pass_schedule
 from aioraft._cli._command import ExitStatus
@@ -81,9 +82,11 @@ async def test_a_restart_finishes_a_failed_restore_at_the_index_that_the_databas
             patch.setattr(_store, "replace_content", fill_the_disk)
             assert "after 0 of 2 nodes, at node 2" in await repair(cluster, status=ExitStatus.UNKNOWN)
             assert "lose its quorum" in await repair(cluster, status=ExitStatus.REFUSED)
+            with pytest.raises(aioraft.FatalError, match="No space"):
+                await cluster.restart(2)
         await cluster.nodes[2].read_barrier()
         node = await cluster.restart(2)
-        assert await node.query(b"SELECT name FROM shelf", stale=True) == [("right",)]
+        assert node.state_machine.query(b"SELECT name FROM shelf") == [("right",)]
 
 
 async def test_a_difference_stays_reported_until_a_repair_succeeds(repair, tmp_path, monkeypatch):
