@@ -8,9 +8,10 @@ import uuid
 import pytest
 
 import aioraft
-from aioraft._binding._database import START
+from aioraft._binding._database import START, Position
 from aioraft._binding._replica._checks import _pass_schedule
 from aioraft._binding._runtime import runtime
+from aioraft._binding._wire._row_checks import REQUEST_PART, RangeRequest
 from aioraft.sqlite import _wal
 from aioraft.sqlite._store import Store
 from aioraft.testing import Cluster
@@ -250,6 +251,56 @@ async def test_a_node_that_cannot_scan_keeps_running_and_does_not_hold_up_the_ot
         await until(lambda: all(differences(cluster)[1:]), "the difference")
         await write(cluster, "SELECT 1")
         assert caplog.text.count("cannot read this node's database") == 1
+
+
+async def test_a_scan_makes_way_when_the_file_can_shrink(make, tmp_path):
+    async with make(configured("PRAGMA auto_vacuum = FULL; PRAGMA wal_autocheckpoint = 10")) as cluster:
+        await write(cluster, fill(500))
+        scans = record_scans(cluster.nodes[0])
+        scanner_of(cluster.nodes[0]).proceed = lambda _: None
+        await until(lambda: scans, "the pass")
+        await write(cluster, "DELETE FROM shelf")
+        await until(lambda: (tmp_path / "node-1/state-machine/state.sqlite3").stat().st_size < 100_000, "a small file")
+
+
+async def test_a_lost_report_causes_another_pass(make, tmp_path, monkeypatch):
+    async with make() as cluster:
+        tamper(tmp_path / "node-3", "INSERT INTO item (name) VALUES (1)")
+        scans = record_scans(cluster.nodes[0])
+        with monkeypatch.context() as patch:
+            for comparison in (node._copy("a test").copies for node in cluster.nodes):
+                patch.setattr(
+                    comparison,
+                    "announce",
+                    lambda parts, real=comparison.announce: real(parts) if REQUEST_PART in parts else None,
+                )
+            await until(lambda: scans, "the pass")
+            await asyncio.sleep(1)
+        assert not any(differences(cluster))
+        await until_found(cluster)
+
+
+@pytest.mark.parametrize("case", ["current", "replayed", "in the tail of a snapshot", "in a backlog"])
+async def test_only_a_current_request_begins_a_scan(make, case):
+    async with make() as cluster:
+        index = await cluster.wait_agreement()
+        scans = record_scans(node := await cluster.restart(3))
+        checks = node._copy("a test").copies.rows
+        if case == "in the tail of a snapshot":
+            checks.pause()
+        if case == "in a backlog":
+            checks.scan._rested_at_s = runtime.monotonic() + 5
+        checks.receive(index + (case != "replayed"), 1, {REQUEST_PART: RangeRequest(START, 1, 0)})
+        assert len(scans) == (case == "current")
+
+
+async def test_a_node_that_has_missed_a_range_needs_another_pass():
+    for table, needs_pass in ("b", False), ("c", True):
+        schedule = _pass_schedule.PassSchedule(0)
+        schedule.begin_range(RangeRequest(START, 1, 0), 0)
+        schedule.continue_at(Position("b"), 0)
+        schedule.begin_range(RangeRequest(Position(table), 1, 0), 0)
+        assert schedule.needs_pass == needs_pass
 
 
 @pytest.mark.real_time

@@ -140,7 +140,7 @@ def test_a_table_that_only_one_replica_has_is_found_between_any_two_ranges(opene
 def test_ranges_cover_each_row_of_a_table_without_rowid_once_and_need_no_sort(opened, key, column):
     schema = f"""
         CREATE TABLE t (a {column}, b, c, PRIMARY KEY ({key})) WITHOUT ROWID;
-        CREATE INDEX tempting ON t (a, c);
+        CREATE INDEX tempting ON t ({key}, c);
         WITH v (x) AS (VALUES (1), (2.5), ('1'), ('a'), ('B'), ('b'), ('a' || char(0) || 'b'), (x'00'))
         INSERT OR IGNORE INTO t SELECT p.x, q.x, 0 FROM v AS p, v AS q;
     """
@@ -167,6 +167,19 @@ def test_an_extra_last_row_differs_in_the_first_range_because_a_pass_may_end_bef
     run(one, fill(4))
     run(other, fill(5))
     assert scan(one, Position("shelf"), 300)[0] != scan(other, Position("shelf"), 300)[0]
+
+
+def test_a_number_is_not_compared_as_text_with_the_final_key(opened):
+    machine = opened(with_schema("CREATE TABLE t (a PRIMARY KEY) WITHOUT ROWID; INSERT INTO t VALUES (5), ('1')"))
+    assert scan(machine, START, 1)[0].next_table == "t"
+
+
+def test_a_scan_after_a_migration_equals_that_of_a_new_connection(opened):
+    used, fresh = opened(with_schema(ALL_KINDS)), opened(with_schema(ALL_KINDS))
+    scan(used)
+    for machine in used, fresh:
+        run(machine, "ALTER TABLE plain ADD note DEFAULT 'x'", "ALTER TABLE keyed RENAME a TO c")
+    assert compare(used, fresh) is None
 
 
 def test_a_table_begins_again_if_a_migration_has_changed_its_key(opened):

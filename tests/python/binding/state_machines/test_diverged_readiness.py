@@ -7,9 +7,10 @@ import random
 import pytest
 
 import aioraft
+from aioraft._binding._replica._checks import _pass_schedule
 from aioraft._web._report import why_not_ready
 from aioraft.testing import Cluster
-from databases import Statements, configured, sql
+from databases import Statements, configured, fill, sql
 from machine_forms import beside_objects, in_batches
 from machines import Kept
 from test_objects_versions import builds
@@ -40,6 +41,10 @@ def failing_at(letter):
 
 
 A, B, C, D, E = map(failing_at, "abcde")
+
+
+def without_snapshots(kind):
+    return type("Build", (aioraft.StateMachine,), {"total": 0, "apply": kind.apply}, raises=Refused)
 
 
 async def send(calls, *commands):
@@ -126,6 +131,9 @@ async def test_a_diverged_node_serves_while_its_majority_is_incomplete(tmp_path)
         assert await unready(cluster) == []
         await cluster.restart(3)
         assert await unready(cluster) == [1]
+        with cluster.pause_loop(3):
+            await send(cluster.nodes[0], "-")
+            await until(lambda: not cluster.nodes[0].status().machine.readiness_trouble, "the stall")
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -173,11 +181,7 @@ async def test_frequent_exceptions_cause_few_comparisons_and_declared_ones_none(
 
 
 async def test_a_replay_with_fixed_code_makes_the_node_ready(tmp_path):
-    class WithoutSnapshots(aioraft.StateMachine, raises=Refused):
-        total, apply = 0, A.apply
-
-    fixed = type("Fixed", (WithoutSnapshots,), {"apply": B.apply})
-    async with Cluster(3, builds(WithoutSnapshots, fixed), data_dir=tmp_path) as cluster:
+    async with Cluster(3, builds(*map(without_snapshots, [A, B])), data_dir=tmp_path) as cluster:
         await send(cluster.nodes[0], "a")
         assert await unready(cluster) == [1]
         await (node := await cluster.restart(1)).ready()
@@ -216,3 +220,48 @@ async def test_a_diverged_leader_steps_down_so_that_new_members_get_the_right_st
             await node.snapshot()
         await (added := await cluster.add()).ready()
         assert ((await cluster.leader()).id, added.state_machine.total) == (2, 1)
+
+        returns = 0
+        for _ in range(20):  # as a higher priority would
+            if (leader := await cluster.leader()).id != 1:
+                returns += await leader.transfer_leader(1) == 1
+            await asyncio.sleep(1)
+        assert 2 <= returns <= 5
+
+
+async def test_a_peer_that_raises_in_its_replay_is_no_witness_any_more(tmp_path):
+    async with Cluster(3, builds(*map(without_snapshots, [A, C, C, B])), data_dir=tmp_path) as cluster:
+        await send(cluster.nodes[0], "A", "ab")
+        assert await unready(cluster) == [1]
+        for number in 2, 3:
+            await (await cluster.restart(number)).ready()
+        await asyncio.sleep(DECISION_S)
+        assert await unready(cluster) == []
+
+
+@pytest.mark.parametrize("is_repaired", [True, False])
+@pytest.mark.filterwarnings("ignore::aioraft.DivergenceWarning")
+async def test_an_exception_from_before_the_states_were_equal_does_not_count_later(is_repaired):
+    methods = {} if is_repaired else {"state_digest": lambda self: self.total // 2}
+    async with Cluster(3, builds(*(type("Build", (kind,), methods) for kind in (A, B)))) as cluster:
+        await send(cluster.nodes[0], "a")
+        if is_repaired:
+            await cluster.nodes[0]._core.repair(2, 10)
+        assert await unready(cluster) == []
+        await send(cluster.nodes[0], "A")
+        await until(lambda: cluster.nodes[0].status().difference, "the difference")
+        assert await unready(cluster) == []
+
+
+async def test_a_pass_that_began_before_an_exception_does_not_make_the_node_ready(tmp_path, monkeypatch):
+    monkeypatch.setattr(_pass_schedule, "BUDGET_MAX_BYTES", 20_000)
+    complete = configured(lambda db: db.create_function("new", 0, int))
+    async with Cluster(3, builds(Statements, complete), data_dir=tmp_path, config=aioraft.Config()) as cluster:
+        await cluster.nodes[1].propose_many([sql(fill(80)), sql("SELECT new()")])
+        await until(lambda: cluster.nodes[0]._copy("a test").copies.rows._rounds, "the range with the table item")
+        await cluster.nodes[1].propose(sql("INSERT INTO item (name) VALUES (new())"))
+        reason = await why_not_ready(cluster.nodes[0])
+        await asyncio.sleep(40)
+        assert "diverged" in reason
+        assert await why_not_ready(cluster.nodes[0]) == reason
+        await cluster.nodes[1].propose(sql("DELETE FROM item"))
