@@ -72,7 +72,7 @@ WORKERS ?= 4
 QUICK_WORKERS ?= $(if $(AIORAFT_NIGHTLY),$(WORKERS),3)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-sqlite-loop bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-sqlite-loop bench-consistency bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Every day
 
@@ -297,6 +297,9 @@ bench-failover: optimised ## Measure how long a cluster is unavailable when its 
 
 bench-sqlite-loop: optimised ## Measure how long 300 MB of SQLite block the event loop (ARGS="--beside FOLDER" compares another build)
 	@$(BIN)/python benches/sqlite_loop.py $(ARGS)
+
+bench-consistency: optimised ## Measure the cost of SQLite's consistency check (ARGS="--megabytes 1000" takes 45 minutes)
+	@$(BIN)/python benches/consistency.py $(ARGS)
 
 bench-machines: optimised ## Compare a state in SQLite with one that only counts, and watchers with readers of the log
 	@$(BIN)/python benches/state_machines.py $(ARGS)
