@@ -13,6 +13,7 @@ import pytest
 import aioraft
 from aioraft import _cli
 from aioraft._binding._replica._checks import _comparison as _copies
+from aioraft._binding._replica._checks._digests import value_digest
 from aioraft._binding._replica._checks._doubt import Doubt
 from aioraft._binding._wire._status import describe_doubt
 from aioraft._web._report import report
@@ -186,9 +187,9 @@ async def test_a_state_that_cannot_be_compared_is_only_logged(
     ],
 )
 async def test_results_are_compared_by_value(one: object, other: object, is_same: bool) -> None:
-    assert (_copies.value_digest(one) == _copies.value_digest(other)) is is_same
-    assert _copies.value_digest([one, {1, 2}]) is None
-    assert _copies.value_digest([object()]) is None
+    assert (value_digest(one) == value_digest(other)) is is_same
+    assert value_digest([one, {1, 2}]) is None
+    assert value_digest([object()]) is None
 
 
 class Limits(aioraft.Replicated):

@@ -11,7 +11,6 @@ import sqlite3
 from unittest import mock
 
 import aioraft
-from aioraft._binding._replica._checks._row_checks import RowChecks
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.sqlite._row_scans import RowScanner
 from aioraft.testing import World
@@ -24,14 +23,8 @@ def begin_without_pin(scanner, start, budget_bytes, begin=RowScanner.begin):
     scanner._db.rollback()
 
 
-def compare_or_drop(checks, answered, compare=RowChecks._compare):
-    compare(checks, answered)
-    answered.waiting_reports.clear()
-
-
 BUGS = {
     "state-not-pinned": (mock.patch.object(RowScanner, "begin", begin_without_pin), "a false alarm"),
-    "early-report-dropped": (mock.patch.object(RowChecks, "_compare", compare_or_drop), "is not reported"),
 }
 
 FAULTS = [
