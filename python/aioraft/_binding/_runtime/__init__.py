@@ -8,7 +8,7 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | `_clock` | the clock of leases |
 | `_threads` | work in a thread that no task owns |
 | `_tasks` | tasks that begin later, also under an eager task factory |
-| `_timeouts` | cheap timers for what rarely takes long |
+| `_timeouts` | cheap timers for what rarely takes long; timers that do not keep a node alive |
 | `_frozen` | the real clocks and classes while a test uses freezegun |
 | `_other_loops` | coroutines on the event loops of other threads |
 | `_reaching` | the asynchronous node behind a blocking one |

@@ -1,10 +1,11 @@
-"""`Timeouts`: timers that are nearly always cancelled, at a fraction of the cost of `loop.call_later`."""
+"""Variants of `loop.call_later`. `Timeouts` is much cheaper for timers that are nearly always cancelled."""
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
 import math
+import weakref
 from collections.abc import Callable
 
 
@@ -34,3 +35,14 @@ class Timeouts:
         new, self._new, self._earliest = self._new, {}, math.inf
         for function, (at, context) in new.items():
             self._timers[function] = self.loop.call_at(at, function, context=context)
+
+
+def call_later_weakly(seconds: float, method: Callable[..., object], *arguments: object) -> asyncio.TimerHandle:
+    """Call a bound method later, if its object still exists. So the timer does not keep a dropped node alive."""
+    reference = weakref.WeakMethod(method)
+
+    def on_due() -> None:
+        if (alive := reference()) is not None:
+            alive(*arguments)
+
+    return asyncio.get_running_loop().call_later(seconds, on_due)

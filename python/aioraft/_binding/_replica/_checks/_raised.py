@@ -13,13 +13,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import weakref
 import zlib
 from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, Protocol
 
 from ...._core import Core
 from ..._errors import WrongLoopError
+from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 
 _RECENT_MAX: Final = 32
@@ -326,13 +326,7 @@ class RaisedEntries:
         """Comparisons follow commands, so the last ones before a silence would never be compared. Ask for it then."""
         if self._timer is not None or not self.history.recent or self.history.recent[-1] <= self._compared_through:
             return
-        newest, ask = self.history.recent[-1], weakref.WeakMethod(self._ask_unless_compared)
-
-        def on_due() -> None:
-            if (method := ask()) is not None:  # the timer does not keep a node alive that the program has dropped
-                method(newest)
-
-        self._timer = asyncio.get_running_loop().call_later(self._comparison.overdue_s, on_due)
+        self._timer = call_later_weakly(self._comparison.overdue_s, self._ask_unless_compared, self.history.recent[-1])
 
     def _ask_unless_compared(self, index: int) -> None:
         self._timer = None

@@ -151,7 +151,7 @@ class Readiness:
             self._needs_comparison, self._requested_s = False, now_s
             if self._has_uncompared_failure() or self._raised.differing():
                 self._comparison.request_once()  # if this is lost, `RaisedEntries` asks again later
-        if self._has_news() and (self._announcement is None or self._announcement.done()):
+        if self._must_announce() and (self._announcement is None or self._announcement.done()):
             self._announcement = self._comparison.announce({})
         if not self._witnesses:
             self._transfer_at_s, self._transfer_backoff_s = -math.inf, _TRANSFER_BACKOFF_S
@@ -169,12 +169,12 @@ class Readiness:
             self._first_probe_s, self._requested_s = runtime.monotonic(), -math.inf
         asyncio.get_running_loop().call_soon(self.review, core)  # the answer to a worker's question must not propose
         is_starting = runtime.monotonic() < self._first_probe_s + _STARTUP_S
-        return self._why_unready(core), is_starting and (self._has_uncompared_failure() or self._has_news())
+        return self._why_unready(core), is_starting and (self._has_uncompared_failure() or self._must_announce())
 
     def _has_uncompared_failure(self) -> bool:
         return bool(self._failures) and not self._raised.is_compared(self._failures[-1].at)
 
-    def _has_news(self) -> bool:
+    def _must_announce(self) -> bool:
         return self._comparison.differing_peers() != self._announced.get(self._comparison.node, [])
 
     def _why_unready(self, core: Core) -> str | None:

@@ -11,7 +11,6 @@ import contextlib
 import dataclasses
 import json
 import logging
-import weakref
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -21,6 +20,7 @@ from ..._database import Position, RangeDigests, RowScanner
 from ..._errors import WrongLoopError
 from ..._runtime import runtime
 from ..._runtime._pacing import has_succeeded
+from ..._runtime._timeouts import call_later_weakly
 from ..._wire._entries import plain_index
 from ..._wire._row_checks import REPORT_PART, REQUEST_PART, RangeReport, RangeRequest
 from ._comparison import StateComparison
@@ -104,25 +104,17 @@ class RowChecks:
     def _set_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        if self._is_paused:
-            return
-        request = weakref.WeakMethod(self._request)
-
-        def on_due() -> None:
-            if (method := request()) is not None:  # the timer does not keep a node alive that the program has dropped
-                with contextlib.suppress(WrongLoopError):  # this is a forked child
-                    method()
-
-        delay_s = self.schedule.seconds_until_request(runtime.monotonic())
-        self._timer = asyncio.get_running_loop().call_later(delay_s, on_due)
+        if not self._is_paused:
+            self._timer = call_later_weakly(self.schedule.seconds_until_request(runtime.monotonic()), self._request)
 
     def _request(self) -> None:
         if self._core is None:
             return
-        request = self.schedule.make_request(plain_index(self._core.applied))
-        if any(self._comparison.peers().values()):
-            _ = self._comparison.announce({REQUEST_PART: request})
-        self._set_timer()
+        with contextlib.suppress(WrongLoopError):  # this is a forked child
+            request = self.schedule.make_request(plain_index(self._core.applied))
+            if any(self._comparison.peers().values()):
+                _ = self._comparison.announce({REQUEST_PART: request})
+            self._set_timer()
 
     def receive(self, index: int, node: int, parts: Mapping[str, Any]) -> None:
         """Handle an announcement. Called inside `apply`."""
@@ -160,7 +152,7 @@ class RowChecks:
         index = self._last_request_at
         current = self._rounds[index]
         if digests is not None and len(digests.tables) > 1 and not self._fits_entry(digests):
-            digests = None
+            digests = None  # the nodes repeat the range with a smaller budget, and so with fewer tables
         if digests is not None:
             current.own = ScannedRange(index, current.request.start, end, digests)
             if end is not None and not self._fits_entry(end):
@@ -171,6 +163,7 @@ class RowChecks:
         report = RangeReport(index, digests, round(self.scan.rest_s * 1000))
         self.schedule.pause_until(runtime.monotonic() + self.scan.rest_s)
         self._set_timer()
+        # A checkpoint ends a scan inside `apply`, which must not propose.
         asyncio.get_running_loop().call_soon(self._send_report, report)
 
     def _fits_entry(self, part: object) -> bool:
