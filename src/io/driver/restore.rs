@@ -15,12 +15,13 @@ use std::path::{Path, PathBuf};
 use self::initial_state::RestoreParams;
 use super::clock;
 use crate::engine::formation::FormationStage;
-use crate::engine::snapshot::MetaError;
+use crate::engine::snapshot::{Meta, MetaError};
 use crate::engine::{NodeId, FIRST_GROUP};
 use crate::node::identity::{self, NodeRecord, RecordError, StartNonces};
 use crate::storage::disk::restore_mark;
 use crate::storage::file_error;
 use crate::storage::snapshot::backup::{self, Backup, BackupError};
+use crate::storage::snapshot::{Head, SnapshotForm};
 use crate::storage::{self, OpenLog, StorageError, WriteBatch};
 use crate::system::nonces;
 
@@ -125,6 +126,25 @@ pub struct Restored {
 /// The backup cannot be restored. Files that were written are removed, if possible. The directory of an interrupted
 /// restore stays marked as one.
 pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
+    restore_from(|| backup::open(file), file, dir, founder)
+}
+
+/// As [`restore`], for a `file` that has only the application's state. The state machine gets its content in chunks.
+///
+/// # Errors
+/// As for [`restore`].
+pub fn restore_bare_state(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, RestoreError> {
+    let meta = initial_state::initial_meta(Meta::default(), founder.id, 1, 1, 0).encode();
+    let head = Head { group: FIRST_GROUP, index: 1, term: 1, form: SnapshotForm::Chunks, meta };
+    restore_from(|| Ok(backup::of_bare_state(file, head)), file, dir, founder)
+}
+
+fn restore_from(
+    open_backup: impl FnOnce() -> Result<Backup, BackupError>,
+    file: &Path,
+    dir: &Path,
+    founder: &Founder,
+) -> Result<Restored, RestoreError> {
     let nonces = nonces::draw().map_err(RestoreError::Random)?;
     // `None` for the directory of an interrupted restore, from which nothing is removed.
     let dir_existed = if restore_mark::exists(dir) { None } else { Some(check_empty(dir)?) };
@@ -136,7 +156,7 @@ pub fn restore(file: &Path, dir: &Path, founder: &Founder) -> Result<Restored, R
             clear_own_files();
         }
     })?;
-    let restored = backup::open(file)
+    let restored = open_backup()
         .map_err(RestoreError::from)
         .and_then(|backup| write_into(&mut opened, file, &backup, dir, founder, &nonces, clock::wall_ns()));
     // The lock keeps other restores out while files are removed. But Windows removes no open file.

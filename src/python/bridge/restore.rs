@@ -9,7 +9,7 @@ use pyo3::types::PyDict;
 use super::chunks::Chunks;
 use super::errors::{ConfigError, RaftError};
 use super::tail::TailEntries;
-use crate::driver::restore::{check, restore as restore_into, Founder, Restored};
+use crate::driver::restore::{check, restore as restore_into, restore_bare_state, Founder, Restored};
 use crate::engine::snapshot::Meta;
 use crate::engine::versions::VersionHistory;
 use crate::engine::NodeId;
@@ -18,21 +18,24 @@ use crate::storage::snapshot::{backup, SnapshotFile, SnapshotForm};
 use crate::storage::tail;
 
 /// Write the state in the backup `file` into an empty directory, for the only member of a new cluster. Return what
-/// `aioraft restore --json` prints. Private: use `aioraft restore`.
+/// `aioraft restore --json` prints. If the file `is_bare`, it has only the application's state. Private: use
+/// `aioraft restore`.
 ///
 /// Releases the GIL. Raises ConfigError if the directory is not empty or cannot be written, and RaftError for anything
 /// else; nothing has changed then.
 #[pyfunction]
-#[pyo3(signature = (file: "str", data_dir: "str", *, id: "int", cluster: "str"))]
+#[pyo3(signature = (file: "str", data_dir: "str", *, id: "int", cluster: "str", is_bare: "bool" = false))]
 pub fn restore<'py>(
     py: Python<'py>,
     file: PathBuf,
     data_dir: PathBuf,
     id: NodeId,
     cluster: String,
+    is_bare: bool,
 ) -> PyResult<AnyDict<'py>> {
     let founder = Founder { id, cluster };
-    let done = py.detach(|| restore_into(&file, &data_dir, &founder));
+    let write = if is_bare { restore_bare_state } else { restore_into };
+    let done = py.detach(|| write(&file, &data_dir, &founder));
     let restored = done.map_err(|error| match error.is_directory_error() {
         true => ConfigError::new_err(error.to_string()),
         false => RaftError::new_err(error.to_string()),

@@ -1421,10 +1421,11 @@ def recover(data_dir: "str", *, foresee: "bool", copies: "str | None" = None) ->
     Releases the GIL. Raises RaftError if it cannot be done; nothing has changed then.
     """
 
-def restore(file: "str", data_dir: "str", *, id: "int", cluster: "str") -> dict[str, Any]:
+def restore(file: "str", data_dir: "str", *, id: "int", cluster: "str", is_bare: "bool" = False) -> dict[str, Any]:
     """
     Write the state in the backup `file` into an empty directory, for the only member of a new cluster. Return what
-    `aioraft restore --json` prints. Private: use `aioraft restore`.
+    `aioraft restore --json` prints. If the file `is_bare`, it has only the application's state. Private: use
+    `aioraft restore`.
 
     Releases the GIL. Raises ConfigError if the directory is not empty or cannot be written, and RaftError for anything
     else; nothing has changed then.

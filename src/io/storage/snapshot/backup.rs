@@ -9,10 +9,12 @@
 //! | `writer` | writes a backup |
 //! | `reader` | opens a backup, and checks it |
 //! | `former` | opens the backups of former releases, which have no name |
+//! | `bare_state` | presents an application's own file as a backup |
 //! | [`contents`] | the end of a backup |
 //! | `section` | one of the snapshot files in a backup |
 //! | `path` | the path of a backup, and the temporary file beside it |
 
+mod bare_state;
 pub mod contents;
 mod former;
 mod path;
@@ -22,6 +24,7 @@ mod writer;
 
 use std::path::Path;
 
+pub use self::bare_state::of_bare_state;
 pub use self::contents::MissingGroups;
 pub use self::path::check_backup_path;
 pub use self::reader::{cluster_of, open, Backup};
