@@ -1,1 +1,1 @@
-"""What differs between systems: `files`, `machine`, `page_cache`, `serving`, `signals`, `windows`."""
+"""What differs between systems: `files`, `machine`, `page_cache`, `serving`, `signals`, `text`, `windows`."""

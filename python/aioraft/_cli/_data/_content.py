@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Any, TypeAlias, cast
 
-from .._files import LineError, decode_text
+from aioraft._binding._system.text import LineError, decode_text
 
 Record: TypeAlias = dict[str, Any]
 """The JSON object in a line."""

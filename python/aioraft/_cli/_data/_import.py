@@ -31,6 +31,7 @@ from aioraft._binding._errors import (
     ProposalTooLargeError,
     RaftError,
 )
+from aioraft._binding._system.text import LineError
 from aioraft.objects import Objects
 from aioraft.objects._codec._json import from_json, to_hashable
 from aioraft.objects._evolution._registry._declaring import replica_class
@@ -38,7 +39,7 @@ from aioraft.objects._evolution._registry._declaring import replica_class
 from .._client import client_addresses, client_config, exit_status_of, has_group
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_cluster_arguments, add_group_argument, add_timeout_argument
-from .._files import PIPE, LineError, display_name, progress
+from .._files import PIPE, display_name, progress
 from .._output import plural, printable, write_notice
 from ._content import Record, records
 from ._import_types import Choices, TypedLine, check_types, complete_types, convert_lines

@@ -8,11 +8,11 @@ from typing import Any, cast
 
 from aioraft._binding._codec._values import builtin, encoder
 from aioraft._binding._errors import ConfigError
+from aioraft._binding._system.text import LineError
 from aioraft.objects._evolution._describe._encoding import dump, load
 from aioraft.objects._evolution._own_classes._types import parse_types
 from aioraft.objects._wire._questions import Exported
 
-from .._files import LineError
 from ._content import Record
 from ._kinds import KINDS
 

@@ -14,13 +14,13 @@ from typing import Any
 from aioraft._binding._cluster._calls import Calls
 from aioraft._binding._cluster._groups._states import STATE
 from aioraft._binding._errors import ApplyError
+from aioraft._binding._system.text import LineError, decode_text
 from aioraft.objects import Dict, Update
 from aioraft.objects._codec._json import from_json, to_json
 
 from .._client import add_client_arguments, call_log
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
-from .._files import LineError, decode_text
 from .._output import printable, write_lines, write_result
 from .._parser import seconds
 

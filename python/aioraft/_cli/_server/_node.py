@@ -20,10 +20,10 @@ import aioraft
 from aioraft._binding._cluster._settings import LONG_NAMES
 from aioraft._binding._cluster._start import bind
 from aioraft._binding._system import signals
+from aioraft._binding._system.text import decode_text
 from aioraft.aiohttp import hand_over
 
 from .._command import CommandError, ExitStatus
-from .._files import decode_text
 from .._output import printable
 from ._app import make_app
 from ._imported import import_objects
