@@ -4,6 +4,7 @@
 |---|---|
 | `aioraft` | the node, the state machine, the errors; `connect`, for processes that are not nodes |
 | `aioraft.objects` | counters, dictionaries, sets and queues that all nodes share, and the base class for your own |
+| `aioraft.sqlite` | a replicated SQLite database, and the base class for a state machine on SQLite |
 | `aioraft.coordination` | locks, elections and timers, as `Node` returns them |
 | `aioraft.testing` | a cluster of real nodes in one process, a simulated one, and their pytest fixtures |
 | `aioraft.aiohttp`, `aioraft.asgi` | a node that starts and closes with a web application |

@@ -1,11 +1,13 @@
-"""A replicated state in a SQLite file: `SQLiteStateMachine`. docs/guide/sqlite.md builds a service on it.
+"""Replicated SQLite, with Python's `sqlite3`.
 
-It uses Python's `sqlite3`.
+`Database` and `connect` replicate SQL statements (docs/guide/sqlite.md). `SQLiteStateMachine` is the base class for
+logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 """
 
 # | module | what |
 # |---|---|
-# | `_machine` | the public class |
+# | `_database`, `_connect`, `sync` | `Database` and its connections, built on the rest |
+# | `_machine` | `SQLiteStateMachine` |
 # | `_store` | its open database, which combines the following parts |
 # | `_transactions` | runs commands and migrations, and tells their results from local failures |
 # | `_configuration` | adapts the statements of `configure` |
@@ -18,8 +20,24 @@ It uses Python's `sqlite3`.
 # | `_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
 # | `_copies` | copies a database for a snapshot, for a restore, and for a comparison |
 
+from .._importing import publish_errors as _publish_errors
+from ._connect import connect
+from ._database._connection import Connection
+from ._database._errors import MigrationError, RowCountError
+from ._database._machine import Database
+from ._database._values import Result, Statement
 from ._machine import SQLiteStateMachine
 
-__all__ = ["SQLiteStateMachine"]
+__all__ = [
+    "Connection",
+    "Database",
+    "MigrationError",
+    "Result",
+    "RowCountError",
+    "SQLiteStateMachine",
+    "Statement",
+    "connect",
+]
 
-SQLiteStateMachine.__module__ = __name__
+Database.__module__ = SQLiteStateMachine.__module__ = __name__
+_publish_errors(__name__, [MigrationError, RowCountError])

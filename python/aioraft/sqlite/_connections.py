@@ -36,14 +36,14 @@ command may have the same text."""
 _new_cursor: Final = sqlite3.Connection.cursor
 _execute: Final = sqlite3.Cursor.execute
 
-_ROWID_MAX: Final = 2**63 - 1
+ROWID_MAX: Final = 2**63 - 1
 
 _TRANSACTION: Final = (
     "a command is a part of its node's transaction, which it must not begin or end: leave out BEGIN, COMMIT, ROLLBACK "
     "and `with self.db`. Raise to undo the command, or use a SAVEPOINT"
 )
 
-_DESCRIBING_PRAGMAS: Final = frozenset(
+DESCRIBING_PRAGMAS: Final = frozenset(
     {"table_info", "table_xinfo", "index_list", "index_info", "index_xinfo", "foreign_key_list"}
     | {"foreign_key_check", "quick_check", "integrity_check"}  # ALTER TABLE runs one of these for a new constraint
 )
@@ -261,6 +261,9 @@ class Writer(_Connection, RecordingConnection):
         self.veto: sqlite3.Error | None = None
         """Set if the command has made a change that must be undone, also if its code catches this error."""
         self.has_changed_schema = False
+        self.current_sql = ""
+        self.why_forbidden: Callable[[int, str, str | None, str | None], str | None] = why_forbidden
+        """The authorizer's rules. Because of the statement cache, they may depend on no state but `current_sql`."""
         self.functions = EqualFunctions(self, self._refuse)
         self.set_authorizer(self._authorize)
 
@@ -332,13 +335,13 @@ class Writer(_Connection, RecordingConnection):
 
     def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
         """SQLite asks this when it compiles a statement, and not again while that is cached."""
-        if self.is_checking and (reason := _why_forbidden(action, first or "", second, database)) is not None:
+        if self.is_checking and (reason := self.why_forbidden(action, first or "", second, database)) is not None:
             self.refusal = reason
             return sqlite3.SQLITE_DENY
         return sqlite3.SQLITE_OK
 
 
-def _why_forbidden(action: int, first: str, second: str | None, database: str | None) -> str | None:
+def why_forbidden(action: int, first: str, second: str | None, database: str | None) -> str | None:
     if action == sqlite3.SQLITE_TRANSACTION:
         return _TRANSACTION
     if action == sqlite3.SQLITE_SAVEPOINT and (second or "").lower().startswith(OWN_PREFIX):
@@ -351,7 +354,7 @@ def _why_forbidden(action: int, first: str, second: str | None, database: str | 
         return (
             "what ANALYZE leaves in the connection changes the order of rows on one node only: name the index instead"
         )
-    if action == sqlite3.SQLITE_PRAGMA and first.lower() not in _DESCRIBING_PRAGMAS:
+    if action == sqlite3.SQLITE_PRAGMA and first.lower() not in DESCRIBING_PRAGMAS:
         is_of_module = first.lower() in _PRAGMAS_OF_MODULES and second is None
         return None if is_of_module else f"PRAGMA {first} concerns one node's connection or file: set it in configure()"
     if action == sqlite3.SQLITE_READ and first.lower() in _LOCAL_TABLES:
@@ -415,7 +418,7 @@ class _CheckedCursor(sqlite3.Cursor):
             if (reason := why_refused(sql)) is not None:
                 raise sqlite3.NotSupportedError(reason)
             writer.has_changed_schema |= changes_schema(sql)
-        writer.refusal = None
+        writer.refusal, writer.current_sql = None, sql
         try:
             method(self, sql, parameters)
         except (sqlite3.Error, MemoryError) as error:
@@ -426,9 +429,9 @@ class _CheckedCursor(sqlite3.Cursor):
         is_many = method is sqlite3.Cursor.executemany  # which leaves `lastrowid` alone
         if (
             writer.own.execute("SELECT last_insert_rowid()").fetchall()[0][0] if is_many else self.lastrowid
-        ) == _ROWID_MAX:
+        ) == ROWID_MAX:
             writer.veto = sqlite3.NotSupportedError(
-                f"after the rowid {_ROWID_MAX}, SQLite chooses at random: use a lower one"
+                f"after the rowid {ROWID_MAX}, SQLite chooses at random: use a lower one"
             )
             raise writer.veto
         return self

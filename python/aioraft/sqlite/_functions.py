@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 import functools
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NoReturn
 
 _DATE_FUNCTIONS: Final = {
@@ -22,6 +22,7 @@ _DATE_FUNCTIONS: Final = {
 _KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
 
 _LOCAL_MODIFIERS: Final = frozenset({"localtime", "utc"})
+_LOCAL_TIME: Final = "'localtime' and 'utc' depend on the time zone of each node: store UTC, and convert in query()"
 _FRACTION_MODIFIERS: Final = frozenset({"subsec", "subsecond"})
 """In the place of a time value, these mean 'now' too."""
 
@@ -38,6 +39,13 @@ _REFUSED: Final = {
     "sqlite_compileoption_used": _OF_BUILD,
     "fts5_source_id": _OF_BUILD,
 }
+
+
+def why_call_refused(name: str, arguments: Iterable[str]) -> str | None:
+    """Return why `EqualFunctions` would reject a call with these literals among its arguments. All are lower case."""
+    if name in _DATE_FUNCTIONS and not _LOCAL_MODIFIERS.isdisjoint(arguments):
+        return _LOCAL_TIME
+    return f"{name}() {_REFUSED[name]}" if name in _REFUSED else None
 
 
 class EqualFunctions:
@@ -68,9 +76,7 @@ class EqualFunctions:
         if len(arguments) == places[0]:
             arguments.append("now")
         if not _LOCAL_MODIFIERS.isdisjoint(map(_as_word, arguments[places[-1] + 1 :])):
-            self._refuse(
-                "'localtime' and 'utc' depend on the time zone of each node: store UTC, and convert in query()"
-            )
+            self._refuse(_LOCAL_TIME)
         for place, word in enumerate(map(_as_word, arguments[: places[-1] + 1])):
             if place in places and word == "now":
                 arguments[place] = self._now()

@@ -16,7 +16,7 @@ from ._store import Store, UnusedDatabase
 
 R = TypeVar("R")
 
-_FILE_NAME: Final = "state.sqlite3"
+FILE_NAME: Final = "state.sqlite3"
 
 _QUERY_THREADS_MAX: Final = 64
 
@@ -53,6 +53,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
 
     __digested_as__ = UPGRADE_METHODS
 
+    __suspends_foreign_keys__: Callable[[bytes], bool] | None = None
+    """Selects the commands that run with foreign keys off, and must check them themselves. Only `Database` has any."""
+
     __store: Store
     __is_open = False
     __query_threads = 0
@@ -85,6 +88,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
     def __embedded_database__(self) -> EmbeddedDatabase:
         return self.__store
 
+    def __configure__(self, db: sqlite3.Connection) -> None:
+        self.configure(db)
+
     @property
     def db(self) -> sqlite3.Connection:
         """The database. Only in `apply` can it write; elsewhere each thread has a read-only connection of its own.
@@ -110,7 +116,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
             raise ConfigError(
                 f'{type(self).__name__} has no schema: give it one, as schema = {{1: "CREATE TABLE ..."}}'
             )
-        path = folder / _FILE_NAME
+        path = folder / FILE_NAME
         try:
             try:
                 self.__open(path)
@@ -127,7 +133,9 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
 
     def __open(self, path: pathlib.Path) -> None:
-        self.__store = Store(path, self, self.schema, self.configure, self.__query_threads)
+        self.__store = Store(
+            path, self, self.schema, self.__configure__, self.__query_threads, self.__suspends_foreign_keys__
+        )
         self.__is_open = True
 
     def close_folder(self) -> None:

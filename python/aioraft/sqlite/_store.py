@@ -53,6 +53,7 @@ class Store:
         schema: Mapping[int, str],
         configure: Callable[[sqlite3.Connection], None],
         query_threads: int,
+        suspends_foreign_keys: Callable[[bytes], bool] | None,
     ) -> None:
         """Open the database, or create it. Raises `ConfigError` if the schema or the configuration is wrong."""
         self.query_threads = query_threads
@@ -71,7 +72,7 @@ class Store:
             opened.callback(self.readers.close)
             opened.callback(self.scanner.close)
             self._configuration.set_up_writer(writer)
-            self._transactions = Transactions(machine, path, writer, self.readers)
+            self._transactions = Transactions(machine, path, writer, self.readers, suspends_foreign_keys)
             self._create_or_check()
             self._enable_auto_vacuum()
             self.wal = Wal(path, writer, functools.partial(self.readers.interrupt_all, is_for_wal=True))

@@ -28,6 +28,10 @@ _INDEX_SUFFIXES: Final = {
 """The shadow tables to leave out, by module. The documents of a full-text table are compared in its `_content` table.
 `PRAGMA table_list` would name the shadow tables, but only from SQLite 3.37 on, and only for loaded modules."""
 
+SHADOW_SUFFIXES: Final = ("_content", *(f"_{suffix}" for suffixes in _INDEX_SUFFIXES.values() for suffix in suffixes))
+
+_VIRTUAL_TABLES: Final = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage"
+
 _MODULE: Final = re.compile(r"\busing\W+(\w+)\W*?(?:\(|$)")
 
 _STORED_COLUMN_KINDS: Final = (0, 3)
@@ -90,13 +94,11 @@ class Tables:
         stored = "SELECT group_concat(hex(name)) FROM main.sqlite_master WHERE type = 'table' AND rootpage"
         [(listed,)] = cursor.execute(stored).fetchall()
         spellings = [bytes.fromhex(name).decode(errors="replace") for name in (listed or "").split(",")]
-        self.spellings = {_folded(spelling): spelling for spelling in spellings}
+        self.spellings = {folded(spelling): spelling for spelling in spellings}
         names = {name for name in self.spellings if not name.startswith("sqlite_") or name == "sqlite_sequence"}
-        virtual = "SELECT name, sql FROM main.sqlite_master WHERE type = 'table' AND NOT rootpage"
-        for spelling, sql in cursor.execute(virtual).fetchall():
-            self.spellings[name := _folded(spelling)] = spelling
-            module = _MODULE.search(normalised(sql).lower())
-            suffixes = _INDEX_SUFFIXES.get(module[1] if module else "")
+        for spelling, sql in cursor.execute(_VIRTUAL_TABLES).fetchall():
+            self.spellings[name := folded(spelling)] = spelling
+            suffixes = _INDEX_SUFFIXES.get(module_of(sql))
             if suffixes is None:  # an extension's shadow tables can have any suffix
                 names = {other for other in names if not other.startswith(f"{name}_")}
             else:
@@ -144,6 +146,22 @@ class Tables:
         ]
 
 
-def _folded(name: str) -> str:
+def module_of(create_statement: str) -> str:
+    module = _MODULE.search(normalised(create_statement).lower())
+    return module[1] if module else ""
+
+
+def shadow_tables(cursor: sqlite3.Cursor) -> set[str]:
+    """Return the names of the tables in which the virtual tables keep their data, in lower case."""
+    names: set[str] = set()
+    for name, sql in cursor.execute(_VIRTUAL_TABLES).fetchall():
+        suffixes: tuple[str, ...] = _INDEX_SUFFIXES.get(module_of(sql), ())
+        if "docsize" in suffixes and " CONTENT = " not in normalised(sql):  # a full-text table with its own documents
+            suffixes += ("content",)
+        names.update(f"{folded(name)}_{suffix}" for suffix in suffixes)
+    return names
+
+
+def folded(name: str) -> str:
     """SQLite ignores the case of ASCII letters only."""
     return name.encode().lower().decode()

@@ -8,7 +8,7 @@ import logging
 import math
 import pathlib
 import sqlite3
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final
 
 from .. import Entry, StateMachine
@@ -19,10 +19,10 @@ from ._connections import InterruptedWrite, Writer, own_statement
 from ._readers import Readers
 from ._statements import drops_table
 
-_OWN_TABLES: Final = (
-    "CREATE TABLE aioraft_position (entry_index INTEGER NOT NULL, entry_term INTEGER NOT NULL)",
-    "CREATE TABLE aioraft_schema (version INTEGER PRIMARY KEY, sql TEXT NOT NULL)",
-)
+OWN_TABLES: Final = {
+    "aioraft_position": "CREATE TABLE aioraft_position (entry_index INTEGER NOT NULL, entry_term INTEGER NOT NULL)",
+    "aioraft_schema": "CREATE TABLE aioraft_schema (version INTEGER PRIMARY KEY, sql TEXT NOT NULL)",
+}
 
 # It also gives `last_insert_rowid()` and `changes()` the same values on all nodes, whatever has run there before.
 _STORE_POSITION: Final = own_statement(
@@ -81,14 +81,28 @@ class _Transaction:
 
 
 class Transactions:
-    def __init__(self, machine: StateMachine[Any], path: pathlib.Path, writer: Writer, readers: Readers) -> None:
+    def __init__(
+        self,
+        machine: StateMachine[Any],
+        path: pathlib.Path,
+        writer: Writer,
+        readers: Readers,
+        suspends_foreign_keys: Callable[[bytes], bool] | None,
+    ) -> None:
         self._machine, self._path, self._writer = machine, path, writer
+        self._suspends_foreign_keys = suspends_foreign_keys
         self._transaction = _Transaction(path, writer, readers)
 
     # Commands
 
     def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
         """Apply the first entries in one transaction, at least one. Return their results or exceptions."""
+        if self._suspends_foreign_keys is not None and self._suspends_foreign_keys(entries[0].data):
+            with self._pragma_set("foreign_keys", "OFF", afterwards="ON"):  # it has no effect within a transaction
+                return self._apply(entries[:1], until_s)
+        return self._apply(entries, until_s)
+
+    def _apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
         outcomes: list[Any] = []
         try:
             self._apply_into(outcomes, entries, until_s)
@@ -96,7 +110,7 @@ class Transactions:
         except _Full as full:
             error = full.error
         if outcomes:
-            return self.apply(entries[: len(outcomes)])
+            return self._apply(entries[: len(outcomes)])
         with contextlib.suppress(_Full), self._without_files(error):
             self._apply_into(outcomes, entries[:1], until_s)
             return outcomes
@@ -105,11 +119,14 @@ class Transactions:
         return [error]
 
     def _apply_into(self, outcomes: list[Any], entries: Sequence[Entry], until_s: float) -> None:
-        writer, now = self._writer, runtime.monotonic
+        writer, now, runs_alone = self._writer, runtime.monotonic, self._suspends_foreign_keys
         with self._transaction:
             writer.has_changed_schema = False
             tracked = TrackedEntries(entries)
             for entry in tracked:
+                if runs_alone is not None and outcomes and runs_alone(entry.data):
+                    tracked.stop()
+                    break
                 outcomes.append(self._apply_one(entry))
                 # After a change of the schema, a ROLLBACK TO in this transaction would abort the running statements.
                 if writer.has_changed_schema or now() >= until_s:
@@ -176,7 +193,7 @@ class Transactions:
         def run() -> None:
             with self._transaction:
                 if entry is None:
-                    for statement in _OWN_TABLES:
+                    for statement in OWN_TABLES.values():
                         self._writer.own.execute(statement)
                 else:
                     self._begin_entry(entry)

@@ -41,6 +41,7 @@ from .._replica._replica import Replica
 from .._runtime import runtime
 from .._runtime._other_loops import on_loop
 from .._runtime._pacing import paced_calls, paced_iterator, paces_itself, pause_after_failures
+from .._runtime._reaching import HasReadinessChecks
 from .._runtime._tracing import tracing
 from .._state_machine import StateMachine, check_version
 from .._wire._entries import Data
@@ -82,7 +83,7 @@ def _copy_of(call: str, data: object) -> bytes:
 
 
 @paced_calls
-class Calls(CoordinationCalls, abc.ABC, Generic[R]):
+class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
     """What a process can do with the cluster, as one of its nodes (`Node`) or as a client (`Client`).
 
     Use it as the type of arguments that can be either: `async def sell(cluster: aioraft.Calls[int]) -> None`. `R` is

@@ -66,6 +66,11 @@ class Log:
         self.upper_floor: Any = None
         """What the back ends of all its routes share. The binding never reads it."""
 
+    @functools.cached_property
+    def attachments(self) -> dict[object, Any]:
+        """State that other packages keep for one start of a node or client, such as the progress of SQL migrations."""
+        return {}
+
     # The route
 
     def replace(self, route: Route) -> None:

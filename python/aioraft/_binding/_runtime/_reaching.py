@@ -6,6 +6,7 @@ given, and reach the asynchronous one through these functions at each use.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar, cast
 
@@ -20,7 +21,14 @@ class SyncObject:
         raise NotImplementedError
 
 
-class SyncCalls:
+class HasReadinessChecks:
+    @functools.cached_property
+    def _readiness_checks(self) -> dict[object, Callable[[Any], Awaitable[str | None]]]:
+        """What other packages add to `/readyz`. Each gets the asynchronous node, and returns why it is not ready."""
+        return {}
+
+
+class SyncCalls(HasReadinessChecks):
     """A node, client or group of `aioraft.sync`, as the modules below that package know it."""
 
     def _unwrapped(self) -> Any:

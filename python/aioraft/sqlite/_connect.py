@@ -1,0 +1,42 @@
+"""`connect`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, cast, overload
+
+from .._binding._cluster._calls import Calls
+from .._binding._errors import ConfigError, safe_repr
+from .._binding._runtime._reaching import SyncCalls
+from ._database._connection import Connection
+from ._database._migrations import MigrationSource, load_migrations
+from ._database._migrator import Migrator
+
+if TYPE_CHECKING:
+    from ..sync._wrapping import Proxy
+    from . import sync
+
+
+@overload
+def connect(node: Calls[Any], *, migrations: MigrationSource | None = None) -> Connection: ...
+@overload
+def connect(node: SyncCalls, *, migrations: MigrationSource | None = None) -> sync.Connection: ...
+def connect(node: Calls[Any] | SyncCalls, *, migrations: MigrationSource | None = None) -> Connection | sync.Connection:
+    """Return a connection to the `Database` of a node, worker or client, which need not have started yet.
+
+    For a node or client of `aioraft.sync`, its methods block.
+
+    `migrations` is a dict of names and SQL, or the path of a directory with `.sql` files, which are ordered by name.
+    Those that the cluster lacks run before this connection's first call, or at the first request for `/readyz`.
+
+    Raises `ConfigError` if the migrations cannot be read.
+    """
+    if not isinstance(node, Calls | SyncCalls):
+        raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
+    loaded = load_migrations(migrations)
+    if loaded:
+        node._readiness_checks[loaded] = lambda calls: Migrator.of(calls, loaded).why_not_ready()
+    if isinstance(node, Calls):
+        return Connection(node, loaded)
+    from . import sync  # it loads the replicated objects, which an asynchronous program may not need
+
+    return cast("Proxy", node)._part(sync.Connection, lambda calls: Connection(calls, loaded))

@@ -1,0 +1,158 @@
+"""What the text of a statement says about it. Callers use this to fail early, and nodes check it again.
+
+SQLite's authorizer cannot replace it: that is not called for a cached statement, and is also called for the internal
+statements of a virtual table.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import re
+import sqlite3
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from .._connections import DESCRIBING_PRAGMAS
+from .._statements import parse_pragma, split_script
+from .._tables import folded
+from .._transactions import OWN_TABLES
+from ._format import MIGRATION_TABLE, STATEMENT_BYTES_MAX
+
+ALLOW_RECURSION: Final = "/* allow recursion */"
+"""The permission is part of the text, so that it does not depend on the statements that a node has cached."""
+
+_TOKEN: Final = re.compile(
+    r"""
+    --[^\n]* | /\*.*?(?:\*/|\Z) | \ufeff
+    | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^\]]*\] | [:@\#]?(?:[\w$]+|[^\x00-\x7f])++ | \S )
+    """,
+    re.VERBOSE | re.DOTALL | re.ASCII,
+)
+
+QUERIES: Final = frozenset({"SELECT", "VALUES"})
+INSERTS: Final = frozenset({"INSERT", "REPLACE"})
+ROW_CHANGES: Final = INSERTS | {"UPDATE", "DELETE"}
+_SCHEMA_CHANGES: Final = frozenset({"CREATE", "ALTER", "DROP", "REINDEX"})
+
+_NO_TRANSACTIONS: Final = "there are no interactive transactions: send the statements together, with batch()"
+_UNSUPPORTED: Final = {
+    **dict.fromkeys(("BEGIN", "COMMIT", "END", "ROLLBACK", "SAVEPOINT", "RELEASE"), _NO_TRANSACTIONS),
+    **dict.fromkeys(("ATTACH", "DETACH"), "another file would not be replicated: keep all tables in this database"),
+    "VACUUM": "it can renumber rows. For a copy, use `aioraft backup` and `aioraft export-sqlite`",
+    "ANALYZE": "the nodes' query plans could differ. Choose an index with INDEXED BY",
+    "PRAGMA": "it concerns one node's connection or file. Only those that describe the schema can be fetched",
+    "EXPLAIN": "use fetch(), and put it before a SELECT",
+}
+
+_OWN_TABLES: Final = frozenset({*OWN_TABLES, MIGRATION_TABLE})
+
+_CACHED_CHARS_MAX: Final = 10_000
+
+
+class Analysis(NamedTuple):
+    sql: str
+    """Without what follows its semicolon, which not all versions of Python accept."""
+    verb: str
+    """The first keyword, after any WITH clause."""
+    placeholders: tuple[str, ...]
+    """The names of the named ones."""
+    written_tables: tuple[str, ...]
+    """The tables that it names as targets, in lower case."""
+    is_read: bool
+    is_upsert: bool
+    drops_table: bool
+
+    def require_read(self) -> None:
+        if not self.is_read:
+            self.require_write()
+            raise sqlite3.ProgrammingError(f"{self.verb} changes the database, and fetch() only reads: use execute()")
+
+    def require_write(self) -> None:
+        if self.verb in _UNSUPPORTED:
+            raise sqlite3.NotSupportedError(f"{self.verb} is not supported: {_UNSUPPORTED[self.verb]}")
+
+
+def analyze(sql: str) -> Analysis:
+    """Raises a `sqlite3.Error` unless `sql` is one statement."""
+    return _analyze_cached(sql) if len(sql) <= _CACHED_CHARS_MAX else _analyze(sql)
+
+
+def _analyze(sql: str) -> Analysis:
+    if (size_bytes := len(sql.encode(errors="replace"))) > STATEMENT_BYTES_MAX:
+        raise sqlite3.DataError(f"the statement has {size_bytes} bytes, and the limit is 1 MiB: use parameters")
+    statements = list(itertools.islice(statements_in(sql), 2))
+    if len(statements) != 1:
+        raise sqlite3.ProgrammingError("the SQL must be exactly one statement: send several with batch()")
+    tokens = tokens_of(statements[0])
+    words = [token.upper() for token in tokens]
+    verb = _verb(words)
+    if not (verb in QUERIES or verb in ROW_CHANGES or verb in _SCHEMA_CHANGES or verb in _UNSUPPORTED):
+        raise sqlite3.OperationalError(f'near "{tokens[0][:40]}": syntax error')
+    # An index, trigger or foreign key on them could make the node's own statements fail.
+    if verb in _SCHEMA_CHANGES and (own := _OWN_TABLES.intersection(map(_name, tokens))):
+        raise sqlite3.NotSupportedError(f"the table {min(own)} is aioraft's own: leave it out of the schema")
+    return Analysis(
+        sql=statements[0],
+        verb=verb,
+        placeholders=tuple(dict.fromkeys(token[1:] for token in tokens if token[0] in ":@$#" and token[1:])),
+        written_tables=tuple(_written_tables(tokens, words)),
+        is_read=_is_read(sql, verb, words),
+        is_upsert=("DO", "UPDATE") in itertools.pairwise(words),
+        drops_table=words[:2] == ["DROP", "TABLE"],
+    )
+
+
+_analyze_cached: Final = functools.lru_cache(maxsize=512)(_analyze)
+
+
+def statements_in(script: str) -> Iterator[str]:
+    """Yield the statements that are not empty. Raises `sqlite3.ProgrammingError` for text that SQLite cannot take."""
+    if re.search("[\0\ud800-\udfff]", script):
+        raise sqlite3.ProgrammingError("the SQL contains a null character or a lone surrogate: check its encoding")
+    for statement in split_script(script) if ";" in script else [script]:
+        if any(token[1] not in (None, ";") for token in _TOKEN.finditer(statement)):
+            yield statement
+
+
+def tokens_of(sql: str) -> list[str]:
+    """Return the tokens, without comments."""
+    return list(filter(None, _TOKEN.findall(sql)))
+
+
+def _verb(words: Sequence[str]) -> str:
+    if words and words[0] == "WITH":
+        depth = 0
+        for word, following in itertools.pairwise(words):
+            depth += (word == "(") - (word == ")")
+            if word == ")" and depth == 0 and (following in QUERIES or following in ROW_CHANGES):
+                return following
+    return words[0] if words else ""
+
+
+def _is_read(sql: str, verb: str, words: list[str]) -> bool:
+    if verb == "EXPLAIN":  # some pragmas take effect when they are compiled
+        return _verb(words[3:] if words[1:3] == ["QUERY", "PLAN"] else words[1:]) in QUERIES
+    return parse_pragma(sql)[0] in DESCRIBING_PRAGMAS if verb == "PRAGMA" else verb in QUERIES
+
+
+def _written_tables(tokens: list[str], words: list[str]) -> Iterator[str]:
+    """This includes the table of a new index or trigger, and the targets in a trigger's body."""
+    has_subject = words[0] == "CREATE" and not {"INDEX", "TRIGGER"}.isdisjoint(words[1:3])
+    for at, word in enumerate(words, start=1):
+        if word == "ON" and has_subject:
+            has_subject = False
+        elif word not in ("INTO", "UPDATE", "TABLE") and not (word == "FROM" and words[at - 2] == "DELETE"):
+            continue
+        name_at = at
+        if words[at : at + 1] == ["OR"] or words[at : at + 2] == ["IF", "EXISTS"]:
+            name_at += 2
+        if words[name_at + 1 : name_at + 2] == ["."]:
+            name_at += 2
+        yield from map(_name, tokens[name_at : name_at + 1])
+
+
+def _name(token: str) -> str:
+    if token[0] == "[":
+        return folded(token[1:-1])
+    return folded(token[1:-1].replace(2 * token[0], token[0]) if token[0] in "'\"`" else token)

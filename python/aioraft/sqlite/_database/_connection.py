@@ -1,0 +1,254 @@
+"""`Connection`."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterable
+from typing import Any, TypedDict, TypeVar, Unpack, overload
+
+from ..._binding._cluster._calls import Calls
+from ..._binding._config import DEFAULT_TIMEOUT, Timeout, resolve_timeout
+from ..._binding._errors import ApplyError, NodeClosedError
+from ..._binding._log._fences import Holding
+from ..._binding._log._log import Log
+from ..._binding._log._route import before_sending
+from ..._binding._runtime._pacing import Deadline, paced_calls, paced_iterator
+from ._errors import RowCountError, sql_error_in
+from ._format import decode_answer
+from ._migrations import Migration
+from ._migrator import Migrator
+from ._requests import RequestBuilder
+from ._values import Parameters, Result, Row, Statement, convert_rows
+
+T = TypeVar("T")
+
+
+class ReadOptions(TypedDict, total=False):
+    stale: bool
+    timeout: Timeout
+
+
+@paced_calls
+class Connection:
+    """Sends SQL to a cluster whose state machine is `Database`. Made by `connect`.
+
+    All tasks can share one. It holds no transaction and needs no closing. Each call first runs pending migrations,
+    within its own timeout, and raises `MigrationError` if they fail. SQL errors are raised as the classes of `sqlite3`,
+    and mean that the call has changed nothing.
+    """
+
+    def __init__(self, node: Calls[Any], migrations: tuple[Migration, ...]) -> None:
+        """Private: use `connect`."""
+        self._node, self._migrations = node, migrations
+        self._migrated_log: Log | None = None
+        """A worker that is started again has another log, perhaps of an empty directory."""
+
+    async def migrate(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
+        """Run the pending migrations now. One that has failed is retried without waiting for its backoff.
+
+        `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever. Raises `MigrationError`, and
+        `ReadTimeoutError`. Neither a timeout nor a cancellation stops the migrations.
+        """
+        Migrator.of(self._node, self._migrations).end_backoff()
+        await self._wait_for_migrations(timeout, self._node._config.propose_timeout)
+
+    async def _wait_for_migrations(self, timeout: Timeout, default_s: float | None) -> float | None:
+        """Return the seconds that are left."""
+        log, deadline = self._node._log, Deadline(resolve_timeout(timeout, default_s))
+        await Migrator.of(self._node, self._migrations).wait(deadline.timeout)
+        self._migrated_log = log
+        return deadline.seconds()
+
+    # Writes
+
+    async def execute(
+        self,
+        sql: str,
+        parameters: Parameters = (),
+        *,
+        expect: int | None = None,
+        recursive: bool = False,
+        key: str | None = None,
+        holding: Holding | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+    ) -> Result[Row]:
+        """Run one statement on every node. See `Statement` and `batch` for the arguments and errors."""
+        request = RequestBuilder(is_write=True).add(sql, [parameters], expect, recursive=recursive)
+        return (await self._write(request, key, holding, timeout))[0]
+
+    async def executemany(
+        self,
+        sql: str,
+        parameters: Iterable[Parameters],
+        *,
+        recursive: bool = False,
+        key: str | None = None,
+        holding: Holding | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+    ) -> Result[Row]:
+        """Run a statement once for each item of `parameters`, atomically. Otherwise as `execute`."""
+        request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
+        return (await self._write(request, key, holding, timeout))[0]
+
+    async def batch(
+        self,
+        *statements: Statement,
+        key: str | None = None,
+        holding: Holding | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+    ) -> list[Result[Row]]:
+        """Run all statements or none, as one log entry, and return a result for each.
+
+        Each statement sees the changes of the earlier ones, and no other write comes between them. `key`, `holding`
+        and `timeout` are those of `Node.propose`: a retry with the same key ends as the first call did.
+
+        Raises:
+        - `sqlite3.Error`, including `RowCountError`: nothing has changed.
+        - `NotCommittedError` (`MigrationError`, `ProposalTimeoutError`, `ProposalTooLargeError`), `LockLostError`:
+          nothing has changed.
+        - `OutcomeUnknownError`: all statements may take effect, or none. Retry only with the same `key`.
+        - `AppliedWithoutResultError`: the batch has run, but this node does not have its result or error.
+        - `NodeClosedError`, `FatalError`: see their `outcome`.
+
+        Cancelling stops the waiting, not the write.
+        """
+        return await self._write(RequestBuilder(is_write=True).add_all(statements), key, holding, timeout)
+
+    async def _write(
+        self, request: RequestBuilder, key: str | None, holding: Holding | None, timeout: Timeout
+    ) -> list[Result[Row]]:
+        node, command = self._node, request.encode()
+        if self._migrated_log is not node._log:
+            with before_sending("the write"):
+                timeout = await self._wait_for_migrations(timeout, node._config.propose_timeout)
+        try:
+            return _results(await node.propose(command, key=key, holding=holding, timeout=timeout), None)
+        except ApplyError as error:
+            _raise_sql_error(error.__cause__, request)
+            raise
+
+    # Reads
+
+    @overload
+    async def fetch(
+        self, sql: str, parameters: Parameters = ..., *, row: None = ..., **options: Unpack[ReadOptions]
+    ) -> list[Row]: ...
+    @overload
+    async def fetch(
+        self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
+    ) -> list[T]: ...
+    async def fetch(
+        self,
+        sql: str,
+        parameters: Parameters = (),
+        *,
+        row: Any = None,
+        stale: bool = False,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+    ) -> list[Any]:
+        """Return the rows of a query: dicts, or instances of the dataclass or pydantic model `row`.
+
+        The read is linearizable. With `stale`, this node answers from what it has applied, even without a quorum. A
+        slow query runs in a thread, and is interrupted when it is cancelled, or after `timeout`: seconds, by default
+        `Config.read_timeout`.
+
+        Raises `sqlite3.Error`, `UnreadableValueError` if a row does not fit `row`, `MigrationError`,
+        `ReadTimeoutError`, `NodeClosedError` and `FatalError`.
+        """
+        return (await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), row, stale, timeout))[0].rows
+
+    @overload
+    async def fetch_one(
+        self, sql: str, parameters: Parameters = ..., *, row: None = ..., **options: Unpack[ReadOptions]
+    ) -> Row | None: ...
+    @overload
+    async def fetch_one(
+        self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
+    ) -> T | None: ...
+    async def fetch_one(
+        self,
+        sql: str,
+        parameters: Parameters = (),
+        *,
+        row: Any = None,
+        stale: bool = False,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+    ) -> Any:
+        """As `fetch`, but return the first row, or None. Add `LIMIT 1` to a query that may have many."""
+        [result] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), None, stale, timeout)
+        return next(iter(convert_rows(result.rows[:1], row)), None)
+
+    @overload
+    async def fetch_batch(
+        self, *statements: Statement, row: None = ..., **options: Unpack[ReadOptions]
+    ) -> list[Result[Row]]: ...
+    @overload
+    async def fetch_batch(
+        self, *statements: Statement, row: type[T], **options: Unpack[ReadOptions]
+    ) -> list[Result[T]]: ...
+    async def fetch_batch(
+        self, *statements: Statement, row: Any = None, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT
+    ) -> list[Result[Any]]:
+        """As `fetch`, for several queries, which all see the same state. For different types, use `Result.rows_as`."""
+        return await self._read(RequestBuilder(is_write=False).add_all(statements), row, stale, timeout)
+
+    async def _read(self, request: RequestBuilder, row: object, stale: bool, timeout: Timeout) -> list[Result[Any]]:
+        node, question = self._node, request.encode()
+        if self._migrated_log is not node._log:
+            timeout = await self._wait_for_migrations(timeout, node._config.read_timeout)
+        try:
+            answer = await node.query(question, stale=stale, timeout=timeout)
+        except Exception as error:
+            _raise_sql_error(error, request)
+            raise
+        return _results(answer, row)
+
+    @overload
+    def watch(self, sql: str, parameters: Parameters = ..., *, row: None = ...) -> AsyncIterator[list[Row]]: ...
+    @overload
+    def watch(self, sql: str, parameters: Parameters = ..., *, row: type[T]) -> AsyncIterator[list[T]]: ...
+    @paced_iterator
+    def watch(self, sql: str, parameters: Parameters = (), *, row: Any = None) -> AsyncIterator[list[Any]]:
+        """Iterate over the rows of a query: first the current ones, and then all of them again after each change.
+
+        The query runs again after each batch of writes, to any table. As with `Node.watch`, a slow reader skips to the
+        newest result, a wait may be cancelled, and the iteration ends when the node is closed.
+        """
+        return _Watch(self, RequestBuilder(is_write=False).add(sql, [parameters]), row)
+
+
+@paced_calls
+class _Watch(AsyncIterator[list[Any]]):
+    """A class, because a cancelled wait or an error would end a generator."""
+
+    def __init__(self, connection: Connection, request: RequestBuilder, row: object) -> None:
+        self._connection, self._request, self._row = connection, request, row
+        self._answers = connection._node.watch(request.encode())
+
+    async def __anext__(self) -> list[Any]:
+        try:
+            if self._connection._migrated_log is not self._connection._node._log:
+                await self._connection._wait_for_migrations(None, None)
+            answer = await anext(self._answers)
+        except NodeClosedError:
+            raise StopAsyncIteration from None
+        except Exception as error:
+            _raise_sql_error(error, self._request)
+            raise
+        return _results(answer, self._row)[0].rows
+
+
+def _results(answer: object, row: object) -> list[Result[Any]]:
+    results: list[Result[Any]] = []
+    for table in decode_answer(answer):
+        rows = [dict(zip(table.columns, values, strict=True)) for values in table.rows]
+        results.append(Result(convert_rows(rows, row), table.rowcount, table.lastrowid))
+    return results
+
+
+def _raise_sql_error(raised: BaseException | None, request: RequestBuilder) -> None:
+    if (failure := sql_error_in(raised)) is None:
+        return
+    error = failure.for_caller()
+    if failure.position is not None and len(request.steps) > 1 and not isinstance(error, RowCountError):
+        error.add_note(f"in statement {failure.position + 1} of {len(request.steps)}")
+    raise error from None

@@ -1,0 +1,117 @@
+"""The errors of `Connection`, and the form in which an SQL error travels from a node to its caller.
+
+The nodes raise classes of their own. Declaring those of `sqlite3` would hold for the whole process, and so would change
+what the clients of any other state machine receive.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import sqlite3
+from typing import Final
+
+from ..._binding._errors import RemoteError, UpgradeError
+from ..._binding._state_machine import check_raises
+from ..._binding._wire._declared_errors import revive
+
+_ADVICE: Final = {
+    "draw it before propose(), and put it into the command": "compute it in Python, and pass it as a parameter",
+    "in query()": "in fetch()",
+    ". A command that raises is undone anyway": "",
+}
+"""The writer's messages are results of `SQLiteStateMachine.apply`, so they cannot change."""
+
+
+class RowCountError(sqlite3.IntegrityError):
+    """A statement has changed or returned another number of rows than its `expect`. Its batch has changed nothing."""
+
+    def __init__(self, position: int, expected: int, actual: int) -> None:
+        super().__init__(position, expected, actual)
+        self.position = position
+        """The index of the statement in its batch, from 0."""
+        self.expected = expected
+        """The statement's `expect`."""
+        self.actual = actual
+        """The number of rows that it has changed or returned."""
+        self.sqlite_errorcode, self.sqlite_errorname = sqlite3.SQLITE_CONSTRAINT, "SQLITE_CONSTRAINT"
+
+    def __str__(self) -> str:
+        return f"the statement at position {self.position} has a row count of {self.actual}, not {self.expected}"
+
+
+class MigrationError(UpgradeError):
+    """A migration of this build has failed, was edited after it had run, or cannot be run. The call was not made.
+
+    If its SQL has failed, that error is the `__cause__`, and the migration has changed nothing.
+    """
+
+    def __init__(self, message: str, name: str) -> None:
+        super().__init__(message, name)
+
+    @property
+    def name(self) -> str:
+        """The name of the migration."""
+        return str(self.args[1])
+
+
+@dataclasses.dataclass(eq=False)
+class SQLError(Exception):
+    """What `Database` raises. It is not in `raises=`, because one node's SQLite may lack a function (rule H7)."""
+
+    kind: str
+    """The name of the class in `sqlite3`."""
+    text: str
+    code: tuple[int, str] | None = None
+    position: int | None = None
+    row_counts: tuple[int, int] | None = None
+    duration_s: float = 0.0
+    """For a migration, how long it has blocked this node."""
+
+    def __str__(self) -> str:
+        return f"{self.kind}: {self.text}"
+
+    @staticmethod
+    def of(error: sqlite3.Error, position: int | None = None) -> SQLError:
+        carrier = ConstraintViolation if isinstance(error, sqlite3.IntegrityError) else SQLError
+        code = (error.sqlite_errorcode, error.sqlite_errorname) if hasattr(error, "sqlite_errorcode") else None
+        row_counts = (error.expected, error.actual) if isinstance(error, RowCountError) else None
+        # SQLite quotes values in some messages, and the nodes keep only short errors for retries.
+        text = reworded(str(error)) if isinstance(error, sqlite3.NotSupportedError) else str(error)
+        return carrier(type(error).__name__, text[:1000], code, position, row_counts)
+
+    def for_caller(self) -> sqlite3.Error:
+        if self.row_counts is not None:
+            return RowCountError(self.position or 0, *self.row_counts)
+        kind = getattr(sqlite3, self.kind, None)
+        if not (isinstance(kind, type) and issubclass(kind, sqlite3.Error)):
+            kind = sqlite3.DatabaseError
+        error = kind(self.text)
+        if self.code is not None:
+            error.sqlite_errorcode, error.sqlite_errorname = self.code
+        return error
+
+
+class ConstraintViolation(SQLError):
+    """The only declared error: it depends on the data alone."""
+
+
+check_raises(SQLError)  # sends its attributes to clients
+
+
+def reworded(refusal: str) -> str:
+    """Replace advice for the author of a state machine by that for the user of a `Connection`."""
+    for for_machine, for_connection in _ADVICE.items():
+        refusal = refusal.replace(for_machine, for_connection)
+    return refusal
+
+
+def sql_error_in(raised: BaseException | None) -> SQLError | None:
+    """Return the SQL error that `apply` or `query` has raised, on this node or on a client's host."""
+    if isinstance(raised, RemoteError):
+        # An exhausted AUTOINCREMENT counter is reported by the base class, outside of `apply`.
+        if raised.type.startswith("sqlite3."):
+            return SQLError(raised.type.removeprefix("sqlite3."), str(raised))
+        raised = revive(raised, (SQLError,))
+    if isinstance(raised, sqlite3.Error):
+        return SQLError.of(raised)
+    return raised if isinstance(raised, SQLError) else None

@@ -1,0 +1,141 @@
+"""Runs the steps of a request on a node. The rules here are part of the format (rule E25)."""
+
+from __future__ import annotations
+
+import collections
+import sqlite3
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from .._connections import ROWID_MAX, Writer
+from .._statements import quoted
+from .._tables import SHADOW_SUFFIXES, shadow_tables
+from ._analysis import INSERTS, ROW_CHANGES, Analysis, analyze
+from ._errors import RowCountError, SQLError
+from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
+
+_RANDOM_ROWID_MIN: Final = 1 << 24
+"""SQLite draws a random rowid from 62 bits, so a lower one is practically never random."""
+
+_ARRAY_32: Final = b"\xdd"
+_NO_ROWS: Final = msgspec.Raw(b"\x90")
+
+_encode_into: Final = msgspec.msgpack.Encoder().encode_into
+
+
+class Reads:
+    """Runs one request. Rows are encoded as they arrive, so that an endless result fails before it fills the memory."""
+
+    __slots__ = ("_bytes_left", "_db", "_rows_left")
+
+    def __init__(self, db: sqlite3.Connection) -> None:
+        self._db, self._bytes_left, self._rows_left = db, RESULT_BYTES_MAX, RESULT_ROWS_MAX
+
+    def run(self, steps: Sequence[Step]) -> list[Table]:
+        """Raises `SQLError`."""
+        tables: list[Table] = []
+        try:
+            for step in steps:
+                table = self._run_step(analyze(step.sql), step.bindings)
+                if step.expect is not None and step.expect != table.rowcount:
+                    raise RowCountError(len(tables), step.expect, table.rowcount)
+                tables.append(table)
+        except sqlite3.Error as error:
+            raise SQLError.of(self._explained(error), len(tables)) from error
+        except (OverflowError, UnicodeError) as error:  # SQLite's own message may quote text that is not UTF-8
+            raise SQLError.of(sqlite3.DataError(str(error)), len(tables)) from error
+        return tables
+
+    def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
+        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_TOOBIG:
+            error.args = (f"{error}: the limit for a value or a stored row is 16 MiB",)
+        return error
+
+    def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        statement.require_read()
+        table, rows = Table([], _NO_ROWS, 0, None), bytearray()
+        for bindings in all_bindings:
+            self._fetch(self._db.execute(statement.sql, bindings), table, rows)
+        return _with_rows(table, rows)
+
+    def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
+        try:
+            table.columns = [column[0] for column in cursor.description or ()]
+            if len(set(table.columns)) < len(table.columns):
+                [(duplicate, _)] = collections.Counter(table.columns).most_common(1)
+                raise sqlite3.ProgrammingError(f"several columns are named {duplicate!r}: rename them with AS")
+            bytes_max, count = len(rows) + self._bytes_left, 0
+            for count, row in enumerate(cursor, start=1):
+                _encode_into(row, rows, -1)
+                if len(rows) > bytes_max or count > self._rows_left:
+                    raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
+        except BaseException:
+            cursor.close()  # the traceback would keep its statement running
+            raise
+        table.rowcount += count
+        self._bytes_left, self._rows_left = bytes_max - len(rows), self._rows_left - count
+
+
+class Writes(Reads):
+    __slots__ = ("_last_rowid", "_writer")
+
+    def __init__(self, writer: Writer) -> None:
+        super().__init__(writer)
+        self._writer, self._last_rowid = writer, 0
+
+    def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
+        """A function such as `random()` may be rejected at a later row, where SQLite hides the reason."""
+        if type(error) is sqlite3.OperationalError and self._writer.refusal is not None:
+            return sqlite3.NotSupportedError(self._writer.refusal)
+        return super()._explained(error)
+
+    def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        statement.require_write()
+        for name in statement.written_tables:
+            # A node caches parts of such a table until it restarts, so later outcomes would differ.
+            if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._writer.cursor()):
+                raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
+        if statement.verb not in INSERTS or not statement.written_tables:
+            return self._execute(statement, all_bindings)
+
+        # SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that rowid too.
+        target, previous = statement.written_tables[0], self._last_rowid
+        was_taken = statement.is_upsert and self._has_row(target, previous)
+        table = self._execute(statement, all_bindings)
+        if self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous)):
+            table.lastrowid = self._last_rowid
+        if self._last_rowid >= _RANDOM_ROWID_MIN and self._has_row(target, ROWID_MAX):
+            raise sqlite3.NotSupportedError(
+                f"{target} has the rowid {ROWID_MAX}, after which SQLite chooses at random: give that row a lower one"
+            )
+        return table
+
+    def _execute(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        """`executemany` would discard the rows of RETURNING, or fail for them, depending on the version of Python."""
+        table, rows, cursor = Table([], _NO_ROWS, 0, None), bytearray(), self._writer.cursor()
+        for bindings in all_bindings:
+            cursor.execute(statement.sql, bindings)
+            self._last_rowid = cursor.lastrowid
+            if statement.verb in ROW_CHANGES and cursor.description is None:
+                count = cursor.rowcount  # Python does not count after a WITH clause
+                table.rowcount += count if count >= 0 else cursor.execute("SELECT changes()").fetchall()[0][0]
+            elif statement.verb in ROW_CHANGES or statement.is_read:
+                self._fetch(cursor, table, rows)
+            else:
+                cursor.fetchall()  # ALTER TABLE runs its checks as queries, which differ between releases
+        return _with_rows(table, rows)
+
+    def _has_row(self, table: str, rowid: int) -> bool:
+        try:
+            return bool(self._writer.execute(f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = ?", [rowid]).fetchall())  # noqa: S608
+        except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
+            return False
+
+
+def _with_rows(table: Table, rows: bytearray) -> Table:
+    if rows:
+        rows[:0] = _ARRAY_32 + table.rowcount.to_bytes(4)
+        table.rows = msgspec.Raw(rows)
+    return table

@@ -1,0 +1,113 @@
+"""Version 1 of the encoding of `Database` (rule E25). Logs and backups hold these commands.
+
+A command is `HEADER`, one byte of flags, and a `Request` in MessagePack. A query has the same form. The answer to
+either is `HEADER` and a list with one `Table` for each step.
+
+The limits here, and the rules in `_analysis` and `_execution`, decide the outcome of a command, so they are part of the
+format. A change needs a new version byte, which callers send only with `needs=` for a new version of `Database`.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+HEADER: Final = b"SQL\x01"
+_PLAIN: Final = HEADER + b"\x00"
+_WITHOUT_FOREIGN_KEYS: Final = HEADER + b"\x01"
+
+MIGRATION_TABLE: Final = "aioraft_migration"
+SCHEMA: Final = f"CREATE TABLE {MIGRATION_TABLE} (name TEXT NOT NULL UNIQUE, digest TEXT NOT NULL, sql TEXT NOT NULL)"
+
+STATEMENT_BYTES_MAX: Final = 1 << 20
+VALUE_BYTES_MAX: Final = 16 << 20
+RESULT_BYTES_MAX: Final = 32 << 20
+RESULT_ROWS_MAX: Final = 1_000_000
+
+SQLITE_LIMITS: Final = {
+    sqlite3.SQLITE_LIMIT_LENGTH: VALUE_BYTES_MAX,
+    sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER: 32766,
+    sqlite3.SQLITE_LIMIT_COLUMN: 2000,
+    sqlite3.SQLITE_LIMIT_EXPR_DEPTH: 1000,
+    sqlite3.SQLITE_LIMIT_COMPOUND_SELECT: 500,
+    sqlite3.SQLITE_LIMIT_FUNCTION_ARG: 127,
+    sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH: 50000,
+    sqlite3.SQLITE_LIMIT_TRIGGER_DEPTH: 1000,
+}
+"""Distributions compile SQLite with different limits. All but the first are the defaults of SQLite 3.32."""
+
+VALUE_TYPES: Final = frozenset({type(None), int, float, str, bytes})
+"""For any other type, `sqlite3` would call the adapter that each node's process has registered."""
+
+Bindings: TypeAlias = list[Any] | dict[str, Any]
+
+
+class Step(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    sql: str
+    bindings: list[Bindings]
+    """The statement runs once for each."""
+    expect: int | None = None
+
+
+class Request(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
+    steps: list[Step]
+    migration: tuple[str, str] | None = None
+    """The name and digest to record. The steps do not run if that name is recorded already."""
+
+
+class Table(msgspec.Struct, array_like=True):
+    """The result of a step."""
+
+    columns: list[str]
+    rows: Any
+    """A list of values for each row. A node passes them already encoded."""
+    rowcount: int
+    lastrowid: int | None
+
+
+_encode: Final = msgspec.msgpack.encode
+_decode_request: Final = msgspec.msgpack.Decoder(Request).decode
+_decode_tables: Final = msgspec.msgpack.Decoder(list[Table]).decode
+
+
+def encode_request(request: Request, *, suspends_foreign_keys: bool = False) -> bytes:
+    return (_WITHOUT_FOREIGN_KEYS if suspends_foreign_keys else _PLAIN) + _encode(request)
+
+
+def suspends_foreign_keys(command: bytes) -> bool:
+    """Whether the command runs with foreign keys off, and checks them at its end."""
+    return command.startswith(_WITHOUT_FOREIGN_KEYS)
+
+
+def decode_request(data: bytes) -> Request:
+    """Raises `sqlite3.InterfaceError`."""
+    try:
+        if data.startswith((_PLAIN, _WITHOUT_FOREIGN_KEYS)):
+            request = _decode_request(memoryview(data)[len(_PLAIN) :])
+            if _has_plain_values(request):
+                return request
+    except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
+        pass
+    raise sqlite3.InterfaceError("this is not a request of aioraft.sqlite.connect(): send SQL through that")
+
+
+def _has_plain_values(request: Request) -> bool:
+    for step in request.steps:
+        for bindings in step.bindings:
+            if not VALUE_TYPES.issuperset(map(type, bindings.values() if isinstance(bindings, dict) else bindings)):
+                return False
+    return True
+
+
+def encode_answer(tables: Sequence[Table]) -> bytes:
+    return HEADER + _encode(tables)
+
+
+def decode_answer(answer: object) -> list[Table]:
+    """Raises ValueError for the answer of another state machine."""
+    if not (isinstance(answer, bytes) and answer.startswith(HEADER)):
+        raise ValueError("the answer is not from a Database")
+    return _decode_tables(memoryview(answer)[len(HEADER) :])

@@ -1,0 +1,160 @@
+"""Turns an existing SQLite file into the state of a `Database`."""
+
+from __future__ import annotations
+
+import contextlib
+import pathlib
+import sqlite3
+from collections.abc import Iterator
+from typing import Final
+
+from .._connections import OWN_PREFIX, ROWID_MAX
+from .._functions import why_call_refused
+from .._statements import quoted, why_refused
+from .._tables import module_of, shadow_tables
+from .._transactions import OWN_TABLES
+from ._analysis import analyze, tokens_of
+from ._errors import reworded
+from ._format import MIGRATION_TABLE, SCHEMA, SQLITE_LIMITS
+from ._machine import MODULES
+
+MAGIC: Final = b"SQLite format 3\0"
+_WAL_VERSIONS: Final = b"\2\2"
+"""Bytes 18 and 19 of the header (https://sqlite.org/fileformat.html)."""
+
+_PROBLEMS_SHOWN: Final = 5
+
+_USER_OBJECTS: Final = r"""
+    SELECT type, name, sql FROM sqlite_master WHERE sql NOT NULL AND name NOT LIKE 'sqlite\_%' ESCAPE '\' ORDER BY name
+"""
+
+
+def prepare_state(source: pathlib.Path, state: pathlib.Path) -> dict[str, int]:
+    """Write the file `state`, and return the number of rows in each table.
+
+    Raises `sqlite3.NotSupportedError` if the database cannot be replicated, and OSError or another `sqlite3.Error` if
+    it cannot be copied.
+    """
+    with contextlib.closing(sqlite3.connect(state, isolation_level=None)) as db:
+        db.execute("PRAGMA synchronous = OFF")
+        _copy(source, db)
+        db.execute("PRAGMA journal_mode = OFF").fetchall()
+        if db.execute("PRAGMA encoding").fetchall() != [("UTF-8",)]:
+            raise sqlite3.NotSupportedError("its text is in UTF-16: convert it with `sqlite3 OLD .dump | sqlite3 NEW`")
+        # Statistics could never be updated, and not every build of SQLite reads the same ones.
+        statistics = db.execute("SELECT name FROM sqlite_master WHERE name GLOB 'sqlite_stat[1-4]'").fetchall()
+        for name in [*OWN_TABLES, *(name for (name,) in statistics)]:
+            db.execute(f"DROP TABLE IF EXISTS {name}")
+        _check(db)
+        counts = count_rows(db)
+        for statement in OWN_TABLES.values():
+            db.execute(statement)
+        db.execute("INSERT INTO aioraft_schema VALUES (1, ?)", [SCHEMA])
+        db.execute(SCHEMA.replace("TABLE", "TABLE IF NOT EXISTS", 1))  # an exported file has it
+    return counts
+
+
+def count_rows(db: sqlite3.Connection) -> dict[str, int]:
+    """Return the number of rows in each of the application's ordinary tables."""
+    internal = shadow_tables(db.cursor()) | {MIGRATION_TABLE}
+    return {
+        name: db.execute(f"SELECT count(*) FROM {quoted(name)} NOT INDEXED").fetchall()[0][0]  # noqa: S608
+        for kind, name, sql in db.execute(_USER_OBJECTS).fetchall()
+        if kind == "table" and not _is_virtual(sql) and name.lower() not in internal
+    }
+
+
+def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
+    source = source.resolve()
+    before = source.stat()
+    with source.open("rb") as file:
+        header = file.read(20)
+    if not header.startswith(MAGIC):
+        raise sqlite3.DatabaseError("it is not a SQLite database. Run a script with `aioraft sql --write --file`")
+
+    # Even a read-only connection would create a WAL and its index, and leave them behind.
+    is_at_rest = header.endswith(_WAL_VERSIONS) and not pathlib.Path(f"{source}-wal").exists()
+    uri = f"{source.as_uri()}?mode=ro&immutable={is_at_rest:d}"
+    with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as opened:
+        opened.execute("BEGIN")
+        opened.execute("SELECT count(*) FROM sqlite_master").fetchall()  # pins the state, or fails if it is locked
+        opened.backup(target, pages=4096, progress=lambda *_: None)  # the callback lets Ctrl-C through
+    if is_at_rest and source.stat().st_mtime_ns != before.st_mtime_ns:
+        raise sqlite3.OperationalError("it has changed during the import: stop the program that writes to it")
+
+
+def _check(db: sqlite3.Connection) -> None:
+    for category, limit in SQLITE_LIMITS.items():
+        db.setlimit(category, limit)
+    db.execute("PRAGMA foreign_keys = ON")
+    if problems := list(_problems(db)):
+        more = len(problems) - _PROBLEMS_SHOWN
+        raise sqlite3.NotSupportedError("; ".join(problems[:_PROBLEMS_SHOWN]) + (more > 0) * f"; and {more} more")
+    if (found := db.execute("PRAGMA integrity_check(1)").fetchall()[0][0]) != "ok":
+        raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {found}")
+    if (orphan := db.execute("PRAGMA foreign_key_check").fetchone()) is not None:
+        raise sqlite3.NotSupportedError(
+            f"a row of {orphan[0]} has no parent in {orphan[2]}, and foreign keys are always enforced: fix the rows "
+            "that PRAGMA foreign_key_check lists"
+        )
+
+
+def _problems(db: sqlite3.Connection) -> Iterator[str]:
+    for kind, name, sql in db.execute(_USER_OBJECTS).fetchall():
+        try:
+            if sql != SCHEMA:
+                _check_object(db, kind, name, sql)
+        except (sqlite3.NotSupportedError, sqlite3.OperationalError) as error:
+            yield f"{kind} {name}: {error}"
+        except sqlite3.DataError:
+            yield f"{kind} {name}: it has a value of more than 16 MiB"
+
+
+def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> None:
+    if name.lower().startswith(OWN_PREFIX):
+        raise sqlite3.NotSupportedError(f"names that begin with {OWN_PREFIX} are reserved")
+    if _is_virtual(sql) and module_of(sql) not in MODULES:
+        raise sqlite3.NotSupportedError(f"the module {module_of(sql)} is not supported")
+    analyze(sql)
+    if (reason := why_refused(sql) or (None if kind == "view" else _why_nondeterministic(sql))) is not None:
+        raise sqlite3.NotSupportedError(reworded(reason))
+    if kind == "view" or _is_virtual(sql):
+        db.execute(f"EXPLAIN SELECT * FROM {quoted(name)}").close()  # noqa: S608
+    elif kind == "table":
+        _check_table(db, name)
+
+
+def _check_table(db: sqlite3.Connection, name: str) -> None:
+    table = quoted(name)
+    columns = [quoted(column) for (column,) in db.execute("SELECT name FROM pragma_table_info(?)", [name])]
+    # Compiling these finds the application's own functions and collations, even in defaults, indexes and triggers.
+    assignments = ", ".join(f"{column} = {column} < {column}" for column in columns)
+    for change in (f"INSERT INTO {table} DEFAULT VALUES", f"UPDATE {table} SET {assignments}", f"DELETE FROM {table}"):  # noqa: S608
+        with contextlib.suppress(sqlite3.ProgrammingError):  # EXPLAIN may accept an unknown function
+            db.execute(change, ["a surplus parameter, which keeps the statement from running"])
+    sizes = ", ".join(f"max(length(CAST({column} AS BLOB)))" for column in columns)
+    db.execute(f"SELECT {sizes} FROM {table}").fetchall()  # noqa: S608
+    with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID
+        if db.execute(f"SELECT 1 FROM {table} WHERE _rowid_ = ?", [ROWID_MAX]).fetchall():  # noqa: S608
+            raise sqlite3.NotSupportedError(f"it has the rowid {ROWID_MAX}, after which SQLite chooses at random")
+
+
+def _why_nondeterministic(sql: str) -> str | None:
+    """The nodes would reject each write that evaluates such a default or trigger."""
+    words = [word.lower() for word in tokens_of(sql)]
+    calls: list[list[str]] = [[]]
+    for position, word in enumerate(words):
+        if word == "(":
+            is_table = words[position - 2] in ("table", "into", "on", "references")
+            calls.append(["" if is_table else words[position - 1]])
+        elif word == ")":
+            name, *arguments = calls.pop()
+            if (reason := why_call_refused(name, arguments)) is not None:
+                return reason
+        elif word.startswith("'"):
+            calls[-1].append(word[1:-1])
+    return None
+
+
+def _is_virtual(sql: str) -> bool:
+    return sql.startswith("CREATE VIRTUAL TABLE")

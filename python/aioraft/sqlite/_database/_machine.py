@@ -1,0 +1,141 @@
+"""`Database`."""
+
+from __future__ import annotations
+
+import functools
+import sqlite3
+from collections.abc import Mapping
+from typing import Any, ClassVar, Final, NoReturn, cast, final
+
+from ... import ConfigError, Entry
+from ..._binding._runtime import runtime
+from .._connections import Writer, why_forbidden
+from .._machine import SQLiteStateMachine
+from ._analysis import ALLOW_RECURSION
+from ._errors import ConstraintViolation, SQLError
+from ._execution import Reads, Writes
+from ._format import (
+    MIGRATION_TABLE,
+    SCHEMA,
+    SQLITE_LIMITS,
+    Request,
+    Table,
+    decode_request,
+    encode_answer,
+    suspends_foreign_keys,
+)
+
+MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
+"""Other virtual tables read files, or the state of one node."""
+
+_RECORD_MIGRATION: Final = "INSERT INTO aioraft_migration VALUES (?, ?, ?) -- by Database"
+
+_MISSING_PARENTS: Final = """
+    SELECT child.name, key."table" FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key
+    WHERE child.type = 'table' AND lower(key."table") NOT IN (SELECT lower(name) FROM sqlite_master)
+"""
+
+
+class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_results=True, query_threads=4):
+    """A replicated SQLite database whose log holds SQL statements. Use it through `connect`.
+
+    ```python
+    node = aioraft.Node.from_env(state_machine=aioraft.sqlite.Database)
+    db = aioraft.sqlite.connect(node, migrations="migrations")
+    ```
+
+    The nodes run none of the application's code for a write, so different builds cannot make them diverge. A subclass
+    may set `query_threads=`, and pragmas in `configure`.
+    """
+
+    schema: ClassVar[Mapping[int, str]] = {1: SCHEMA}
+
+    __suspends_foreign_keys__ = staticmethod(suspends_foreign_keys)
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        for name in ("schema", "apply", "query"):
+            if getattr(cls, name) is not getattr(Database, name):
+                raise ConfigError(
+                    f"{cls.__name__} overrides {name} of Database: pass migrations= to connect(), or derive the class "
+                    "from SQLiteStateMachine"
+                )
+        super().__init_subclass__(**options)
+
+    def __configure__(self, db: sqlite3.Connection) -> None:
+        super().__configure__(db)
+        db.row_factory, db.text_factory = None, str
+        for category, limit in SQLITE_LIMITS.items():
+            db.setlimit(category, limit)
+        for argument_count in (1, 2):
+            db.create_function("fts3_tokenizer", argument_count, _reject_pointer)
+        if isinstance(db, Writer):
+            db.why_forbidden = functools.partial(_why_forbidden, db)
+
+    @final
+    def apply(self, entry: Entry) -> bytes:
+        """Run the statements of a write or a migration."""
+        writer, command = cast("Writer", self.db), entry.data
+        request = decode_request(command)
+        run = _migrate if request.migration is not None else _write
+        return encode_answer(run(writer, request, checks_foreign_keys=suspends_foreign_keys(command)))
+
+    @final
+    def query(self, question: bytes) -> bytes:
+        """Run the statements of a read."""
+        return encode_answer(Reads(self.db).run(decode_request(question).steps))
+
+
+def _write(writer: Writer, request: Request, *, checks_foreign_keys: bool) -> list[Table]:
+    if not checks_foreign_keys:
+        return Writes(writer).run(request.steps)
+    try:
+        already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
+        tables = Writes(writer).run(request.steps)
+        for child, parent in sorted(writer.execute(_MISSING_PARENTS)):
+            if parent not in already_missing:
+                raise sqlite3.IntegrityError(
+                    f"{child} has a foreign key to {parent}, which would not exist. To rebuild a table, create the new "
+                    "one, copy the rows, drop the old one, and then rename the new one"
+                )
+        if (orphan := writer.execute("PRAGMA foreign_key_check").fetchone()) is not None:
+            raise sqlite3.IntegrityError(
+                f"FOREIGN KEY constraint failed: a row of {orphan[0]} would have no parent in {orphan[2]}. Deletions "
+                "do not cascade in a script that drops a table, or turns foreign keys off"
+            )
+    except sqlite3.Error as error:
+        raise SQLError.of(error) from error
+    return tables
+
+
+def _migrate(writer: Writer, request: Request, *, checks_foreign_keys: bool) -> list[Table]:
+    name, digest = cast("tuple[str, str]", request.migration)
+    if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
+        return []
+    began = runtime.monotonic()
+    try:
+        _write(writer, request, checks_foreign_keys=checks_foreign_keys)
+    except SQLError as error:
+        error.duration_s = runtime.monotonic() - began
+        raise
+    writer.execute(_RECORD_MIGRATION, [name, digest, "".join(step.sql for step in request.steps)])
+    return []
+
+
+def _why_forbidden(writer: Writer, action: int, first: str, second: str | None, database: str | None) -> str | None:
+    if action == sqlite3.SQLITE_RECURSIVE and ALLOW_RECURSION not in writer.current_sql:
+        return (
+            "an endless recursive write would stall every node. If this one always ends, pass recursive=True; in a "
+            f"migration or a script, put {ALLOW_RECURSION} before the statement"
+        )
+    if action == sqlite3.SQLITE_CREATE_VTABLE and (second or "").lower() not in MODULES:
+        return f"the module {second} cannot be replicated: only full-text and spatial virtual tables are supported"
+    if first == MIGRATION_TABLE:
+        is_rename = action == sqlite3.SQLITE_UPDATE and second == "name"
+        if is_rename or writer.current_sql == _RECORD_MIGRATION:
+            return None
+    return why_forbidden(action, first, second, database)
+
+
+def _reject_pointer(*_: object) -> NoReturn:
+    """SQLite's own `fts3_tokenizer` takes a memory address, and would crash the process."""
+    raise sqlite3.NotSupportedError

@@ -1,0 +1,161 @@
+"""`Migrator`: runs the migrations that the cluster lacks, before a build's first call (rule E26)."""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import copy
+import hashlib
+import logging
+import math
+from typing import Any, Final
+
+from ..._binding._background._loops import retry_delay_s
+from ..._binding._cluster._calls import Calls
+from ..._binding._errors import (
+    AppliedWithoutResultError,
+    ApplyError,
+    ConfigError,
+    NotCommittedError,
+    Outcome,
+    OutcomeUnknownError,
+    ProposalTimeoutError,
+    RaftError,
+    ReadTimeoutError,
+    RemoteError,
+)
+from ..._binding._runtime import runtime
+from ..._binding._runtime._pacing import ignore_failure
+from ..._binding._runtime._tasks import start_task
+from ._errors import MigrationError, SQLError, sql_error_in
+from ._format import decode_answer
+from ._migrations import Migration, first_pending
+from ._requests import RequestBuilder
+
+_LIST_APPLIED: Final = RequestBuilder(is_write=False).add("SELECT name, digest FROM aioraft_migration", [()]).encode()
+
+_RECHECK_S: Final = 1.0
+"""How long a failure is reported without looking whether another process has run the migration."""
+
+_BACKOFF_MAX_S: Final = 60.0
+_BACKOFF_PER_DURATION: Final = 10
+"""An attempt blocks every node, so a slow one waits longer than the maximum."""
+
+_PROBE_S: Final = 0.5
+
+_log: Final = logging.getLogger("aioraft.sqlite")
+
+
+class Migrator:
+    """Shared by all connections with the same migrations, for one start of a node or client."""
+
+    def __init__(self, node: Calls[Any], migrations: tuple[Migration, ...]) -> None:
+        self._node, self._migrations = node, migrations
+        self._task: asyncio.Task[None] | None = None
+        """It has no deadline. Otherwise a migration that fails after the callers' timeouts would repeat without end."""
+        self._running: Migration | None = None
+        self._attempts = collections.Counter[str]()
+        self._known_index: int | None = None
+        """An attempt up to this index is outdated, because the cause of its failure may have been removed."""
+        self._failure: MigrationError | None = None
+        self._failure_count = 0
+        self._recheck_at_s = self._retry_at_s = -math.inf
+
+    @classmethod
+    def of(cls, node: Calls[Any], migrations: tuple[Migration, ...]) -> Migrator:
+        migrator: Migrator = node._log.attachments.setdefault((cls, migrations), cls(node, migrations))
+        return migrator
+
+    def end_backoff(self) -> None:
+        self._recheck_at_s = self._retry_at_s = -math.inf
+        if self._running is None:
+            self._known_index = None
+
+    async def wait(self, seconds: float | None) -> None:
+        """Raises `MigrationError`, `ReadTimeoutError`, and `ConfigError` if the nodes have no `Database`."""
+        self._node._log.running_core()
+        task = self._task
+        if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
+            task = self._task = start_task(self._migrate(), name="aioraft: migrations")
+            ignore_failure(task)
+        if not task.done():
+            await asyncio.wait([task], timeout=seconds)
+        if not task.done():
+            what = "the check of the migrations" if self._running is None else f"migration {self._running.name!r}"
+            cause = "it continues" if self._node.status().leader else "there is no leader"
+            raise ReadTimeoutError(f"{what} has not finished within {seconds:g} s: {cause}")
+        if (error := task.exception()) is not None:
+            own_error = copy.copy(error)  # so that each caller has its own traceback
+            if isinstance(own_error, RaftError) and own_error.outcome is Outcome.UNKNOWN:
+                own_error.outcome = Outcome.NOT_COMMITTED  # of the caller's own request
+            raise own_error from error.__cause__
+
+    async def why_not_ready(self) -> str | None:
+        """A probe counts as a call, so that a deployment stops at its first machine."""
+        try:
+            await self.wait(_PROBE_S)
+        except MigrationError as error:
+            if error.__cause__ is None:
+                return str(error)
+            return f"migration {error.name!r} has failed: see the log of aioraft.sqlite"  # the cause may quote data
+        except RaftError as error:
+            return str(error)
+        return None
+
+    async def _migrate(self) -> None:
+        self._recheck_at_s = -math.inf
+        try:
+            # The stale read lets a restarted process serve other stale reads without a quorum.
+            if await self._first_pending(stale=True) is not None:
+                while (migration := await self._first_pending(stale=False)) is not None:
+                    await self._run(migration)
+        except MigrationError as error:
+            if str(error) != str(self._failure):
+                _log.error("this process cannot use the database: %r", str(error))
+            self._failure, self._recheck_at_s = error, runtime.monotonic() + _RECHECK_S
+            raise
+        self._recheck_at_s = math.inf
+
+    async def _first_pending(self, *, stale: bool) -> Migration | None:
+        """Without migrations, this still keeps SQL out of the log of another state machine."""
+        try:
+            [applied] = decode_answer(await self._node.query(_LIST_APPLIED, stale=stale, timeout=None))
+        except Exception as error:
+            if isinstance(error, RaftError) and not isinstance(error, RemoteError):
+                raise
+            raise ConfigError(
+                "the nodes do not answer SQL: start them with state_machine=aioraft.sqlite.Database"
+            ) from error
+        return first_pending(self._migrations, dict(applied.rows))
+
+    async def _run(self, migration: Migration) -> None:
+        """Make the next attempt. Its idempotency key merges it with those of all other processes."""
+        name = migration.name
+        if self._failure is not None and self._failure.name == name and runtime.monotonic() < self._retry_at_s:
+            raise self._failure.with_traceback(None)
+        if (known_index := self._known_index) is None:
+            known_index = self._known_index = await self._node.read_barrier(timeout=None)
+        key = f"aioraft migration {hashlib.sha256(migration.command).hexdigest()} {self._attempts[name]}"
+        self._attempts[name] += 1
+        self._running = migration
+        try:
+            await self._node.propose(migration.command, key=key, timeout=None)
+            _log.info("migration %r is applied", name)
+        except (AppliedWithoutResultError, OutcomeUnknownError, ProposalTimeoutError):
+            pass  # the next read tells
+        except NotCommittedError as error:  # as in a read-only client
+            raise MigrationError(f"migration {name!r} has not run, and cannot run from here: {error}", name) from None
+        except ApplyError as error:
+            if error.index > known_index:
+                self._known_index = error.index
+                failure = sql_error_in(error.__cause__) or SQLError("DatabaseError", str(error))
+                raise self._back_off(name, failure) from failure.for_caller()
+        finally:
+            self._running = None
+
+    def _back_off(self, name: str, failure: SQLError) -> MigrationError:
+        self._failure_count += 1
+        backoff_s = retry_delay_s(self._failure_count, _RECHECK_S, _BACKOFF_MAX_S)
+        self._retry_at_s = runtime.monotonic() + max(backoff_s, _BACKOFF_PER_DURATION * failure.duration_s)
+        where = "" if failure.position is None else f" at statement {failure.position + 1}"
+        return MigrationError(f"migration {name!r} has failed{where}, and has changed nothing: {failure.text}", name)

@@ -1,0 +1,144 @@
+"""Turns a caller's statements into a request. Whatever could depend on a node's Python is decided here."""
+
+from __future__ import annotations
+
+import datetime
+import enum
+import math
+import sqlite3
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, cast
+
+from ..._binding._errors import describe_type
+from .._statements import parse_pragma
+from ._analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
+from ._format import Bindings, Request, Step, encode_request
+from ._values import Statement
+
+_INTEGERS: Final = range(-(2**63), 2**63)
+
+_DEFERRING_PRAGMAS: Final = {
+    "foreign_keys": ("0", "off", "no", "false"),
+    "defer_foreign_keys": ("1", "on", "yes", "true"),
+}
+
+
+class RequestBuilder:
+    """Its methods raise a `sqlite3.Error` or TypeError for what cannot be sent."""
+
+    __slots__ = ("_is_write", "_suspends_foreign_keys", "steps")
+
+    def __init__(self, *, is_write: bool, suspends_foreign_keys: bool = False) -> None:
+        self.steps: list[Step] = []
+        self._is_write, self._suspends_foreign_keys = is_write, suspends_foreign_keys
+
+    def add(
+        self, sql: str, all_parameters: Iterable[object], expect: int | None = None, *, recursive: bool = False
+    ) -> RequestBuilder:
+        if not isinstance(sql, str):
+            raise TypeError(f"the SQL is {describe_type(sql)}: it must be a str")
+        if expect is not None and (type(expect) is not int or not 0 <= expect < 2**63):
+            raise TypeError("expect must be a number of rows, or None")
+        statement = analyze(ALLOW_RECURSION + sql if recursive else str.__str__(sql))
+        if self._is_write:
+            statement.require_write()
+        else:
+            statement.require_read()
+        # With foreign keys on, rebuilding a table would delete its child rows.
+        self._suspends_foreign_keys |= statement.drops_table
+        self.steps.append(Step(statement.sql, [_bindings(statement, given) for given in all_parameters], expect))
+        return self
+
+    def add_all(self, statements: Iterable[Statement]) -> RequestBuilder:
+        for statement in statements:
+            if not isinstance(statement, Statement):
+                raise TypeError(f"each argument must be a Statement, not {describe_type(statement)}")
+            self.add(statement.sql, [statement.parameters], statement.expect, recursive=statement.recursive)
+        return self
+
+    def encode(self, migration: tuple[str, str] | None = None) -> bytes:
+        try:
+            return encode_request(Request(self.steps, migration), suspends_foreign_keys=self._suspends_foreign_keys)
+        except UnicodeEncodeError:
+            raise sqlite3.DataError("a parameter has a lone surrogate, which is not valid text: pass bytes") from None
+
+
+class Script(NamedTuple):
+    """The statements of a migration, or of `aioraft sql`."""
+
+    statements: list[Statement]
+    suspends_foreign_keys: bool
+    is_read: bool
+
+    @classmethod
+    def parse(cls, text: str) -> Script:
+        """A script is atomic anyway, so it may have the BEGIN, COMMIT and pragmas of a dump or a table's rebuild."""
+        kept: list[Analysis] = []
+        suspends_foreign_keys = is_in_transaction = False
+        for statement in map(analyze, statements_in(text)):
+            pragma, value = parse_pragma(statement.sql) if statement.verb == "PRAGMA" else ("", None)
+            if statement.verb in ("BEGIN", "COMMIT", "END"):
+                is_in_transaction = statement.verb == "BEGIN"
+            elif pragma in _DEFERRING_PRAGMAS and value is not None:
+                suspends_foreign_keys |= value in _DEFERRING_PRAGMAS[pragma]
+            elif pragma != "foreign_key_check" or not (kept or suspends_foreign_keys):
+                kept.append(statement)
+        if is_in_transaction:
+            raise sqlite3.ProgrammingError("the script has a BEGIN without a COMMIT, so it may be incomplete")
+        if not kept:
+            raise sqlite3.ProgrammingError("the script has no statement")
+        is_read = all(statement.is_read for statement in kept)
+        return cls([Statement(statement.sql) for statement in kept], suspends_foreign_keys, is_read)
+
+    def as_write(self) -> RequestBuilder:
+        return RequestBuilder(is_write=True, suspends_foreign_keys=self.suspends_foreign_keys).add_all(self.statements)
+
+
+def _bindings(statement: Analysis, given: Any) -> Bindings:
+    if type(given) not in (list, tuple):
+        if isinstance(given, Mapping):
+            return _named_bindings(statement, cast("Mapping[str, object]", given))
+        if isinstance(given, str | bytes | bytearray | memoryview) or not isinstance(given, Sequence):
+            raise sqlite3.ProgrammingError("the parameters must be a list, a tuple or a dict: write one as [value]")
+    if statement.placeholders:  # Python 3.11 would run this, and 3.14 would not
+        raise sqlite3.ProgrammingError("named placeholders need a dict: with a list, write each as ?")
+    return list(map(_stored_value, cast("Sequence[object]", given)))
+
+
+def _named_bindings(statement: Analysis, given: Mapping[str, object]) -> Bindings:
+    """Other keys stay out of the log."""
+    try:
+        return {name: _stored_value(given[name]) for name in statement.placeholders}
+    except KeyError as missing:
+        raise sqlite3.ProgrammingError(f"there is no value for the placeholder {missing}") from None
+
+
+def _stored_value(value: object) -> object:
+    """Return a parameter as one of SQLite's five types."""
+    match value:
+        case None:
+            return None
+        case str():
+            return str.__str__(value)
+        case int():
+            if int(value) not in _INTEGERS:
+                raise sqlite3.DataError("a parameter does not fit a 64-bit integer: store it as text")
+            return int(value)
+        case float():
+            if math.isnan(value):
+                raise sqlite3.DataError("a parameter is NaN, which SQLite would store as NULL: pass None")
+            return float(value)
+        case bytes() | bytearray() | memoryview():
+            return bytes(cast("bytes", value))
+        case datetime.datetime() if value.utcoffset() is not None:
+            return str(value.astimezone(datetime.UTC))  # so that the texts sort as the times do
+        case datetime.date() | uuid.UUID():
+            return str(value)
+        case enum.Enum():
+            return _stored_value(value.value)
+        case _:
+            raise sqlite3.ProgrammingError(
+                f"a parameter is {describe_type(value)}, which is not supported: convert it to a str, int, float or "
+                "bytes"
+            )

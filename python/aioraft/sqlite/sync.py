@@ -1,0 +1,89 @@
+"""The blocking connection that `aioraft.sqlite.connect` returns for a node or client of `aioraft.sync`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
+
+from .._binding._config import DEFAULT_TIMEOUT, Timeout
+from .._binding._log._fences import Holding
+from ..sync._wrapping import Proxy, Steps, blocking, wrapped
+from ._database._connection import Connection as _Connection
+from ._database._connection import ReadOptions
+from ._database._requests import RequestBuilder
+from ._database._values import Parameters, Result, Row, Statement
+
+__all__ = ["Connection"]
+
+T = TypeVar("T")
+
+
+class Connection(Proxy):
+    """As `aioraft.sqlite.Connection`. Any number of threads may use one, including those of a forked child."""
+
+    migrate = blocking(_Connection.migrate)
+    execute = blocking(_Connection.execute)
+    batch = blocking(_Connection.batch)
+
+    def executemany(
+        self,
+        sql: str,
+        parameters: Iterable[Parameters],
+        *,
+        recursive: bool = False,
+        key: str | None = None,
+        holding: Holding | None = None,
+        timeout: Timeout = DEFAULT_TIMEOUT,
+    ) -> Result[Row]:
+        """As `aioraft.sqlite.Connection.executemany`. It reads `parameters` on the calling thread."""
+        request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
+        result: Result[Row] = self._run(lambda target: target._write(request, key, holding, timeout))[0]
+        return result
+
+    if TYPE_CHECKING:  # `blocking` would keep only the first overload
+
+        @overload
+        def fetch(
+            self, sql: str, parameters: Parameters = ..., *, row: None = ..., **options: Unpack[ReadOptions]
+        ) -> list[Row]: ...
+        @overload
+        def fetch(
+            self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
+        ) -> list[T]: ...
+        def fetch(self, *arguments: Any, **options: Any) -> Any:
+            """As `aioraft.sqlite.Connection.fetch`."""
+
+        @overload
+        def fetch_one(
+            self, sql: str, parameters: Parameters = ..., *, row: None = ..., **options: Unpack[ReadOptions]
+        ) -> Row | None: ...
+        @overload
+        def fetch_one(
+            self, sql: str, parameters: Parameters = ..., *, row: type[T], **options: Unpack[ReadOptions]
+        ) -> T | None: ...
+        def fetch_one(self, *arguments: Any, **options: Any) -> Any:
+            """As `aioraft.sqlite.Connection.fetch_one`."""
+
+        @overload
+        def fetch_batch(
+            self, *statements: Statement, row: None = ..., **options: Unpack[ReadOptions]
+        ) -> list[Result[Row]]: ...
+        @overload
+        def fetch_batch(
+            self, *statements: Statement, row: type[T], **options: Unpack[ReadOptions]
+        ) -> list[Result[T]]: ...
+        def fetch_batch(self, *arguments: Any, **options: Any) -> Any:
+            """As `aioraft.sqlite.Connection.fetch_batch`."""
+
+        @overload
+        def watch(self, sql: str, parameters: Parameters = ..., *, row: None = ...) -> Steps[list[Row]]: ...
+        @overload
+        def watch(self, sql: str, parameters: Parameters = ..., *, row: type[T]) -> Steps[list[T]]: ...
+        def watch(self, *arguments: Any, **options: Any) -> Any:
+            """As `aioraft.sqlite.Connection.watch`."""
+
+    else:
+        fetch = wrapped(_Connection.fetch)
+        fetch_one = wrapped(_Connection.fetch_one)
+        fetch_batch = wrapped(_Connection.fetch_batch)
+        watch = wrapped(_Connection.watch)
