@@ -5,7 +5,7 @@ has which command.
 
 | module | what |
 |---|---|
-| `_cluster`, `_data`, `_disk`, `_holding`, `_server` | the commands, by their subjects |
+| `_cluster`, `_data`, `_disk`, `_holding`, `_server`, `_sqlite` | the commands, by their subjects |
 | `_bench`, `_completion` | the commands of these names |
 | `_command`, `_parser`, `_output`, `_files` | what a command is and how it ends; arguments; tables and notices; files |
 | `_connect`, `_client` | how a command reaches a cluster as an operator; as a client |
@@ -128,7 +128,7 @@ def _parser(arguments: Sequence[str] = ()) -> Parser:
     )
     loaded = {it.name: it for it in ([] if arguments[:1] == ["--version"] else commands(arguments))}
     for task, names in TASKS.items():
-        parser.add_argument_group(task, "\n".join(f" {it:10}  {loaded[it].summary}" for it in names if it in loaded))
+        parser.add_argument_group(task, "\n".join(f" {it:13}  {loaded[it].summary}" for it in names if it in loaded))
     for command in loaded.values():
         subparser = subparsers.add_parser(command.name, description=command.description, epilog=parser.epilog)
         subparser.typed = arguments[1:]

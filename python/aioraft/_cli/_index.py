@@ -30,6 +30,8 @@ MODULES: Final = {
     "_data._import": ("import",),
     "_data._clear": ("clear",),
     "_data._catalog": ("switch", "drop"),
+    "_sqlite._sql": ("sql",),
+    "_sqlite._files": ("import-sqlite", "export-sqlite"),
     "_completion": ("completion",),
 }
 """The modules, and the commands of each."""
@@ -37,6 +39,7 @@ MODULES: Final = {
 TASKS: Final = {
     "see what is going on": ("status", "top", "objects", "show", "failed", "locks", "clients", "groups"),
     "read and change data": ("get", "put", "delete", "watch", "clear", "drop"),
+    "use a replicated SQLite database": ("sql", "import-sqlite", "export-sqlite"),
     "back up and restore": ("backup", "restore", "log", "export", "import"),
     "run a node or a command": ("serve", "lock", "elect"),
     "change the machines": ("members", "drain", "add", "promote", "demote", "remove", "transfer"),

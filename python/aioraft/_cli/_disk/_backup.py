@@ -32,6 +32,11 @@ _USE_THAT_BUILD: Final = (
     "start it with the build that ran at that moment"
 )
 
+NEXT_STEPS: Final = (
+    "start the node, and then new members: with seeds they join by themselves, otherwise use `aioraft add`, "
+    "`aioraft promote`"
+)
+
 
 class Backup(TypedDict):
     """The file that `aioraft backup` has written."""
@@ -202,6 +207,11 @@ def _add_restore_arguments(parser: argparse.ArgumentParser) -> None:
     data_dir = parser.add_argument("data_dir", metavar="DATA_DIR", help="of the first node: empty, or not there yet")
     data_dir.required = False  # with nargs="?", argparse would not find it after an option
     parser.add_argument("--check", action="store_true", help="only check every byte of the backup; needs no DATA_DIR")
+    add_founder_arguments(parser)
+
+
+def add_founder_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options of a command that creates the first data directory of a cluster."""
     parser.add_argument(
         "--id", metavar="ID", type=node_id, default=1, help="the node's id in the new cluster (default: 1)"
     )
@@ -272,7 +282,7 @@ def _report_restored(done: Restored) -> str:
     return f"""\
 node {done["id"]} is the only member of a new cluster {done["cluster"]!r}, with {state}{lost}
 the log continues after entry {done["begin"]}{build}
-start the node, and then new members: with seeds they join by themselves, otherwise use `aioraft add`, `aioraft promote`
+{NEXT_STEPS}
 """
 
 

@@ -1,0 +1,131 @@
+"""`aioraft sql` runs a statement or a script against a cluster."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import pathlib
+import sqlite3
+import sys
+from collections.abc import Iterator
+from typing import Any, Final, TypedDict
+
+from aioraft._binding._errors import AppliedWithoutResultError, RaftError
+from aioraft.objects._codec._json import to_json
+from aioraft.sqlite import Result, connect
+from aioraft.sqlite._database._analysis import analyze
+from aioraft.sqlite._database._migrations import decode_script
+from aioraft.sqlite._database._requests import RequestBuilder, Script
+from aioraft.sqlite._database._values import Row
+
+from .._client import add_client_arguments, client_config, connect_client, exit_status_of
+from .._command import CommandError, ExitStatus, Subcommand
+from .._files import PIPE, display_name
+from .._output import columns, plural, write_lines, write_result
+
+_CELL_CHARS_MAX: Final = 1000
+
+
+class StatementResult(TypedDict):
+    """The result of one statement of `aioraft sql`."""
+
+    rows: list[dict[str, Any]]
+    """A blob is `{"$bytes": BASE64}`, and infinity is `{"$float": "inf"}`."""
+    rowcount: int
+    """The number of rows that it has returned or changed."""
+    lastrowid: int | None
+    """The rowid of the last row that it has inserted."""
+
+
+def _add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("sql", metavar="SQL", nargs="?", help="one statement or several")
+    parser.add_argument("--file", metavar="FILE", help="read the SQL from this file; - for standard input")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--write", action="store_true", help="allow statements that change the database")
+    mode.add_argument("--stale", action="store_true", help="read what one node has applied; needs no quorum")
+    parser.add_argument("--json", action="store_true", help="print one JSON object")
+    add_client_arguments(parser, timeout=30)
+
+
+def _run(arguments: argparse.Namespace) -> ExitStatus:
+    try:
+        script = Script.parse(_read_sql(arguments))
+        write = None if script.is_read else script.as_write()
+        if write is not None and not arguments.write:
+            raise CommandError("this SQL changes the database: add --write", ExitStatus.REFUSED)
+        results = asyncio.run(_send(arguments, script, write))
+    except sqlite3.Error as error:
+        raise CommandError(", ".join([str(error), *getattr(error, "__notes__", ())]), ExitStatus.REFUSED) from error
+    except RaftError as error:
+        status = ExitStatus.UNKNOWN if isinstance(error, AppliedWithoutResultError) else exit_status_of(error)
+        raise CommandError(str(error), status) from error
+    if arguments.json:
+        write_result(arguments, {"results": list(map(_as_json, results))})
+    else:
+        write_lines(_as_text(script, results))
+    return ExitStatus.OK
+
+
+def _read_sql(arguments: argparse.Namespace) -> str:
+    if (arguments.sql is None) == (arguments.file is None):
+        raise CommandError("give either the SQL, or --file", ExitStatus.USAGE)
+    if arguments.file is None:
+        return str(arguments.sql)
+    try:
+        is_piped = arguments.file == PIPE
+        return decode_script(sys.stdin.buffer.read() if is_piped else pathlib.Path(arguments.file).read_bytes())
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        raise CommandError(f"{display_name(arguments.file)} cannot be read: {reason}", ExitStatus.UNREADABLE) from error
+
+
+async def _send(arguments: argparse.Namespace, script: Script, write: RequestBuilder | None) -> list[Result[Row]]:
+    config = client_config(arguments)
+    async with connect_client(arguments, config, arguments.timeout, is_stale=arguments.stale) as client:
+        if write is None:
+            return await connect(client).fetch_batch(*script.statements, stale=arguments.stale)
+        return await connect(client)._write(write, None, None, arguments.timeout)
+
+
+def _as_json(result: Result[Row]) -> StatementResult:
+    rows = [{column: to_json(value) for column, value in row.items()} for row in result.rows]
+    return StatementResult(rows=rows, rowcount=result.rowcount, lastrowid=result.lastrowid)
+
+
+def _as_text(script: Script, results: list[Result[Row]]) -> Iterator[str]:
+    changed = 0
+    for statement, result in zip(script.statements, results, strict=True):
+        analysis = analyze(statement.sql)
+        if result.rows:
+            yield from columns([list(result.rows[0]), *([*map(_cell, row.values())] for row in result.rows)])
+        if analysis.is_read:
+            yield f"({plural(result.rowcount, 'row')})"
+        else:
+            changed += result.rowcount
+    if not script.is_read:
+        yield f"committed: {plural(changed, 'row')} changed"
+
+
+def _cell(value: object) -> object:
+    """Each cell is padded to the widest of its column, so one long value would multiply the output."""
+    if isinstance(value, bytes):
+        value = f"X'{value[:_CELL_CHARS_MAX].hex()}'"
+    if isinstance(value, str) and len(value) > _CELL_CHARS_MAX:
+        return f"{value[:_CELL_CHARS_MAX]}... (--json shows all)"
+    return "NULL" if value is None else value
+
+
+COMMANDS = (
+    Subcommand(
+        name="sql",
+        summary="run SQL against a cluster",
+        description="""\
+Runs a statement or a script against a cluster whose state machine is aioraft.sqlite.Database, and prints the rows.
+Reads are linearizable unless you give --stale.
+
+It changes the database only with --write. A script is then one log entry: all its statements take effect, or none.
+""",
+        add_arguments=_add_arguments,
+        run=_run,
+    ),
+)
