@@ -66,6 +66,7 @@ site_map = {
     "Advanced": [
         "docs/advanced/own-objects",
         "docs/advanced/state-machines",
+        "docs/advanced/sqlite-state-machines",
         "docs/advanced/changing-types",
         "docs/advanced/changing-code",
         "docs/advanced/groups",
@@ -80,6 +81,7 @@ site_map = {
         "docs/reference/transactions",
         "docs/reference/coordination",
         "docs/reference/workers",
+        "docs/reference/database",
         "docs/reference/sqlite",
         "docs/reference/ways",
         "docs/reference/web",

@@ -142,7 +142,7 @@ def commands_in(block: str) -> list[str]:
 
 PAGES_OF_THE_BINDING = {
     f"docs/guide/{name}.md" for name in ("state-machine", "log", "members", "growing", "sqlite")
-} | {"docs/advanced/state-machines.md"}
+} | {"docs/advanced/state-machines.md", "docs/advanced/sqlite-state-machines.md"}
 FULLY_TYPED = "# mypy: disallow-untyped-defs, disallow-incomplete-defs\n"
 """Takes back what `check_programs` allows beyond `mypy --strict`."""
 
