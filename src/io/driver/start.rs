@@ -70,8 +70,8 @@ pub enum StartError {
     NoLog(String),
     /// The directory has the mark of a restore, and no node record.
     #[error(
-        "a restore into the data directory {0} has not finished, so it lacks the data: wait for `aioraft restore`, or \
-         run it again"
+        "a restore into the data directory {0} has not finished, so it lacks the data: wait for `aioraft restore` or \
+         `aioraft import-sqlite`, or run it again"
     )]
     UnfinishedRestore(String),
     /// The engine cannot continue from the log.
