@@ -261,6 +261,8 @@ class Writer(_Connection, RecordingConnection):
         self.veto: sqlite3.Error | None = None
         """Set if the command has made a change that must be undone, also if its code catches this error."""
         self.has_changed_schema = False
+        self.trigger_targets: set[str] = set()
+        """The tables in which any trigger that was compiled so far inserts or updates rows."""
         self.current_sql = ""
         self.why_forbidden: Callable[[int, str, str | None, str | None], str | None] = why_forbidden
         """The authorizer's rules. Because of the statement cache, they may depend on no state but `current_sql`."""
@@ -325,6 +327,10 @@ class Writer(_Connection, RecordingConnection):
     def total_changes(self) -> NoReturn:
         raise sqlite3.NotSupportedError("total_changes counts from the start of each node: use the cursor's rowcount")
 
+    def count_changes(self) -> int:
+        """Return a counter of changed rows, including those of triggers."""
+        return super().total_changes
+
     def close_for_good(self) -> None:
         self.functions.close()
         super().close_for_good()
@@ -333,8 +339,12 @@ class Writer(_Connection, RecordingConnection):
         self.refusal = reason
         raise sqlite3.NotSupportedError(reason)
 
-    def _authorize(self, action: int, first: str | None, second: str | None, database: str | None, _: object) -> int:
+    def _authorize(
+        self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
+    ) -> int:
         """SQLite asks this when it compiles a statement, and not again while that is cached."""
+        if trigger is not None and first is not None and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE):
+            self.trigger_targets.add(first)
         if self.is_checking and (reason := self.why_forbidden(action, first or "", second, database)) is not None:
             self.refusal = reason
             return sqlite3.SQLITE_DENY

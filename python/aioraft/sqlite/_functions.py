@@ -8,7 +8,7 @@ import sqlite3
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NoReturn
 
-_DATE_FUNCTIONS: Final = {
+DATE_FUNCTIONS: Final = {
     "date": (0,),
     "time": (0,),
     "datetime": (0,),
@@ -43,7 +43,7 @@ _REFUSED: Final = {
 
 def why_call_refused(name: str, arguments: Iterable[str]) -> str | None:
     """Return why `EqualFunctions` would reject a call with these literals among its arguments. All are lower case."""
-    if name in _DATE_FUNCTIONS and not _LOCAL_MODIFIERS.isdisjoint(arguments):
+    if name in DATE_FUNCTIONS and not _LOCAL_MODIFIERS.isdisjoint(arguments):
         return _LOCAL_TIME
     return f"{name}() {_REFUSED[name]}" if name in _REFUSED else None
 
@@ -57,7 +57,7 @@ class EqualFunctions:
         """That of the entry that is applied, in seconds since 1970. None if there is no entry."""
         self._refuse = refuse
         self._unchanged = sqlite3.connect(":memory:", check_same_thread=False)
-        for name in _DATE_FUNCTIONS:
+        for name in DATE_FUNCTIONS:
             # Indexes and generated columns take only deterministic functions.
             connection.create_function(name, -1, functools.partial(self._call_date, name), deterministic=True)
         for keyword, name in _KEYWORDS.items():
@@ -72,7 +72,7 @@ class EqualFunctions:
         self._refuse(reason)
 
     def _call_date(self, name: str, *given: Any) -> Any:
-        places, arguments = _DATE_FUNCTIONS[name], list(given)
+        places, arguments = DATE_FUNCTIONS[name], list(given)
         if len(arguments) == places[0]:
             arguments.append("now")
         if not _LOCAL_MODIFIERS.isdisjoint(map(_as_word, arguments[places[-1] + 1 :])):

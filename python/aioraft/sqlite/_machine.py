@@ -13,6 +13,7 @@ from .._binding._database import EmbeddedDatabase
 from ._former import UPGRADE_METHODS
 from ._statements import sql_digest
 from ._store import Store, UnusedDatabase
+from ._transactions import Isolation
 
 R = TypeVar("R")
 
@@ -53,8 +54,8 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
 
     __digested_as__ = UPGRADE_METHODS
 
-    __suspends_foreign_keys__: Callable[[bytes], bool] | None = None
-    """Selects the commands that run with foreign keys off, and must check them themselves. Only `Database` has any."""
+    __isolation_of__: Callable[[bytes], Isolation] | None = None
+    """Says which commands need a transaction of their own. Only `Database` has any."""
 
     __store: Store
     __is_open = False
@@ -133,9 +134,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
         _log.info("the state is in %s, with SQLite %s", path, sqlite3.sqlite_version)
 
     def __open(self, path: pathlib.Path) -> None:
-        self.__store = Store(
-            path, self, self.schema, self.__configure__, self.__query_threads, self.__suspends_foreign_keys__
-        )
+        self.__store = Store(path, self, self.schema, self.__configure__, self.__query_threads, self.__isolation_of__)
         self.__is_open = True
 
     def close_folder(self) -> None:

@@ -20,7 +20,7 @@ from ._copies import Copies, content_of, replace_content
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
 from ._statements import normalised
-from ._transactions import Transactions
+from ._transactions import Isolation, Transactions
 from ._wal import Wal
 from ._watchdog import Watchdog
 
@@ -53,7 +53,7 @@ class Store:
         schema: Mapping[int, str],
         configure: Callable[[sqlite3.Connection], None],
         query_threads: int,
-        suspends_foreign_keys: Callable[[bytes], bool] | None,
+        isolation_of: Callable[[bytes], Isolation] | None,
     ) -> None:
         """Open the database, or create it. Raises `ConfigError` if the schema or the configuration is wrong."""
         self.query_threads = query_threads
@@ -72,7 +72,7 @@ class Store:
             opened.callback(self.readers.close)
             opened.callback(self.scanner.close)
             self._configuration.set_up_writer(writer)
-            self._transactions = Transactions(machine, path, writer, self.readers, suspends_foreign_keys)
+            self._transactions = Transactions(machine, path, writer, self.readers, isolation_of)
             self._create_or_check()
             self._enable_auto_vacuum()
             self.wal = Wal(path, writer, functools.partial(self.readers.interrupt_all, is_for_wal=True))

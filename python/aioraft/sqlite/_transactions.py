@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import enum
 import errno
 import logging
 import math
@@ -40,6 +41,17 @@ _LOCAL_CODES: Final = frozenset(
 """These add to those of `StateMachine.is_fault`: no statement that the writer accepts can cause them on every node."""
 
 _log: Final = logging.getLogger("aioraft.sqlite")
+
+
+class Isolation(enum.IntEnum):
+    """How a command runs. `Database` stores these numbers in the log."""
+
+    BATCHED = 0
+    ALONE = 1
+    """Virtual tables keep settings and statements in the connection, which a restarted node lacks. A command that can
+    outdate those begins and ends without them."""
+    WITHOUT_FOREIGN_KEYS = 2
+    """As `ALONE`. The command must check the foreign keys itself."""
 
 
 class _Full(Exception):
@@ -87,20 +99,28 @@ class Transactions:
         path: pathlib.Path,
         writer: Writer,
         readers: Readers,
-        suspends_foreign_keys: Callable[[bytes], bool] | None,
+        isolation_of: Callable[[bytes], Isolation] | None,
     ) -> None:
         self._machine, self._path, self._writer = machine, path, writer
-        self._suspends_foreign_keys = suspends_foreign_keys
+        self._isolation_of = isolation_of
         self._transaction = _Transaction(path, writer, readers)
 
     # Commands
 
     def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
         """Apply the first entries in one transaction, at least one. Return their results or exceptions."""
-        if self._suspends_foreign_keys is not None and self._suspends_foreign_keys(entries[0].data):
-            with self._pragma_set("foreign_keys", "OFF", afterwards="ON"):  # it has no effect within a transaction
-                return self._apply(entries[:1], until_s)
-        return self._apply(entries, until_s)
+        if self._isolation_of is None or not (isolation := self._isolation_of(entries[0].data)):
+            return self._apply(entries, until_s)
+        self._forget_schema()
+        with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
+            outcomes = self._apply(entries[:1], until_s)
+        self._forget_schema()
+        return outcomes
+
+    def _forget_schema(self) -> None:
+        """Disconnect all virtual tables. `PRAGMA writable_schema = RESET` would need SQLite 3.35."""
+        for statement in ("BEGIN IMMEDIATE", "CREATE VIEW aioraft_reset AS SELECT 1", "ROLLBACK"):
+            self._writer.own.execute(statement)
 
     def _apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
         outcomes: list[Any] = []
@@ -119,7 +139,7 @@ class Transactions:
         return [error]
 
     def _apply_into(self, outcomes: list[Any], entries: Sequence[Entry], until_s: float) -> None:
-        writer, now, runs_alone = self._writer, runtime.monotonic, self._suspends_foreign_keys
+        writer, now, runs_alone = self._writer, runtime.monotonic, self._isolation_of
         with self._transaction:
             writer.has_changed_schema = False
             tracked = TrackedEntries(entries)

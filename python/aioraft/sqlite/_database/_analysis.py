@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 from .._connections import DESCRIBING_PRAGMAS
 from .._statements import parse_pragma, split_script
-from .._tables import folded
-from .._transactions import OWN_TABLES
-from ._format import MIGRATION_TABLE, STATEMENT_BYTES_MAX
+from .._transactions import Isolation
+from ._format import STATEMENT_BYTES_MAX
+from ._schema_rules import check_schema_change, unquoted
 
 ALLOW_RECURSION: Final = "/* allow recursion */"
 """The permission is part of the text, so that it does not depend on the statements that a node has cached."""
@@ -41,11 +41,11 @@ _UNSUPPORTED: Final = {
     **dict.fromkeys(("ATTACH", "DETACH"), "another file would not be replicated: keep all tables in this database"),
     "VACUUM": "it can renumber rows. For a copy, use `aioraft backup` and `aioraft export-sqlite`",
     "ANALYZE": "the nodes' query plans could differ. Choose an index with INDEXED BY",
-    "PRAGMA": "it concerns one node's connection or file. Only those that describe the schema can be fetched",
-    "EXPLAIN": "use fetch(), and put it before a SELECT",
+    "PRAGMA": "it concerns one node's connection or file. Only those that describe the schema can be read",
+    "EXPLAIN": "it works only as a read, before a SELECT, INSERT, UPDATE or DELETE",
 }
 
-_OWN_TABLES: Final = frozenset({*OWN_TABLES, MIGRATION_TABLE})
+_READ_PRAGMAS: Final = DESCRIBING_PRAGMAS | {"table_list"}
 
 _CACHED_CHARS_MAX: Final = 10_000
 
@@ -61,7 +61,7 @@ class Analysis(NamedTuple):
     """The tables that it names as targets, in lower case."""
     is_read: bool
     is_upsert: bool
-    drops_table: bool
+    isolation: Isolation
 
     def require_read(self) -> None:
         if not self.is_read:
@@ -89,9 +89,8 @@ def _analyze(sql: str) -> Analysis:
     verb = _verb(words)
     if not (verb in QUERIES or verb in ROW_CHANGES or verb in _SCHEMA_CHANGES or verb in _UNSUPPORTED):
         raise sqlite3.OperationalError(f'near "{tokens[0][:40]}": syntax error')
-    # An index, trigger or foreign key on them could make the node's own statements fail.
-    if verb in _SCHEMA_CHANGES and (own := _OWN_TABLES.intersection(map(_name, tokens))):
-        raise sqlite3.NotSupportedError(f"the table {min(own)} is aioraft's own: leave it out of the schema")
+    if verb in _SCHEMA_CHANGES:
+        check_schema_change(tokens, words)
     return Analysis(
         sql=statements[0],
         verb=verb,
@@ -99,7 +98,7 @@ def _analyze(sql: str) -> Analysis:
         written_tables=tuple(_written_tables(tokens, words)),
         is_read=_is_read(sql, verb, words),
         is_upsert=("DO", "UPDATE") in itertools.pairwise(words),
-        drops_table=words[:2] == ["DROP", "TABLE"],
+        isolation=_isolation(sql, verb, words),
     )
 
 
@@ -130,10 +129,28 @@ def _verb(words: Sequence[str]) -> str:
     return words[0] if words else ""
 
 
+def _isolation(sql: str, verb: str, words: list[str]) -> Isolation:
+    if words[:2] == ["DROP", "TABLE"]:  # with foreign keys on, rebuilding a table would delete its child rows
+        return Isolation.WITHOUT_FOREIGN_KEYS
+    if verb in _SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and _configures_fts5(words)):
+        return Isolation.ALONE
+    return Isolation.BATCHED
+
+
+def _configures_fts5(words: list[str]) -> bool:
+    """Recognize `INSERT INTO t (t, rank)`. A rollback does not undo that in the connection."""
+    try:
+        at = words.index("(", words.index("INTO"))
+        table, _, first, _, second = map(unquoted, words[at - 1 : at + 4])
+    except ValueError:  # it has no list of columns
+        return False
+    return {first, second} == {table, "rank"}
+
+
 def _is_read(sql: str, verb: str, words: list[str]) -> bool:
     if verb == "EXPLAIN":  # some pragmas take effect when they are compiled
-        return _verb(words[3:] if words[1:3] == ["QUERY", "PLAN"] else words[1:]) in QUERIES
-    return parse_pragma(sql)[0] in DESCRIBING_PRAGMAS if verb == "PRAGMA" else verb in QUERIES
+        return _verb(words[3:] if words[1:3] == ["QUERY", "PLAN"] else words[1:]) in QUERIES | ROW_CHANGES
+    return parse_pragma(sql)[0] in _READ_PRAGMAS if verb == "PRAGMA" else verb in QUERIES
 
 
 def _written_tables(tokens: list[str], words: list[str]) -> Iterator[str]:
@@ -149,10 +166,4 @@ def _written_tables(tokens: list[str], words: list[str]) -> Iterator[str]:
             name_at += 2
         if words[name_at + 1 : name_at + 2] == ["."]:
             name_at += 2
-        yield from map(_name, tokens[name_at : name_at + 1])
-
-
-def _name(token: str) -> str:
-    if token[0] == "[":
-        return folded(token[1:-1])
-    return folded(token[1:-1].replace(2 * token[0], token[0]) if token[0] in "'\"`" else token)
+        yield from map(unquoted, tokens[name_at : name_at + 1])

@@ -43,7 +43,7 @@ class Connection:
         """A worker that is started again has another log, perhaps of an empty directory."""
 
     async def migrate(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
-        """Run the pending migrations now. One that has failed is retried without waiting for its backoff.
+        """Run the pending migrations now. After a `MigrationError`, this retries without waiting for the backoff.
 
         `timeout`: seconds, by default `Config.propose_timeout`; None waits for ever. Raises `MigrationError`, and
         `ReadTimeoutError`. Neither a timeout nor a cancellation stops the migrations.

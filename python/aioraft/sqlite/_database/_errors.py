@@ -64,8 +64,9 @@ class SQLError(Exception):
     code: tuple[int, str] | None = None
     position: int | None = None
     row_counts: tuple[int, int] | None = None
+    began_s: float = 0.0
     duration_s: float = 0.0
-    """For a migration, how long it has blocked this node."""
+    """For a migration, the wall time of its entry, and how long it has blocked this node."""
 
     def __str__(self) -> str:
         return f"{self.kind}: {self.text}"

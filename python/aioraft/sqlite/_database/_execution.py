@@ -11,13 +11,11 @@ import msgspec
 
 from .._connections import ROWID_MAX, Writer
 from .._statements import quoted
-from .._tables import SHADOW_SUFFIXES, shadow_tables
-from ._analysis import INSERTS, ROW_CHANGES, Analysis, analyze
+from .._tables import SHADOW_SUFFIXES, folded, shadow_tables
+from ._analysis import INSERTS, ROW_CHANGES, Analysis, analyze, tokens_of
 from ._errors import RowCountError, SQLError
 from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
-
-_RANDOM_ROWID_MIN: Final = 1 << 24
-"""SQLite draws a random rowid from 62 bits, so a lower one is practically never random."""
+from ._schema_rules import unquoted
 
 _ARRAY_32: Final = b"\xdd"
 _NO_ROWS: Final = msgspec.Raw(b"\x90")
@@ -55,9 +53,12 @@ class Reads:
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         statement.require_read()
-        table, rows = Table([], _NO_ROWS, 0, None), bytearray()
+        table, rows, sql = Table([], _NO_ROWS, 0, None), bytearray(), statement.sql
+        if statement.verb == "EXPLAIN":  # it notices no change of the schema, and would stay in the statement cache
+            [(version,)] = self._db.execute("SELECT max(schema_version) FROM pragma_schema_version, sqlite_master")
+            sql = f"/* {version} */{sql}"
         for bindings in all_bindings:
-            self._fetch(self._db.execute(statement.sql, bindings), table, rows)
+            self._fetch(self._db.execute(sql, bindings), table, rows)
         return _with_rows(table, rows)
 
     def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
@@ -97,19 +98,45 @@ class Writes(Reads):
             # A node caches parts of such a table until it restarts, so later outcomes would differ.
             if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._writer.cursor()):
                 raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
-        if statement.verb not in INSERTS or not statement.written_tables:
+        if statement.verb == "ALTER" and statement.written_tables:
+            return self._alter(statement, all_bindings)
+        if statement.verb not in ROW_CHANGES or not statement.written_tables:
             return self._execute(statement, all_bindings)
+        changes_before = self._writer.count_changes()
+        table = (self._insert if statement.verb in INSERTS else self._execute)(statement, all_bindings)
+        self._reject_highest_rowid(statement.written_tables[0])
+        if self._writer.count_changes() - changes_before != table.rowcount:
+            for name in sorted(self._writer.trigger_targets):
+                self._reject_highest_rowid(name)
+        return table
 
-        # SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that rowid too.
+    def _reject_highest_rowid(self, name: str) -> None:
+        """No table ever has that rowid, so it does not matter that some nodes check more tables than others."""
+        if self._has_row(name, ROWID_MAX):
+            raise sqlite3.NotSupportedError(
+                f"{name} would have the rowid {ROWID_MAX}, after which SQLite chooses at random: use a lower one"
+            )
+
+    def _alter(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        """SQLite reads "x" as a string until the table has a column x. An index that uses it would then be corrupt."""
+        name, execute = statement.written_tables[0], self._writer.execute
+        definitions = execute("SELECT sql FROM sqlite_master WHERE lower(tbl_name) = ? AND sql NOT NULL", [name])
+        other_words = {unquoted(token) for (sql,) in definitions for token in tokens_of(sql)} - self._columns_of(name)
+        table = self._execute(statement, all_bindings)
+        if not other_words.isdisjoint(self._columns_of(name)):
+            execute(f"REINDEX main.{quoted(name)}")
+        return table
+
+    def _columns_of(self, table: str) -> set[str]:
+        return {folded(column) for _, column, *_ in self._writer.execute(f"PRAGMA table_xinfo({quoted(table)})")}
+
+    def _insert(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        """SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that one too."""
         target, previous = statement.written_tables[0], self._last_rowid
         was_taken = statement.is_upsert and self._has_row(target, previous)
         table = self._execute(statement, all_bindings)
         if self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous)):
             table.lastrowid = self._last_rowid
-        if self._last_rowid >= _RANDOM_ROWID_MIN and self._has_row(target, ROWID_MAX):
-            raise sqlite3.NotSupportedError(
-                f"{target} has the rowid {ROWID_MAX}, after which SQLite chooses at random: give that row a lower one"
-            )
         return table
 
     def _execute(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:

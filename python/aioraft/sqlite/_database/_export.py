@@ -15,7 +15,7 @@ from ..._binding._wire._entries import APPLICATION
 from .._machine import FILE_NAME
 from .._transactions import OWN_TABLES
 from ._errors import ConstraintViolation
-from ._format import HEADER, MIGRATION_TABLE
+from ._format import BACKOFF_TABLE, HEADER, MIGRATION_TABLE
 from ._import import MAGIC, count_rows
 from ._machine import Database
 
@@ -47,7 +47,7 @@ def export_backup(backup: str, folder: pathlib.Path) -> Export:
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         db.execute("PRAGMA journal_mode = DELETE").fetchall()
         # The table of migrations stays, because they would otherwise run again after an import.
-        for name in OWN_TABLES:
+        for name in (*OWN_TABLES, BACKOFF_TABLE):
             db.execute(f"DROP TABLE IF EXISTS {name}")
         return Export(path, count_rows(db), errors)
 

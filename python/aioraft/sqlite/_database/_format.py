@@ -1,10 +1,11 @@
 """Version 1 of the encoding of `Database` (rule E25). Logs and backups hold these commands.
 
-A command is `HEADER`, one byte of flags, and a `Request` in MessagePack. A query has the same form. The answer to
-either is `HEADER` and a list with one `Table` for each step.
+A command is `HEADER`, its `Isolation` in one byte, and a `Request` in MessagePack. A query has the same form. The
+answer to either is `HEADER` and a list with one `Table` for each step.
 
-The limits here, and the rules in `_analysis` and `_execution`, decide the outcome of a command, so they are part of the
-format. A change needs a new version byte, which callers send only with `needs=` for a new version of `Database`.
+The limits here, and the rules in `_analysis`, `_schema_rules` and `_execution`, decide the outcome of a command, so
+they are part of the format. A change needs a new version byte, which callers send only with `needs=` for a new version
+of `Database`.
 """
 
 from __future__ import annotations
@@ -15,12 +16,19 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from .._transactions import Isolation
+
 HEADER: Final = b"SQL\x01"
-_PLAIN: Final = HEADER + b"\x00"
-_WITHOUT_FOREIGN_KEYS: Final = HEADER + b"\x01"
+_ISOLATION_BY_PREFIX: Final = {HEADER + bytes([isolation]): isolation for isolation in Isolation}
+_PREFIX_BYTES: Final = len(HEADER) + 1
 
 MIGRATION_TABLE: Final = "aioraft_migration"
-SCHEMA: Final = f"CREATE TABLE {MIGRATION_TABLE} (name TEXT NOT NULL UNIQUE, digest TEXT NOT NULL, sql TEXT NOT NULL)"
+BACKOFF_TABLE: Final = "aioraft_migration_backoff"
+TABLES: Final = (
+    f"CREATE TABLE {MIGRATION_TABLE} (name TEXT NOT NULL UNIQUE, digest TEXT NOT NULL, sql TEXT NOT NULL)",
+    f"CREATE TABLE {BACKOFF_TABLE} (command TEXT NOT NULL UNIQUE, until_s REAL NOT NULL, error TEXT NOT NULL)",
+)
+SCHEMA: Final = ";\n".join(TABLES)
 
 STATEMENT_BYTES_MAX: Final = 1 << 20
 VALUE_BYTES_MAX: Final = 16 << 20
@@ -73,20 +81,19 @@ _decode_request: Final = msgspec.msgpack.Decoder(Request).decode
 _decode_tables: Final = msgspec.msgpack.Decoder(list[Table]).decode
 
 
-def encode_request(request: Request, *, suspends_foreign_keys: bool = False) -> bytes:
-    return (_WITHOUT_FOREIGN_KEYS if suspends_foreign_keys else _PLAIN) + _encode(request)
+def encode_request(request: Request, isolation: Isolation = Isolation.BATCHED) -> bytes:
+    return b"%b%c%b" % (HEADER, isolation, _encode(request))
 
 
-def suspends_foreign_keys(command: bytes) -> bool:
-    """Whether the command runs with foreign keys off, and checks them at its end."""
-    return command.startswith(_WITHOUT_FOREIGN_KEYS)
+def isolation_of(command: bytes) -> Isolation:
+    return _ISOLATION_BY_PREFIX.get(command[:_PREFIX_BYTES], Isolation.BATCHED)
 
 
 def decode_request(data: bytes) -> Request:
     """Raises `sqlite3.InterfaceError`."""
     try:
-        if data.startswith((_PLAIN, _WITHOUT_FOREIGN_KEYS)):
-            request = _decode_request(memoryview(data)[len(_PLAIN) :])
+        if data[:_PREFIX_BYTES] in _ISOLATION_BY_PREFIX:
+            request = _decode_request(memoryview(data)[_PREFIX_BYTES:])
             if _has_plain_values(request):
                 return request
     except (msgspec.DecodeError, ValueError, TypeError, RecursionError):

@@ -8,14 +8,13 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
-from .._connections import OWN_PREFIX, ROWID_MAX
-from .._functions import why_call_refused
+from .._connections import ROWID_MAX
 from .._statements import quoted, why_refused
 from .._tables import module_of, shadow_tables
 from .._transactions import OWN_TABLES
-from ._analysis import analyze, tokens_of
+from ._analysis import analyze
 from ._errors import reworded
-from ._format import MIGRATION_TABLE, SCHEMA, SQLITE_LIMITS
+from ._format import BACKOFF_TABLE, MIGRATION_TABLE, SCHEMA, SQLITE_LIMITS, TABLES
 from ._machine import MODULES
 
 MAGIC: Final = b"SQLite format 3\0"
@@ -50,13 +49,13 @@ def prepare_state(source: pathlib.Path, state: pathlib.Path) -> dict[str, int]:
         for statement in OWN_TABLES.values():
             db.execute(statement)
         db.execute("INSERT INTO aioraft_schema VALUES (1, ?)", [SCHEMA])
-        db.execute(SCHEMA.replace("TABLE", "TABLE IF NOT EXISTS", 1))  # an exported file has it
+        db.executescript(SCHEMA.replace("TABLE", "TABLE IF NOT EXISTS"))  # an exported file lists its migrations
     return counts
 
 
 def count_rows(db: sqlite3.Connection) -> dict[str, int]:
     """Return the number of rows in each of the application's ordinary tables."""
-    internal = shadow_tables(db.cursor()) | {MIGRATION_TABLE}
+    internal = shadow_tables(db.cursor()) | {MIGRATION_TABLE, BACKOFF_TABLE}
     return {
         name: db.execute(f"SELECT count(*) FROM {quoted(name)} NOT INDEXED").fetchall()[0][0]  # noqa: S608
         for kind, name, sql in db.execute(_USER_OBJECTS).fetchall()
@@ -78,7 +77,7 @@ def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
     with contextlib.closing(sqlite3.connect(uri, uri=True, isolation_level=None)) as opened:
         opened.execute("BEGIN")
         opened.execute("SELECT count(*) FROM sqlite_master").fetchall()  # pins the state, or fails if it is locked
-        opened.backup(target, pages=4096, progress=lambda *_: None)  # the callback lets Ctrl-C through
+        opened.backup(target, pages=4096, progress=lambda _status, _left, _total: None)  # lets Ctrl-C through
     if is_at_rest and source.stat().st_mtime_ns != before.st_mtime_ns:
         raise sqlite3.OperationalError("it has changed during the import: stop the program that writes to it")
 
@@ -90,6 +89,7 @@ def _check(db: sqlite3.Connection) -> None:
     if problems := list(_problems(db)):
         more = len(problems) - _PROBLEMS_SHOWN
         raise sqlite3.NotSupportedError("; ".join(problems[:_PROBLEMS_SHOWN]) + (more > 0) * f"; and {more} more")
+    db.execute("PRAGMA ignore_check_constraints = ON")  # in an exported file, they may depend on the time of the write
     if (found := db.execute("PRAGMA integrity_check(1)").fetchall()[0][0]) != "ok":
         raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {found}")
     if (orphan := db.execute("PRAGMA foreign_key_check").fetchone()) is not None:
@@ -102,7 +102,7 @@ def _check(db: sqlite3.Connection) -> None:
 def _problems(db: sqlite3.Connection) -> Iterator[str]:
     for kind, name, sql in db.execute(_USER_OBJECTS).fetchall():
         try:
-            if sql != SCHEMA:
+            if sql not in TABLES:
                 _check_object(db, kind, name, sql)
         except (sqlite3.NotSupportedError, sqlite3.OperationalError) as error:
             yield f"{kind} {name}: {error}"
@@ -111,49 +111,39 @@ def _problems(db: sqlite3.Connection) -> Iterator[str]:
 
 
 def _check_object(db: sqlite3.Connection, kind: str, name: str, sql: str) -> None:
-    if name.lower().startswith(OWN_PREFIX):
-        raise sqlite3.NotSupportedError(f"names that begin with {OWN_PREFIX} are reserved")
     if _is_virtual(sql) and module_of(sql) not in MODULES:
         raise sqlite3.NotSupportedError(f"the module {module_of(sql)} is not supported")
     analyze(sql)
-    if (reason := why_refused(sql) or (None if kind == "view" else _why_nondeterministic(sql))) is not None:
+    if (reason := why_refused(sql)) is not None:
         raise sqlite3.NotSupportedError(reworded(reason))
-    if kind == "view" or _is_virtual(sql):
-        db.execute(f"EXPLAIN SELECT * FROM {quoted(name)}").close()  # noqa: S608
-    elif kind == "table":
-        _check_table(db, name)
+    if _is_virtual(sql):
+        search = f"WHERE {quoted(name)} MATCH 'a'" if module_of(sql) in ("fts3", "fts4", "fts5") else ""
+        db.execute(f"SELECT 1 FROM {quoted(name)} {search} LIMIT 1").fetchall()  # noqa: S608 - loads its tokenizer
+    elif kind in ("table", "view"):
+        columns = [quoted(column) for (column,) in db.execute("SELECT name FROM pragma_table_info(?)", [name])]
+        _compile_changes(db, quoted(name), columns)
+        if kind == "table":
+            _check_rows(db, quoted(name), columns)
 
 
-def _check_table(db: sqlite3.Connection, name: str) -> None:
-    table = quoted(name)
-    columns = [quoted(column) for (column,) in db.execute("SELECT name FROM pragma_table_info(?)", [name])]
-    # Compiling these finds the application's own functions and collations, even in defaults, indexes and triggers.
+def _compile_changes(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
+    """Find the application's own functions and collations, even in defaults, indexes and triggers."""
     assignments = ", ".join(f"{column} = {column} < {column}" for column in columns)
     for change in (f"INSERT INTO {table} DEFAULT VALUES", f"UPDATE {table} SET {assignments}", f"DELETE FROM {table}"):  # noqa: S608
-        with contextlib.suppress(sqlite3.ProgrammingError):  # EXPLAIN may accept an unknown function
-            db.execute(change, ["a surplus parameter, which keeps the statement from running"])
+        try:
+            with contextlib.suppress(sqlite3.ProgrammingError):  # EXPLAIN may accept an unknown function
+                db.execute(change, ["a surplus parameter, which keeps the statement from running"])
+        except sqlite3.OperationalError as error:
+            if not str(error).endswith("because it is a view"):
+                raise
+
+
+def _check_rows(db: sqlite3.Connection, table: str, columns: list[str]) -> None:
     sizes = ", ".join(f"max(length(CAST({column} AS BLOB)))" for column in columns)
     db.execute(f"SELECT {sizes} FROM {table}").fetchall()  # noqa: S608
     with contextlib.suppress(sqlite3.OperationalError):  # WITHOUT ROWID
         if db.execute(f"SELECT 1 FROM {table} WHERE _rowid_ = ?", [ROWID_MAX]).fetchall():  # noqa: S608
             raise sqlite3.NotSupportedError(f"it has the rowid {ROWID_MAX}, after which SQLite chooses at random")
-
-
-def _why_nondeterministic(sql: str) -> str | None:
-    """The nodes would reject each write that evaluates such a default or trigger."""
-    words = [word.lower() for word in tokens_of(sql)]
-    calls: list[list[str]] = [[]]
-    for position, word in enumerate(words):
-        if word == "(":
-            is_table = words[position - 2] in ("table", "into", "on", "references")
-            calls.append(["" if is_table else words[position - 1]])
-        elif word == ")":
-            name, *arguments = calls.pop()
-            if (reason := why_call_refused(name, arguments)) is not None:
-                return reason
-        elif word.startswith("'"):
-            calls[-1].append(word[1:-1])
-    return None
 
 
 def _is_virtual(sql: str) -> bool:

@@ -11,10 +11,12 @@ from ... import ConfigError, Entry
 from ..._binding._runtime import runtime
 from .._connections import Writer, why_forbidden
 from .._machine import SQLiteStateMachine
+from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION
 from ._errors import ConstraintViolation, SQLError
 from ._execution import Reads, Writes
 from ._format import (
+    BACKOFF_TABLE,
     MIGRATION_TABLE,
     SCHEMA,
     SQLITE_LIMITS,
@@ -22,7 +24,7 @@ from ._format import (
     Table,
     decode_request,
     encode_answer,
-    suspends_foreign_keys,
+    isolation_of,
 )
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
@@ -50,7 +52,7 @@ class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_resu
 
     schema: ClassVar[Mapping[int, str]] = {1: SCHEMA}
 
-    __suspends_foreign_keys__ = staticmethod(suspends_foreign_keys)
+    __isolation_of__ = staticmethod(isolation_of)
 
     def __init_subclass__(cls, **options: Any) -> None:
         for name in ("schema", "apply", "query"):
@@ -74,10 +76,11 @@ class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_resu
     @final
     def apply(self, entry: Entry) -> bytes:
         """Run the statements of a write or a migration."""
-        writer, command = cast("Writer", self.db), entry.data
-        request = decode_request(command)
-        run = _migrate if request.migration is not None else _write
-        return encode_answer(run(writer, request, checks_foreign_keys=suspends_foreign_keys(command)))
+        writer, request = cast("Writer", self.db), decode_request(entry.data)
+        if request.migration is None:
+            return encode_answer(_write(writer, request, entry))
+        _migrate(writer, request, entry, *request.migration)
+        return encode_answer([])
 
     @final
     def query(self, question: bytes) -> bytes:
@@ -85,8 +88,8 @@ class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_resu
         return encode_answer(Reads(self.db).run(decode_request(question).steps))
 
 
-def _write(writer: Writer, request: Request, *, checks_foreign_keys: bool) -> list[Table]:
-    if not checks_foreign_keys:
+def _write(writer: Writer, request: Request, entry: Entry) -> list[Table]:
+    if isolation_of(entry.data) is not Isolation.WITHOUT_FOREIGN_KEYS:
         return Writes(writer).run(request.steps)
     try:
         already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
@@ -107,18 +110,16 @@ def _write(writer: Writer, request: Request, *, checks_foreign_keys: bool) -> li
     return tables
 
 
-def _migrate(writer: Writer, request: Request, *, checks_foreign_keys: bool) -> list[Table]:
-    name, digest = cast("tuple[str, str]", request.migration)
+def _migrate(writer: Writer, request: Request, entry: Entry, name: str, digest: str) -> None:
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
-        return []
+        return
     began = runtime.monotonic()
     try:
-        _write(writer, request, checks_foreign_keys=checks_foreign_keys)
+        _write(writer, request, entry)
     except SQLError as error:
-        error.duration_s = runtime.monotonic() - began
+        error.began_s, error.duration_s = entry.wall_time or 0.0, runtime.monotonic() - began
         raise
     writer.execute(_RECORD_MIGRATION, [name, digest, "".join(step.sql for step in request.steps)])
-    return []
 
 
 def _why_forbidden(writer: Writer, action: int, first: str, second: str | None, database: str | None) -> str | None:
@@ -129,6 +130,8 @@ def _why_forbidden(writer: Writer, action: int, first: str, second: str | None, 
         )
     if action == sqlite3.SQLITE_CREATE_VTABLE and (second or "").lower() not in MODULES:
         return f"the module {second} cannot be replicated: only full-text and spatial virtual tables are supported"
+    if first == BACKOFF_TABLE:
+        return None
     if first == MIGRATION_TABLE:
         is_rename = action == sqlite3.SQLITE_UPDATE and second == "name"
         if is_rename or writer.current_sql == _RECORD_MIGRATION:

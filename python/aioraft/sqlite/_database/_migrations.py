@@ -19,7 +19,10 @@ from ._requests import Script
 MigrationSource: TypeAlias = Mapping[str, str] | str | os.PathLike[str]
 
 _UNDO_FILE: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d._]*__.*")
-_UNDO_SECTION: Final = re.compile(r"^\s*--\s*(migrate:|\+goose |\+migrate )down\b", re.IGNORECASE | re.MULTILINE)
+_UNDO_SECTION: Final = re.compile(
+    r"^[ \t#]*--+[ \t]*((migrate:|\+goose |\+migrate )down\b|(!?downs?( migration)?|//@undo|.*drop below)[ \t\r:-]*$)",
+    re.IGNORECASE | re.MULTILINE,
+)
 """Other tools keep the SQL that reverts a migration beside it. Running that would drop the new tables again."""
 
 

@@ -8,6 +8,7 @@ import copy
 import hashlib
 import logging
 import math
+import sqlite3
 from typing import Any, Final
 
 from ..._binding._background._loops import retry_delay_s
@@ -27,6 +28,7 @@ from ..._binding._errors import (
 from ..._binding._runtime import runtime
 from ..._binding._runtime._pacing import ignore_failure
 from ..._binding._runtime._tasks import start_task
+from ._backoff import read_backoff, store_backoff
 from ._errors import MigrationError, SQLError, sql_error_in
 from ._format import decode_answer
 from ._migrations import Migration, first_pending
@@ -38,8 +40,6 @@ _RECHECK_S: Final = 1.0
 """How long a failure is reported without looking whether another process has run the migration."""
 
 _BACKOFF_MAX_S: Final = 60.0
-_BACKOFF_PER_DURATION: Final = 10
-"""An attempt blocks every node, so a slow one waits longer than the maximum."""
 
 _PROBE_S: Final = 0.5
 
@@ -59,6 +59,7 @@ class Migrator:
         """An attempt up to this index is outdated, because the cause of its failure may have been removed."""
         self._failure: MigrationError | None = None
         self._failure_count = 0
+        self._is_forced = False
         self._recheck_at_s = self._retry_at_s = -math.inf
 
     @classmethod
@@ -67,6 +68,8 @@ class Migrator:
         return migrator
 
     def end_backoff(self) -> None:
+        """The cluster's backoff ends only for a retry. A restart loop must not repeat a slow migration."""
+        self._is_forced = self._failure is not None
         self._recheck_at_s = self._retry_at_s = -math.inf
         if self._running is None:
             self._known_index = None
@@ -121,7 +124,7 @@ class Migrator:
         try:
             [applied] = decode_answer(await self._node.query(_LIST_APPLIED, stale=stale, timeout=None))
         except Exception as error:
-            if isinstance(error, RaftError) and not isinstance(error, RemoteError):
+            if isinstance(error, RaftError) and not isinstance(error, RemoteError | ConfigError):
                 raise
             raise ConfigError(
                 "the nodes do not answer SQL: start them with state_machine=aioraft.sqlite.Database"
@@ -135,7 +138,11 @@ class Migrator:
             raise self._failure.with_traceback(None)
         if (known_index := self._known_index) is None:
             known_index = self._known_index = await self._node.read_barrier(timeout=None)
-        key = f"aioraft migration {hashlib.sha256(migration.command).hexdigest()} {self._attempts[name]}"
+        command_digest = hashlib.sha256(migration.command).hexdigest()
+        if not self._is_forced and (text := await read_backoff(self._node, command_digest)) is not None:
+            message = f"migration {name!r} has failed, and its next attempt waits for a backoff: {text}"
+            raise MigrationError(message, name) from sqlite3.DatabaseError(text)
+        key = f"aioraft migration {command_digest} {self._attempts[name]}"
         self._attempts[name] += 1
         self._running = migration
         try:
@@ -146,16 +153,16 @@ class Migrator:
         except NotCommittedError as error:  # as in a read-only client
             raise MigrationError(f"migration {name!r} has not run, and cannot run from here: {error}", name) from None
         except ApplyError as error:
+            failure = sql_error_in(error.__cause__) or SQLError("DatabaseError", str(error))
+            await store_backoff(self._node, command_digest, failure)
             if error.index > known_index:
-                self._known_index = error.index
-                failure = sql_error_in(error.__cause__) or SQLError("DatabaseError", str(error))
+                self._known_index, self._is_forced = error.index, False
                 raise self._back_off(name, failure) from failure.for_caller()
         finally:
             self._running = None
 
     def _back_off(self, name: str, failure: SQLError) -> MigrationError:
         self._failure_count += 1
-        backoff_s = retry_delay_s(self._failure_count, _RECHECK_S, _BACKOFF_MAX_S)
-        self._retry_at_s = runtime.monotonic() + max(backoff_s, _BACKOFF_PER_DURATION * failure.duration_s)
+        self._retry_at_s = runtime.monotonic() + retry_delay_s(self._failure_count, _RECHECK_S, _BACKOFF_MAX_S)
         where = "" if failure.position is None else f" at statement {failure.position + 1}"
         return MigrationError(f"migration {name!r} has failed{where}, and has changed nothing: {failure.text}", name)

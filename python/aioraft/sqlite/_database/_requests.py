@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._errors import describe_type
 from .._statements import parse_pragma
+from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
 from ._format import Bindings, Request, Step, encode_request
 from ._values import Statement
@@ -27,11 +28,11 @@ _DEFERRING_PRAGMAS: Final = {
 class RequestBuilder:
     """Its methods raise a `sqlite3.Error` or TypeError for what cannot be sent."""
 
-    __slots__ = ("_is_write", "_suspends_foreign_keys", "steps")
+    __slots__ = ("_is_write", "_isolation", "steps")
 
-    def __init__(self, *, is_write: bool, suspends_foreign_keys: bool = False) -> None:
+    def __init__(self, *, is_write: bool, isolation: Isolation = Isolation.BATCHED) -> None:
         self.steps: list[Step] = []
-        self._is_write, self._suspends_foreign_keys = is_write, suspends_foreign_keys
+        self._is_write, self._isolation = is_write, isolation
 
     def add(
         self, sql: str, all_parameters: Iterable[object], expect: int | None = None, *, recursive: bool = False
@@ -45,8 +46,7 @@ class RequestBuilder:
             statement.require_write()
         else:
             statement.require_read()
-        # With foreign keys on, rebuilding a table would delete its child rows.
-        self._suspends_foreign_keys |= statement.drops_table
+        self._isolation = max(self._isolation, statement.isolation)
         self.steps.append(Step(statement.sql, [_bindings(statement, given) for given in all_parameters], expect))
         return self
 
@@ -59,7 +59,7 @@ class RequestBuilder:
 
     def encode(self, migration: tuple[str, str] | None = None) -> bytes:
         try:
-            return encode_request(Request(self.steps, migration), suspends_foreign_keys=self._suspends_foreign_keys)
+            return encode_request(Request(self.steps, migration), self._isolation)
         except UnicodeEncodeError:
             raise sqlite3.DataError("a parameter has a lone surrogate, which is not valid text: pass bytes") from None
 
@@ -80,19 +80,22 @@ class Script(NamedTuple):
             pragma, value = parse_pragma(statement.sql) if statement.verb == "PRAGMA" else ("", None)
             if statement.verb in ("BEGIN", "COMMIT", "END"):
                 is_in_transaction = statement.verb == "BEGIN"
+            elif pragma == "writable_schema":
+                raise sqlite3.NotSupportedError("a dump with virtual tables cannot be run: use `aioraft import-sqlite`")
             elif pragma in _DEFERRING_PRAGMAS and value is not None:
                 suspends_foreign_keys |= value in _DEFERRING_PRAGMAS[pragma]
             elif pragma != "foreign_key_check" or not (kept or suspends_foreign_keys):
                 kept.append(statement)
         if is_in_transaction:
-            raise sqlite3.ProgrammingError("the script has a BEGIN without a COMMIT, so it may be incomplete")
+            raise sqlite3.ProgrammingError("the script has a BEGIN without a COMMIT: it is incomplete, or rolls back")
         if not kept:
             raise sqlite3.ProgrammingError("the script has no statement")
         is_read = all(statement.is_read for statement in kept)
         return cls([Statement(statement.sql) for statement in kept], suspends_foreign_keys, is_read)
 
     def as_write(self) -> RequestBuilder:
-        return RequestBuilder(is_write=True, suspends_foreign_keys=self.suspends_foreign_keys).add_all(self.statements)
+        isolation = Isolation.WITHOUT_FOREIGN_KEYS if self.suspends_foreign_keys else Isolation.BATCHED
+        return RequestBuilder(is_write=True, isolation=isolation).add_all(self.statements)
 
 
 def _bindings(statement: Analysis, given: Any) -> Bindings:

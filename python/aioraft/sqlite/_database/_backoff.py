@@ -1,0 +1,42 @@
+"""The cluster's backoff after a slow migration has failed.
+
+Each attempt blocks every node, and a bad release often restarts in a loop, so the backoff is stored in the database. A
+caller writes it, because each node measures another duration.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any, Final
+
+from ..._binding._cluster._calls import Calls
+from ..._binding._errors import ProposalError
+from ..._binding._runtime import runtime
+from ._errors import SQLError
+from ._format import decode_answer
+from ._requests import RequestBuilder
+
+_SLOW_S: Final = 0.25
+_BACKOFF_PER_DURATION: Final = 10
+
+_READ: Final = "SELECT error FROM aioraft_migration_backoff WHERE command = ? AND until_s > ?"
+_STORE: Final = """
+    INSERT INTO aioraft_migration_backoff VALUES (?, ?, ?)
+    ON CONFLICT (command) DO UPDATE SET until_s = max(until_s, excluded.until_s), error = excluded.error
+"""
+
+
+async def read_backoff(node: Calls[Any], command_digest: str) -> str | None:
+    """Return the error of the last attempt if the next one must wait."""
+    request = RequestBuilder(is_write=False).add(_READ, [(command_digest, runtime.wall_ns() / 1e9)])
+    [found] = decode_answer(await node.query(request.encode(), timeout=None))
+    return str(found.rows[0][0]) if found.rows else None
+
+
+async def store_backoff(node: Calls[Any], command_digest: str, failure: SQLError) -> None:
+    if failure.duration_s < _SLOW_S:
+        return
+    until_s = failure.began_s + (1 + _BACKOFF_PER_DURATION) * failure.duration_s
+    request = RequestBuilder(is_write=True).add(_STORE, [(command_digest, until_s, failure.text)])
+    with contextlib.suppress(ProposalError):  # the migration's own error matters more
+        await node.propose(request.encode(), timeout=None)
