@@ -73,8 +73,8 @@ async def fill(home):
         return {"format": 8, "rows": await first.query(b"")}
 
 
-def main():
-    archive = pathlib.Path(__file__).with_name(f"sqlite-8-{aioraft.__version__}.tar.gz")
+def write_archive(stem, fill):
+    archive = pathlib.Path(__file__).with_name(f"{stem}.tar.gz")
     with tempfile.TemporaryDirectory() as name:
         home = pathlib.Path(name)
         (home / "expected.json").write_text(json.dumps(asyncio.run(fill(home)), indent=2) + "\n")
@@ -84,4 +84,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    write_archive(f"sqlite-8-{aioraft.__version__}", fill)

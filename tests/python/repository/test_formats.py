@@ -12,9 +12,11 @@ from typing import Any
 import pytest
 
 import aioraft
+import aioraft.sqlite
 import caches_archive
 import catalog_archive
 import cluster_archive
+import database_archive
 import jobs_archive
 import lists_archive
 import make_archive
@@ -94,6 +96,18 @@ async def test_a_sqlite_cluster_keeps_its_rows_its_schema_and_its_groups(name, m
             with pytest.raises(aioraft.ApplyError, match="UNIQUE"):
                 await nodes[-1].propose(sqlite_archive.insert("twice"))
             assert (await jobs.get()).item == "welcome"
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_the_commands_of_a_database_keep_their_outcomes(tmp_path):
+    folder, expected = unpacked(make_archive.HERE / "database-1.tar.gz", tmp_path)
+    assert database_archive.outcomes_in(tmp_path / "backup") == expected["outcomes"]
+    assert _cli.main(["restore", str(tmp_path / "backup"), str(tmp_path / "restored")]) == 0
+    for data_dir in (folder, tmp_path / "restored"):
+        async with database_archive.node(data_dir) as node:
+            db = aioraft.sqlite.connect(node, migrations=database_archive.MIGRATIONS)
+            assert await database_archive.rows_of(db) == expected["rows"]
 
 
 @pytest.mark.asyncio
