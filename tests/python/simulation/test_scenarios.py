@@ -43,6 +43,7 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
         ("terms", "term-not-sent"),
         ("versions", "last-member-not-awaited"),
         ("divergence", "state-not-pinned"),
+        ("statements", "rebuild-cascades"),
     ],
 )
 def test_a_planted_bug_is_found(name, bug):

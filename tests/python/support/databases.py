@@ -7,9 +7,17 @@ import pathlib
 import sqlite3
 
 import aioraft
-from aioraft.sqlite import SQLiteStateMachine
+from aioraft.sqlite import Database, SQLiteStateMachine, connect
+from aioraft.testing import Cluster
 
 DATE_S, DATE = 981173106.5, "2001-02-03 04:05:06"
+
+ACCOUNTS = {
+    "accounts": """
+        CREATE TABLE account (id INTEGER PRIMARY KEY, name TEXT UNIQUE);
+        CREATE TABLE note (account INTEGER REFERENCES account ON DELETE CASCADE)
+    """
+}
 
 
 class Ledger(aioraft.StateMachine[int], folder=True):
@@ -112,6 +120,12 @@ def run(machine, *statements):
     if isinstance(outcome, Exception):
         raise outcome
     return outcome
+
+
+@contextlib.asynccontextmanager
+async def connected(migrations=ACCOUNTS):
+    async with Cluster(1, Database) as cluster:
+        yield connect(cluster.nodes[0], migrations=migrations)
 
 
 def tamper(folder, script):

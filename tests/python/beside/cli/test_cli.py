@@ -225,6 +225,6 @@ def test_a_shell_completes_commands_options_and_their_values(
 
 
 def test_the_help_lists_each_command_once_and_the_daily_ones_first() -> None:
-    listed = re.findall(r"^   ([a-z]+)  ", help_of(), re.MULTILINE)
+    listed = re.findall(r"^   ([a-z-]+)  ", help_of(), re.MULTILINE)
     assert sorted(listed) == sorted(it.name for it in _cli.commands())
     assert listed[0] == "status"
