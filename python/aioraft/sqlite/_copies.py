@@ -86,7 +86,8 @@ class Copies:
     def rebuilt(self, source: pathlib.Path, page_bytes: int, auto_vacuum: int = 0) -> Generator[pathlib.Path]:
         """Copy a database to a file with this page size. `auto_vacuum` is for a source without that mode."""
         with self._scratch_file() as copy:
-            with self._readers.for_maintenance(source) as cursor:
+            # From a read-only connection, VACUUM INTO renumbers the rows of a table with a CHECK constraint.
+            with self._readers.for_maintenance(source, is_read_only=False) as cursor:
                 ranges = _rowid_ranges(cursor)
                 cursor.executescript(f"PRAGMA query_only = OFF; PRAGMA page_size = {page_bytes}")
                 if auto_vacuum:

@@ -80,25 +80,25 @@ class Readers:
             reader = self.of_thread.reader = self._open(self._path, is_confined=True)
         return reader
 
-    def open_unlimited(self, path: pathlib.Path) -> Reader:
+    def open_unlimited(self, path: pathlib.Path, *, is_read_only: bool = True) -> Reader:
         """Open the database or a copy with the application's functions and collations, but without its limits."""
-        reader = self._open(path)
+        reader = self._open(path, is_read_only=is_read_only)
         reader.set_progress_handler(None, 0)
         reader.set_authorizer(None)
         reader.text_factory = decode_text
         return reader
 
     @contextlib.contextmanager
-    def for_maintenance(self, path: pathlib.Path) -> Generator[sqlite3.Cursor]:
-        reader = self.open_unlimited(path)
+    def for_maintenance(self, path: pathlib.Path, *, is_read_only: bool = True) -> Generator[sqlite3.Cursor]:
+        reader = self.open_unlimited(path, is_read_only=is_read_only)
         try:
             with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
                 yield cursor
         finally:
             reader.close_for_good()
 
-    def _open(self, path: pathlib.Path, *, is_confined: bool = False) -> Reader:
-        reader = connect(path, Reader, is_read_only=True, is_confined=is_confined)
+    def _open(self, path: pathlib.Path, *, is_confined: bool = False, is_read_only: bool = True) -> Reader:
+        reader = connect(path, Reader, is_read_only=is_read_only, is_confined=is_confined)
         reader.is_confined, reader.of_current_thread = is_confined, self.current
         with self.lending(reader):
             self._configure(reader)

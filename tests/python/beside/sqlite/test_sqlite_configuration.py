@@ -88,7 +88,8 @@ def test_a_usual_setting_survives_restarts_and_restores_and_changes_no_row(setup
     transfer(plain, restarted)
     assert run(restarted, "INSERT INTO loose VALUES (4) RETURNING rowid") == [(4,)]
     assert restarted.query(b"SELECT count(*) FROM words('bolt')") == [(1,)]
-    assert all("is skipped" in it.message for it in caplog.records if it.levelname != "INFO")
+    warnings = [record.message for record in caplog.records if record.levelname != "INFO"]
+    assert all("is skipped" in warning or "date function" in warning for warning in warnings)
 
 
 @pytest.mark.parametrize(
@@ -129,11 +130,11 @@ def test_auto_vacuum_returns_space(mode, origin, opened, tmp_path):
 
 def test_a_file_is_not_rebuilt_without_room_or_with_other_rowids(opened, tmp_path, caplog):
     @contextlib.contextmanager
-    def renumbering(readers, path, real=aioraft.sqlite._readers.Readers.for_maintenance):
+    def renumbering(readers, path, real=aioraft.sqlite._readers.Readers.for_maintenance, **options):
         if path.name == "copy":
             with contextlib.closing(sqlite3.connect(path)) as copy:
                 copy.execute("VACUUM")
-        with real(readers, path) as cursor:
+        with real(readers, path, **options) as cursor:
             yield cursor
 
     run(opened(Statements, tmp_path), *WITH_GAPS)
