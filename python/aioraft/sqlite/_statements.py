@@ -44,6 +44,7 @@ _READS_CLOCK: Final = re.compile(
     r"|\b(STRFTIME|TIMEDIFF) \( ('[^']*' \)|\S+ , 'now')",
     re.IGNORECASE,
 )
+_DATE_CALL: Final = re.compile(r"(?<! ON )\b(DATE|TIME|DATETIME|JULIANDAY|UNIXEPOCH|STRFTIME|TIMEDIFF) \(")
 _CLOCK_IN_INDEX: Final = (
     "an index or a generated column must give the same value at all times, or the file is damaged: leave 'now' out"
 )
@@ -81,6 +82,11 @@ def why_refused(sql: str) -> str | None:
     if any(map(_READS_CLOCK.search, _recomputed_parts(normalised(sql)))):
         return _CLOCK_IN_INDEX
     return next((reason for pattern, reason in _REFUSED.items() if pattern.search(words)), None)
+
+
+def recomputes_date(sql: str) -> bool:
+    """Whether this is an index, or has a generated column, that calls a date function."""
+    return any(map(_DATE_CALL.search, _recomputed_parts(normalised(sql))))
 
 
 def _recomputed_parts(statement: str) -> Iterator[str]:

@@ -19,7 +19,7 @@ from ._connections import Writer, connect
 from ._copies import Copies, content_of, replace_content
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
-from ._statements import normalised
+from ._statements import normalised, recomputes_date
 from ._transactions import Isolation, Transactions
 from ._wal import Wal
 from ._watchdog import Watchdog
@@ -74,6 +74,7 @@ class Store:
             self._configuration.set_up_writer(writer)
             self._transactions = Transactions(machine, path, writer, self.readers, isolation_of)
             self._create_or_check()
+            self._warn_of_indexed_dates()
             self._enable_auto_vacuum()
             self.wal = Wal(path, writer, functools.partial(self.readers.interrupt_all, is_for_wal=True))
             opened.callback(self.wal.close)
@@ -122,6 +123,17 @@ class Store:
                     f"{name}.schema[{version}] is not the SQL that this database has run: put that back (it is in the "
                     "table aioraft_schema), and make your change in a new version. If the other members have run this "
                     "build's SQL, move the folder state-machine away, and start this node again"
+                )
+
+    def _warn_of_indexed_dates(self) -> None:
+        """`Database` rejects these. Here that would change the outcome of entries that 0.3.0 has accepted."""
+        definitions = "SELECT CAST(name AS BLOB), CAST(sql AS BLOB) FROM sqlite_master WHERE sql NOT NULL"
+        for name, sql in self._writer.own.execute(definitions).fetchall():
+            if recomputes_date(decode_text(sql)):
+                _log.warning(
+                    "%r calls a date function in an index or a generated column. If that gets the text 'now', the "
+                    "index becomes corrupt, which can stop every node: use the column itself, or substr()",
+                    decode_text(name),
                 )
 
     def _enable_auto_vacuum(self) -> None:
