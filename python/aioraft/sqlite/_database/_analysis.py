@@ -17,7 +17,7 @@ from .._connections import DESCRIBING_PRAGMAS
 from .._statements import parse_pragma, split_script
 from .._transactions import Isolation
 from ._format import STATEMENT_BYTES_MAX
-from ._schema_rules import check_schema_change, unquoted
+from ._schema_rules import check_schema_change, configures_fts5, unquoted
 
 ALLOW_RECURSION: Final = "/* allow recursion */"
 """The permission is part of the text, so that it does not depend on the statements that a node has cached."""
@@ -132,19 +132,9 @@ def _verb(words: Sequence[str]) -> str:
 def _isolation(sql: str, verb: str, words: list[str]) -> Isolation:
     if words[:2] == ["DROP", "TABLE"]:  # with foreign keys on, rebuilding a table would delete its child rows
         return Isolation.WITHOUT_FOREIGN_KEYS
-    if verb in _SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and _configures_fts5(words)):
+    if verb in _SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and configures_fts5(words)):
         return Isolation.ALONE
     return Isolation.BATCHED
-
-
-def _configures_fts5(words: list[str]) -> bool:
-    """Recognize `INSERT INTO t (t, rank)`. A rollback does not undo that in the connection."""
-    try:
-        at = words.index("(", words.index("INTO"))
-        table, _, first, _, second = map(unquoted, words[at - 1 : at + 4])
-    except ValueError:  # it has no list of columns
-        return False
-    return {first, second} == {table, "rank"}
 
 
 def _is_read(sql: str, verb: str, words: list[str]) -> bool:

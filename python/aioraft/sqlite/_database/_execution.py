@@ -62,19 +62,15 @@ class Reads:
         return _with_rows(table, rows)
 
     def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
-        try:
-            table.columns = [column[0] for column in cursor.description or ()]
-            if len(set(table.columns)) < len(table.columns):
-                [(duplicate, _)] = collections.Counter(table.columns).most_common(1)
-                raise sqlite3.ProgrammingError(f"several columns are named {duplicate!r}: rename them with AS")
-            bytes_max, count = len(rows) + self._bytes_left, 0
-            for count, row in enumerate(cursor, start=1):
-                _encode_into(row, rows, -1)
-                if len(rows) > bytes_max or count > self._rows_left:
-                    raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
-        except BaseException:
-            cursor.close()  # the traceback would keep its statement running
-            raise
+        table.columns = [column[0] for column in cursor.description or ()]
+        if len(set(table.columns)) < len(table.columns):
+            [(duplicate, _)] = collections.Counter(table.columns).most_common(1)
+            raise sqlite3.ProgrammingError(f"several columns are named {duplicate!r}: rename them with AS")
+        bytes_max, count = len(rows) + self._bytes_left, 0
+        for count, row in enumerate(cursor, start=1):
+            _encode_into(row, rows, -1)
+            if len(rows) > bytes_max or count > self._rows_left:
+                raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
         table.rowcount += count
         self._bytes_left, self._rows_left = bytes_max - len(rows), self._rows_left - count
 

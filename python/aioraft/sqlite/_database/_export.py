@@ -15,7 +15,7 @@ from ..._binding._wire._entries import APPLICATION
 from .._machine import FILE_NAME
 from .._transactions import OWN_TABLES
 from ._errors import ConstraintViolation
-from ._format import BACKOFF_TABLE, HEADER, MIGRATION_TABLE
+from ._format import BACKOFF_TABLE, MIGRATION_TABLE
 from ._import import MAGIC, count_rows
 from ._machine import Database
 
@@ -38,11 +38,10 @@ def export_backup(backup: str, folder: pathlib.Path) -> Export:
     """Write the database into the empty `folder`. Raises `ConfigError` if the backup has none."""
     chunks, _, _, tail = _core.open_backup(backup, None)
     path = folder / FILE_NAME
-    if chunks is not None:
-        if not (first := next(chunks, b"")).startswith(MAGIC):
-            raise ConfigError("its state is not a SQLite database: read replicated objects with `aioraft export`")
-        with path.open("wb") as file:
-            file.writelines(itertools.chain([first], chunks))
+    if chunks is None or not (first := next(chunks, b"")).startswith(MAGIC):
+        raise ConfigError("its state is not a SQLite database: read replicated objects with `aioraft export`")
+    with path.open("wb") as file:
+        file.writelines(itertools.chain([first], chunks))
     errors = [] if tail is None else _replay(tail, folder)
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as db:
         db.execute("PRAGMA journal_mode = DELETE").fetchall()
@@ -53,18 +52,15 @@ def export_backup(backup: str, folder: pathlib.Path) -> Export:
 
 
 def _replay(tail: Iterator[_core.Entry], folder: pathlib.Path) -> list[str]:
-    has_base, machine = (folder / FILE_NAME).exists(), Database()
-    if has_base:
-        with contextlib.closing(sqlite3.connect(folder / FILE_NAME)) as db:
-            if not db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [MIGRATION_TABLE]).fetchall():
-                raise ConfigError(_NEEDS_OWN_CODE)
+    with contextlib.closing(sqlite3.connect(folder / FILE_NAME)) as db:
+        if not db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", [MIGRATION_TABLE]).fetchall():
+            raise ConfigError(_NEEDS_OWN_CODE)
+    machine = Database()
     errors: list[str] = []
     commands = (entry for entry in tail if entry.kind == APPLICATION)
     machine.open_folder(folder)
     try:
         while entries := list(itertools.islice(commands, _ENTRIES_PER_TRANSACTION)):
-            if not has_base and not all(entry.data.startswith(HEADER) for entry in entries):
-                raise ConfigError(_NEEDS_OWN_CODE)
             failures = (outcome for outcome in machine.apply_batch(entries) if isinstance(outcome, Exception))
             errors += (str(failure) for failure in failures if not isinstance(failure, ConstraintViolation))
     finally:

@@ -60,12 +60,17 @@ class Migrator:
         self._failure: MigrationError | None = None
         self._failure_count = 0
         self._is_forced = False
+        """Whether the next attempt ignores the cluster's backoff."""
         self._recheck_at_s = self._retry_at_s = -math.inf
 
     @classmethod
     def of(cls, node: Calls[Any], migrations: tuple[Migration, ...]) -> Migrator:
         migrator: Migrator = node._log.attachments.setdefault((cls, migrations), cls(node, migrations))
         return migrator
+
+    @property
+    def is_running(self) -> bool:
+        return self._running is not None
 
     def end_backoff(self) -> None:
         """The cluster's backoff ends only for a retry. A restart loop must not repeat a slow migration."""

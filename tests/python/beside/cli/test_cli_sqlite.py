@@ -2,13 +2,15 @@
 
 import contextlib
 import json
+import os
 import sqlite3
 
 import pytest
 
+import aioraft
 from aioraft import _cli
 from aioraft._cli._command import ExitStatus
-from aioraft.sqlite import Database, connect
+from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.testing import Cluster
 from databases import ACCOUNTS, Ledger, Statements, sql
 from moments import RETAINING, now, restored_node
@@ -19,11 +21,12 @@ pytestmark = pytest.mark.slow
 SHOP = """
     PRAGMA page_size = 1024; PRAGMA journal_mode = WAL;
     CREATE TABLE "the shop" (id INTEGER PRIMARY KEY AUTOINCREMENT, zone CHECK (zone IN ('cet', 'utc')));
-    CREATE TABLE random (shop REFERENCES "the shop", data, at DEFAULT CURRENT_TIMESTAMP);
+    CREATE TABLE random (shop REFERENCES "the shop", data, at DEFAULT CURRENT_TIMESTAMP CHECK (at <= datetime()));
     CREATE VIEW lucky AS SELECT random();
     CREATE VIRTUAL TABLE docs USING fts5 (text);
     CREATE TRIGGER indexing AFTER INSERT ON "the shop" BEGIN INSERT INTO docs VALUES (new.zone); END;
     INSERT INTO "the shop" VALUES (1, 'utc'), (9, 'cet'); DELETE FROM "the shop" WHERE id = 9;
+    PRAGMA ignore_check_constraints = ON;
     INSERT INTO random (rowid, shop, data) VALUES (5, 1, randomblob(3000000));
     ANALYZE;
 """
@@ -89,6 +92,21 @@ async def test_a_file_survives_two_imports_and_exports(capsys, tmp_path):
         assert not rows_in(source, "SELECT 1 FROM sqlite_master WHERE name IN ('aioraft_position', 'sqlite_stat1')")
 
 
+@pytest.mark.asyncio
+async def test_a_failed_migration_is_reported_and_retried_in_an_imported_cluster(capsys, tmp_path):
+    """Its log is in a later epoch, where plain and qualified indexes differ."""
+    create(tmp_path / "source.db", "CREATE TABLE t (x); INSERT INTO t VALUES (1), (1)")
+    await Typed(capsys)("import-sqlite", str(tmp_path / "source.db"), str(tmp_path / "data"))
+    migrations = {"unique": "CREATE UNIQUE INDEX one ON t (x)"}
+    async with restored_node(tmp_path / "data", state_machine=Database) as node:
+        async with aioraft.connect(node.address, cluster="aioraft.testing") as client:
+            for caller in (node, client):
+                with pytest.raises(MigrationError):
+                    await connect(caller, migrations=migrations).migrate(timeout=10)
+        await connect(node).execute("DELETE FROM t")
+        await connect(node, migrations=migrations).migrate()
+
+
 def test_an_import_includes_the_rows_in_the_wal(capsys, tmp_path):
     with contextlib.closing(sqlite3.connect(tmp_path / "live.db")) as db:
         db.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 1")
@@ -126,6 +144,26 @@ def test_a_database_that_cannot_be_replicated_is_rejected(script, word, capsys, 
     assert tool("import-sqlite", tmp_path / "source.db", tmp_path / "data") == ExitStatus.REFUSED
     assert word in capsys.readouterr().err
     assert not (tmp_path / "data").exists()
+
+
+def test_an_import_fails_if_the_file_changes_without_a_lock(capsys, tmp_path, monkeypatch):
+    create(source := tmp_path / "source.db", "PRAGMA journal_mode = WAL; CREATE TABLE t (x)")
+    plain_connect = sqlite3.connect
+
+    def touch_and_connect(path, **options):
+        if "immutable" in str(path):
+            os.utime(source, (1, 1))
+        return plain_connect(path, **options)
+
+    monkeypatch.setattr(sqlite3, "connect", touch_and_connect)
+    assert tool("import-sqlite", source, tmp_path / "data") == ExitStatus.UNREADABLE
+    assert "has changed" in capsys.readouterr().err
+
+
+def test_an_export_is_not_written_beside_an_old_wal(capsys, tmp_path):
+    (tmp_path / "out.db-wal").touch()
+    assert tool("export-sqlite", tmp_path / "backup", tmp_path / "out.db") == ExitStatus.REFUSED
+    assert "out.db-wal" in capsys.readouterr().err
 
 
 def test_a_damaged_file_is_rejected(tmp_path):

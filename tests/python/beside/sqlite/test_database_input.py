@@ -10,7 +10,7 @@ from aioraft.sqlite._database._errors import SQLError, sql_error_in
 from aioraft.sqlite._database._format import HEADER, Request, Step, decode_answer, encode_request
 from aioraft.sqlite._database._requests import RequestBuilder, Script
 from aioraft.testing import Cluster
-from databases import ACCOUNTS, connected, entries_of, numbers
+from databases import ACCOUNTS, Statements, connected, entries_of, numbers
 
 SCHEMA = f"""
     {ACCOUNTS["accounts"]};
@@ -96,6 +96,7 @@ FOR_WRITES = {
     "DROP TABLE IF EXISTS docs_content": "internal",
     "CREATE UNIQUE INDEX one ON docs_data (id * 0 + length(block))": "internal",
     "DELETE FROM aioraft_migration": "own",
+    "CREATE TRIGGER r DELETE ON note BEGIN INSERT INTO docs (rank, docs) VALUES (0, 'automerge'); END": "setting",
     "ALTER TABLE note RENAME TO aioraft_note": "reserved",
     "CREATE TABLE t (x DEFAULT (hex(randomblob(8))))": "as a parameter",
     'CREATE INDEX live ON account (id) WHERE name > "datetime"("now")': "corrupt",
@@ -157,6 +158,17 @@ def test_a_new_column_does_not_corrupt_an_index_that_has_its_name_as_a_string(ma
     assert decode_answer(machine.query(unchecked("PRAGMA integrity_check")))[0].rows == [["ok"]]
 
 
+def test_a_parent_that_was_already_missing_prevents_no_drop(machine):
+    apply(machine, script("CREATE TABLE early (x REFERENCES later)"))
+    apply(machine, script("DROP TABLE docs"))
+    assert b"docs" not in machine.comparable_state()
+
+
+def test_another_state_machine_only_warns_of_a_date_function_in_an_index(opened, caplog):
+    opened(Statements)
+    assert [message.split()[0] for message in caplog.messages if "date function" in message] == ["'by_day'"]
+
+
 def test_explain_shows_the_current_plan_of_a_write(machine):
     explain = unchecked("EXPLAIN QUERY PLAN DELETE FROM note WHERE account = 1")
     assert b"SCAN" in machine.query(explain)
@@ -172,6 +184,7 @@ REBUILD = "INSERT INTO f (f) VALUES ('rebuild')"
 @pytest.mark.parametrize(
     "scripts",
     [
+        [FTS4.replace("TABLE t (a)", "VIEW t AS SELECT 1 AS a"), "DROP VIEW t", "SELECT docid FROM f WHERE 0"],
         [FTS4, "SELECT * FROM f", "DROP TABLE t; DROP TABLE f"],
         [FTS4, "SELECT * FROM f; DROP TABLE t", "SELECT docid FROM f WHERE f MATCH 'a'"],
         [

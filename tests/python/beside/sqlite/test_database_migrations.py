@@ -15,11 +15,13 @@ import aioraft.aiohttp
 import aioraft.sync
 from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.sqlite._database import _machine
-from aioraft.sqlite._database._migrations import load_migrations
+from aioraft.sqlite._database._migrations import decode_script, load_migrations
+from aioraft.sqlite._database._migrator import Migrator
 from aioraft.testing import Cluster
 from certificates import Authority
 from databases import ACCOUNTS, connected
 from test_tls import config
+from waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
 
@@ -141,6 +143,32 @@ async def test_a_restart_loop_does_not_repeat_a_slow_failing_migration(attempts,
 
 
 @pytest.mark.slow
+async def test_a_call_does_not_report_the_unknown_outcome_of_its_migration():
+    async with Cluster(2, Database) as cluster:
+        db = connect(node := await cluster.leader(), migrations=ACCOUNTS)
+        cluster.delay(0.04)
+        read = asyncio.create_task(db.fetch("SELECT 1", timeout=None))
+        await until(lambda: Migrator.of(node, db._migrations).is_running, "the proposal")
+        cluster.isolate(node.id)
+        await node.aclose()
+        with pytest.raises(aioraft.NodeClosedError) as raised:
+            await read
+        assert raised.value.outcome is aioraft.Outcome.NOT_COMMITTED
+
+
+@pytest.mark.slow
+async def test_by_default_migrate_waits_as_long_as_a_migration_runs():
+    async with Cluster(2, Database) as cluster:
+        db = connect(node := await cluster.leader(), migrations=ACCOUNTS)
+        cluster.delay(0.04)
+        migrating = asyncio.create_task(db.migrate())
+        await until(lambda: Migrator.of(node, db._migrations).is_running, "the proposal")
+        with cluster.pause_loop(node.id), pytest.raises(aioraft.ReadTimeoutError, match="'accounts'"):
+            await db.migrate(timeout=15)
+        await migrating
+
+
+@pytest.mark.slow
 async def test_an_attempt_outlasts_the_timeouts_of_its_callers(attempts):
     async with Cluster(2, Database) as cluster:
         node = await cluster.leader()
@@ -241,3 +269,16 @@ async def test_an_unusable_file_is_rejected_with_the_cause(name, content, word, 
     (tmp_path / name).write_bytes(content)
     with pytest.raises(aioraft.ConfigError, match=word):
         load_migrations(tmp_path)
+
+
+async def test_no_file_hides_another_with_the_same_name(tmp_path):
+    for name in ("1.sql", "1.SQL"):
+        (tmp_path / name).write_text("SELECT 1")
+    if (tmp_path / "1.sql").samefile(tmp_path / "1.SQL"):
+        pytest.skip("this file system ignores case")
+    with pytest.raises(aioraft.ConfigError, match="same name"):
+        load_migrations(tmp_path)
+
+
+async def test_a_carriage_return_is_data_in_a_file_with_line_feeds():
+    assert decode_script(b"SELECT\n'a\r\nb'") == "SELECT\n'a\r\nb'"
