@@ -22,6 +22,7 @@ class RecordingConnection(sqlite3.Connection):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self.callback_errors: list[BaseException] = []
+        self.callback_count = 0
 
     def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
         super().create_function(name, narg, self._recording(func), deterministic=deterministic)
@@ -42,6 +43,7 @@ class RecordingConnection(sqlite3.Connection):
         super().set_progress_handler(self._recording(progress_handler), n)
 
     def _recording(self, callback: Callable[..., object] | None) -> Any:
+        self.callback_count += 1
         return None if callback is None else RecordingCallback(callback, self.callback_errors)
 
     def _recording_aggregate(self, aggregate_class: Callable[[], object] | None) -> Any:

@@ -13,6 +13,7 @@ from .._connections import Writer, why_forbidden
 from .._machine import SQLiteStateMachine
 from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION
+from ._customization import AdapterRegistered, reject_adapters, tuning_only
 from ._errors import ConstraintViolation, SQLError
 from ._execution import Reads, Writes
 from ._format import (
@@ -38,7 +39,9 @@ _MISSING_PARENTS: Final = """
 """
 
 
-class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_results=True, query_threads=4):
+class Database(
+    SQLiteStateMachine[bytes], raises=ConstraintViolation, faults=AdapterRegistered, keeps_results=True, query_threads=4
+):
     """A replicated SQLite database whose log holds SQL statements. Use it through `connect`.
 
     ```python
@@ -47,7 +50,7 @@ class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_resu
     ```
 
     The nodes run none of the application's code for a write, so different builds cannot make them diverge. A subclass
-    may set `query_threads=`, and pragmas in `configure`.
+    may set `query_threads=`, and tuning pragmas such as `cache_size` in `configure`.
     """
 
     schema: ClassVar[Mapping[int, str]] = {1: SCHEMA}
@@ -64,18 +67,23 @@ class Database(SQLiteStateMachine[bytes], raises=ConstraintViolation, keeps_resu
         super().__init_subclass__(**options)
 
     def __configure__(self, db: sqlite3.Connection) -> None:
-        super().__configure__(db)
+        if isinstance(db, Writer):
+            reject_adapters()
+            with tuning_only(db):
+                super().__configure__(db)
+            db.why_forbidden = functools.partial(_why_forbidden, db)
+        else:
+            super().__configure__(db)
         db.row_factory, db.text_factory = None, str
         for category, limit in SQLITE_LIMITS.items():
             db.setlimit(category, limit)
         for argument_count in (1, 2):
             db.create_function("fts3_tokenizer", argument_count, _reject_pointer)
-        if isinstance(db, Writer):
-            db.why_forbidden = functools.partial(_why_forbidden, db)
 
     @final
     def apply(self, entry: Entry) -> bytes:
         """Run the statements of a write or a migration."""
+        reject_adapters()
         writer, request = cast("Writer", self.db), decode_request(entry.data)
         if request.migration is None:
             return encode_answer(_write(writer, request, entry))

@@ -164,8 +164,11 @@ async def test_an_endless_read_holds_up_no_write():
 
 
 class Older(Database):
-    def configure(self, db):
+    def __configure__(self, db):
+        super().__configure__(db)
         db.create_function("upper", 1, lambda _: 1 / 0)
+
+    def configure(self, db):
         db.row_factory, db.text_factory = sqlite3.Row, bytes
 
 

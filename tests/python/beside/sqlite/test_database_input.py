@@ -5,6 +5,7 @@ import sqlite3
 
 import pytest
 
+import aioraft
 from aioraft.sqlite import Database, Statement, connect
 from aioraft.sqlite._database._errors import SQLError, sql_error_in
 from aioraft.sqlite._database._format import HEADER, Request, Step, decode_answer, encode_request
@@ -167,6 +168,26 @@ def test_a_parent_that_was_already_missing_prevents_no_drop(machine):
 def test_another_state_machine_only_warns_of_a_date_function_in_an_index(opened, caplog):
     opened(Statements)
     assert [message.split()[0] for message in caplog.messages if "date function" in message] == ["'by_day'"]
+
+
+def test_a_subclass_can_only_tune_its_connections(opened):
+    def open_with(configure):
+        return opened(type("Tuned", (Database,), {"configure": lambda _, db: configure(db)}))
+
+    tuned = open_with(lambda db: db.executescript("PRAGMA auto_vacuum = FULL; PRAGMA cache_size = -9000;"))
+    assert tuned.db.execute("SELECT * FROM pragma_auto_vacuum, pragma_cache_size").fetchall() == [(1, -9000)]
+    with pytest.raises(aioraft.ConfigError, match="recursive_triggers"):
+        open_with(lambda db: db.execute("PRAGMA recursive_triggers = ON"))
+    with pytest.raises(aioraft.ConfigError, match="Python code"):
+        open_with(lambda db: db.create_function("mine", 0, int))
+
+
+def test_an_adapter_for_a_stored_type_stops_its_node_instead_of_changing_values(machine, opened, monkeypatch):
+    monkeypatch.setitem(sqlite3.adapters, (bytes, sqlite3.PrepareProtocol), bytes.hex)
+    with pytest.raises(aioraft.ConfigError, match="register_adapter"):
+        machine.apply_batch(entries_of([unchecked("INSERT INTO user_data VALUES (?)", bindings=[b"a"])]))
+    with pytest.raises(aioraft.ConfigError, match="register_adapter"):
+        opened(Database)
 
 
 def test_explain_shows_the_current_plan_of_a_write(machine):

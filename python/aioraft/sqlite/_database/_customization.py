@@ -1,0 +1,57 @@
+"""Keeps the application's code and settings from deciding the outcome of a write (rule E25)."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Generator
+from typing import Final
+
+from ..._binding._errors import ConfigError, safe_repr
+from .._connections import Writer
+from .._statements import first_word, parse_pragma
+from ._format import VALUE_TYPES
+
+_TUNING_PRAGMAS: Final = (
+    "auto_vacuum",
+    "cache_size",
+    "mmap_size",
+    "page_size",
+    "secure_delete",
+    "temp_store",
+    "wal_autocheckpoint",
+)
+
+_ADAPTER_KEYS: Final = frozenset((kind, sqlite3.PrepareProtocol) for kind in VALUE_TYPES)
+
+
+class AdapterRegistered(ConfigError):
+    """A fault of one process, which stops its node."""
+
+
+def reject_adapters() -> None:
+    """`sqlite3` applies an adapter to all connections of the process, and one can be registered at any time."""
+    if not _ADAPTER_KEYS.isdisjoint(sqlite3.adapters):
+        raise AdapterRegistered(
+            "sqlite3.register_adapter was called for None, int, float, str or bytes, so this node would store other "
+            "values than its peers: remove that call from the process that runs the Database"
+        )
+
+
+@contextlib.contextmanager
+def tuning_only(writer: Writer) -> Generator[None]:
+    """Surround the `configure` of a subclass. Raises `ConfigError`."""
+    adapt, callback_count = writer.adapt or str, writer.callback_count
+
+    def check(sql: str) -> str:
+        if first_word(sql) and parse_pragma(sql)[0] not in _TUNING_PRAGMAS:
+            raise ConfigError(
+                f"configure() runs {safe_repr(sql)}, but a Database takes only these pragmas: "
+                f"{', '.join(_TUNING_PRAGMAS)}"
+            )
+        return adapt(sql)
+
+    writer.adapt = check
+    yield
+    if writer.callback_count != callback_count:
+        raise ConfigError("configure() registers Python code, which a Database does not run: use SQLiteStateMachine")
