@@ -58,5 +58,9 @@ def commands(arguments: Sequence[str] = ()) -> list[Subcommand]:
     matching = [module for module, names in MODULES.items() if arguments and arguments[0] in names]
     result: list[Subcommand] = []
     for module in matching or MODULES:
-        result += importlib.import_module(f".{module}", __package__).COMMANDS
+        try:
+            result += importlib.import_module(f".{module}", __package__).COMMANDS
+        except ModuleNotFoundError as error:
+            if matching or error.name != "_sqlite3":  # a Python that was built without SQLite lists the other commands
+                raise
     return result

@@ -230,7 +230,7 @@ class Admin:
             return text_answer(503, "this process is about to end")
         reason = self._calls._why_down() or await why_not_ready(self._node)
         reason = reason or self._calls._loops.why_not_ready()
-        for check in list(self._given._readiness_checks.values()):
+        for check in list(self._given.__readiness_checks__.values()):
             reason = reason or await self._calls._on_own_loop(functools.partial(check, self._calls))
         return text_answer(200, "ready") if reason is None else text_answer(503, reason)
 
