@@ -12,8 +12,7 @@ from typing import Any, Final, TypedDict
 
 from aioraft._binding._errors import AppliedWithoutResultError, RaftError
 from aioraft.objects._codec._json import to_json
-from aioraft.sqlite import Result, connect
-from aioraft.sqlite._database._analysis import analyze
+from aioraft.sqlite import Result, Statement, connect
 from aioraft.sqlite._database._migrations import decode_script
 from aioraft.sqlite._database._requests import RequestBuilder, Script
 from aioraft.sqlite._database._values import Row
@@ -83,7 +82,8 @@ async def _send(arguments: argparse.Namespace, script: Script, write: RequestBui
     config = client_config(arguments)
     async with connect_client(arguments, config, arguments.timeout, is_stale=arguments.stale) as client:
         if write is None:
-            return await connect(client).fetch_batch(*script.statements, stale=arguments.stale)
+            queries = [Statement(statement.sql) for statement in script.statements]
+            return await connect(client).fetch_batch(*queries, stale=arguments.stale)
         return await connect(client)._write(write, None, None, arguments.timeout)
 
 
@@ -95,10 +95,9 @@ def _as_json(result: Result[Row]) -> StatementResult:
 def _as_text(script: Script, results: list[Result[Row]]) -> Iterator[str]:
     changed = 0
     for statement, result in zip(script.statements, results, strict=True):
-        analysis = analyze(statement.sql)
         if result.rows:
             yield from columns([list(result.rows[0]), *([*map(_cell, row.values())] for row in result.rows)])
-        if analysis.is_read:
+        if statement.is_read:
             yield f"({plural(result.rowcount, 'row')})"
         else:
             changed += result.rowcount

@@ -25,10 +25,11 @@ ALLOW_RECURSION: Final = "/* allow recursion */"
 _TOKEN: Final = re.compile(
     r"""
     --[^\n]* | /\*.*?(?:\*/|\Z) | \ufeff
-    | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^\]]*\] | [:@\#]?(?:[\w$]+|[^\x00-\x7f])++ | \S )
+    | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^\]]*\] | [:@\#]?[\w$\x80-\U0010ffff]+ | \S )
     """,
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
+"""Unlike the pattern in `_statements`, which stored digests depend on, it keeps each name and placeholder whole."""
 
 QUERIES: Final = frozenset({"SELECT", "VALUES"})
 INSERTS: Final = frozenset({"INSERT", "REPLACE"})
@@ -56,7 +57,7 @@ class Analysis(NamedTuple):
     verb: str
     """The first keyword, after any WITH clause."""
     placeholders: tuple[str, ...]
-    """The names of the named ones."""
+    """The names of its named placeholders, without their prefixes."""
     written_tables: tuple[str, ...]
     """The tables that it names as targets, in lower case."""
     is_read: bool

@@ -87,8 +87,9 @@ def _check(db: sqlite3.Connection) -> None:
         db.setlimit(category, limit)
     db.execute("PRAGMA foreign_keys = ON")
     if problems := list(_problems(db)):
-        more = len(problems) - _PROBLEMS_SHOWN
-        raise sqlite3.NotSupportedError("; ".join(problems[:_PROBLEMS_SHOWN]) + (more > 0) * f"; and {more} more")
+        if len(problems) > _PROBLEMS_SHOWN:
+            problems[_PROBLEMS_SHOWN:] = [f"and {len(problems) - _PROBLEMS_SHOWN} more"]
+        raise sqlite3.NotSupportedError("; ".join(problems))
     db.execute("PRAGMA ignore_check_constraints = ON")  # in an exported file, they may depend on the time of the write
     if (found := db.execute("PRAGMA integrity_check(1)").fetchall()[0][0]) != "ok":
         raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {found}")

@@ -42,6 +42,9 @@ class RequestBuilder:
         if expect is not None and (type(expect) is not int or not 0 <= expect < 2**63):
             raise TypeError("expect must be a number of rows, or None")
         statement = analyze(ALLOW_RECURSION + sql if recursive else str.__str__(sql))
+        return self.add_analyzed(statement, all_parameters, expect)
+
+    def add_analyzed(self, statement: Analysis, all_parameters: Iterable[object], expect: int | None) -> RequestBuilder:
         if self._is_write:
             statement.require_write()
         else:
@@ -67,7 +70,7 @@ class RequestBuilder:
 class Script(NamedTuple):
     """The statements of a migration, or of `aioraft sql`."""
 
-    statements: list[Statement]
+    statements: list[Analysis]
     suspends_foreign_keys: bool
     is_read: bool
 
@@ -77,25 +80,34 @@ class Script(NamedTuple):
         kept: list[Analysis] = []
         suspends_foreign_keys = is_in_transaction = False
         for statement in map(analyze, statements_in(text)):
-            pragma, value = parse_pragma(statement.sql) if statement.verb == "PRAGMA" else ("", None)
+            pragma, value = _pragma_in(statement)
             if statement.verb in ("BEGIN", "COMMIT", "END"):
                 is_in_transaction = statement.verb == "BEGIN"
             elif pragma == "writable_schema":
                 raise sqlite3.NotSupportedError("a dump with virtual tables cannot be run: use `aioraft import-sqlite`")
             elif pragma in _DEFERRING_PRAGMAS and value is not None:
                 suspends_foreign_keys |= value in _DEFERRING_PRAGMAS[pragma]
-            elif pragma != "foreign_key_check" or not (kept or suspends_foreign_keys):
+            else:
                 kept.append(statement)
         if is_in_transaction:
             raise sqlite3.ProgrammingError("the script has a BEGIN without a COMMIT: it is incomplete, or rolls back")
         if not kept:
             raise sqlite3.ProgrammingError("the script has no statement")
         is_read = all(statement.is_read for statement in kept)
-        return cls([Statement(statement.sql) for statement in kept], suspends_foreign_keys, is_read)
+        if not is_read:  # a write cannot commit with a broken foreign key
+            kept = [statement for statement in kept if _pragma_in(statement)[0] != "foreign_key_check"]
+        return cls(kept, suspends_foreign_keys, is_read)
 
     def as_write(self) -> RequestBuilder:
         isolation = Isolation.WITHOUT_FOREIGN_KEYS if self.suspends_foreign_keys else Isolation.BATCHED
-        return RequestBuilder(is_write=True, isolation=isolation).add_all(self.statements)
+        request = RequestBuilder(is_write=True, isolation=isolation)
+        for statement in self.statements:
+            request.add_analyzed(statement, [()], None)
+        return request
+
+
+def _pragma_in(statement: Analysis) -> tuple[str, str | None]:
+    return parse_pragma(statement.sql) if statement.verb == "PRAGMA" else ("", None)
 
 
 def _bindings(statement: Analysis, given: Any) -> Bindings:

@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import sqlite3
+import subprocess
+import sys
 
 import pytest
 
@@ -63,6 +65,7 @@ async def test_sql_prints_rows_and_writes_only_when_asked(capsys, tmp_path):
         assert await run("SELECT x FROM t ORDER BY x") == "x\nNULL\nä\\x1b\nX'00'\n(3 rows)\n"
         [result] = json.loads(await run("SELECT max(x) AS x, 1e999 AS y FROM t", "--json", "--stale"))["results"]
         assert result["rows"] == [{"x": {"$bytes": "AA=="}, "y": {"$float": "inf"}}]
+        assert (await run("PRAGMA integrity_check; PRAGMA foreign_key_check")).endswith("(1 row)\n(0 rows)\n")
         await run("--file", str(tmp_path), status=ExitStatus.UNREADABLE)
 
 
@@ -164,6 +167,11 @@ def test_an_export_is_not_written_beside_an_old_wal(capsys, tmp_path):
     (tmp_path / "out.db-wal").touch()
     assert tool("export-sqlite", tmp_path / "backup", tmp_path / "out.db") == ExitStatus.REFUSED
     assert "out.db-wal" in capsys.readouterr().err
+
+
+def test_the_help_needs_no_sqlite():
+    program = "import sys; sys.modules['_sqlite3'] = None; from aioraft import _cli; _cli.main(['--help'])"
+    assert "backup" in subprocess.check_output([sys.executable, "-c", program], text=True)
 
 
 def test_a_damaged_file_is_rejected(tmp_path):
