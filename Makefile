@@ -72,7 +72,7 @@ WORKERS ?= 4
 QUICK_WORKERS ?= $(if $(AIORAFT_NIGHTLY),$(WORKERS),3)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-sqlite-loop bench-consistency bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
+.PHONY: help demo test test-core test-rust test-rust-parts test-rust-seeds test-bridge test-python test-python-slow test-slow test-browser test-chaos test-upgrade test-large sim sim-rust sim-python sim-mutants nightly verify verify-lints verify-types verify-rust verify-stubs verify-features fix bench bench-redis bench-sql bench-openraft bench-peers bench-calls bench-service bench-neighbours bench-raw bench-machines bench-sqlite-loop bench-consistency bench-growth bench-long instructions compile-instructions fuzz soak raw-calls chaos judge exits constraints stubs audit build optimised docs venv build-tools wheel compile-wheel wheel-manylinux test-pythons wheels sdist check-macos test-windows test-alerts test-frameworks test-patroni bench-failover test-lowest clean
 
 ##@ Every day
 
@@ -286,7 +286,10 @@ bench: $(BUILD_TOOLS) optimised ## Measure hot paths, the bridge alone, one node
 bench-redis: $(BENCH_TOOLS) optimised ## Compare speed, CPU time and memory with one Redis (ARGS=--publish, or ARGS="--only transfer memory")
 	@$(BIN)/python benches/beside_redis.py $(ARGS)
 
-bench-service: $(BENCH_TOOLS) optimised ## Compare an aiohttp service with two workers on aioraft and on Redis (ARGS=--publish)
+bench-sql: $(BENCH_TOOLS) optimised ## Compare replicated SQLite with replicated PostgreSQL (ARGS=--publish, or ARGS="--only TPC-B --beside FOLDER")
+	@$(BIN)/python benches/beside_postgresql.py $(ARGS)
+
+bench-service: $(BENCH_TOOLS) optimised ## Compare an aiohttp service on aioraft, on Redis and without Raft (ARGS=--publish, or ARGS="--only node")
 	@$(BIN)/python benches/service.py $(ARGS)
 
 bench-neighbours: $(BENCH_TOOLS) optimised ## Measure a worker's latency beside a busy or blocked one, and beside Redis (ARGS=--publish)
@@ -318,12 +321,15 @@ compile-instructions: $(BUILD_TOOLS)
 	@$(INSTRUCTIONS) --no-run
 
 # No other target builds openraft, so its node is linted here.
-bench-peers: OPENRAFT := --quiet --locked --release --manifest-path benches/openraft/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target)/openraft
-bench-peers: $(BENCH_TOOLS) optimised ## Compare the binding with openraft, the floor, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --seconds 2 --publish")
-	cargo build --quiet --release --package aioraft-benches --bin without_python --bin floor
+bench-openraft: OPENRAFT := --quiet --locked --release --manifest-path benches/openraft/Cargo.toml --target-dir $(or $(CARGO_TARGET_DIR),target)/openraft
+bench-openraft: optimised ## Compare the binding with openraft and the floor (ARGS=--publish, or ARGS="--only propose_many --beside FOLDER")
+	cargo build --quiet --release --package aioraft-benches --bin floor
 	cargo build $(OPENRAFT)
 	cargo clippy $(OPENRAFT) -- -D warnings
 	@$(BIN)/python benches/beside_openraft.py $(ARGS)
+
+bench-peers: $(BENCH_TOOLS) bench-openraft ## Compare the binding with openraft, the floor, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --seconds 2 --publish")
+	cargo build --quiet --release --package aioraft-benches --bin without_python
 	@$(BIN)/python benches/side_by_side.py $(ARGS)
 
 bench-calls: $(BENCH_TOOLS) optimised ## Compare objects, locks and clients with Redis, etcd and PySyncObj, in alternating runs (ARGS="--rounds 5 --publish")

@@ -12,7 +12,7 @@ from typing import Any
 
 import aioraft
 from aioraft.objects import Counter, Dict, Queue, Table, Topic
-from load import MANY, Call, Jobs, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
+from load import BATCHES, MANY, Call, Jobs, acquire_and_release, put_to_keys, run_loads, send, transaction_calls
 
 
 class Bank(aioraft.Replicated):
@@ -41,11 +41,16 @@ def new_objects() -> dict[str, aioraft.Replicated]:
     }
 
 
+def proposing_many(cluster: aioraft.Calls[Any], batch: int) -> Call:
+    return lambda value: cluster.propose_many([value] * batch)
+
+
 async def make_calls(cluster: aioraft.Calls[Any], keys: int) -> dict[str, list[Call]]:
     """Return the calls by their names in `Load.what`. Calls of objects need `keys`, the size of the `Dict`."""
     calls: dict[str, list[Call]] = {
         "propose": [cluster.propose],
-        "propose_many": [lambda value: cluster.propose_many([value] * MANY)],
+        "propose_many": [proposing_many(cluster, MANY)],
+        **{f"propose_{batch}": [proposing_many(cluster, batch)] for batch in BATCHES},
         "read": [lambda _: cluster.read_barrier()],
         "lock": [lambda _: acquire_and_release(cluster.lock("bench"))],
     }

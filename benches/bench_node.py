@@ -83,7 +83,7 @@ async def propose_forever(node: aioraft.Calls[int], in_flight: int) -> None:
     await asyncio.gather(*(client() for _ in range(in_flight)))
 
 
-async def report_leader(node: aioraft.Calls[int]) -> None:
+async def report_leader(node: aioraft.Calls[Any]) -> None:
     async for leadership in node.leadership():
         send({"leader": leadership.leader, "term": leadership.term})
 

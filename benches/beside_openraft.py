@@ -1,4 +1,4 @@
-"""Compares the binding with openraft and with the floor: three processes each, in turns (`make bench-peers`).
+"""Compares the binding with openraft and with the floor: three processes each, in turns (`make bench-openraft`).
 
 It measures on the disk of `--dir`, and again on an ext4 file system with a journal if it may mount one. Each ratio is
 the median of the ratios within the rounds, because the machine's speed changes between them.
@@ -8,59 +8,62 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import functools
 import os
 import pathlib
-import statistics
 import sys
 from collections.abc import Sequence
 
 from contenders import FLOOR, OPENRAFT, Contender, aioraft, of_build
 from journal import NotMountedError, journalled_folder
-from load import Load
-from report import PAGE, README, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
+from load import BATCHES, MANY, Load
+from report import (
+    FIGURES,
+    PAGE,
+    README,
+    RESULTS,
+    Cell,
+    chosen_rows,
+    describe_run,
+    machine_info,
+    medians,
+    paired_ratio,
+    paired_tables,
+    publish,
+    write_json,
+)
 from rounds import run_rounds
 
 NAME = "beside-openraft"
 OURS = aioraft()
 KIB = 1 << 10
 SIZES_AND_CALLS = ((64, 1), (64, 16), (64, 256), (16 * KIB, 1), (16 * KIB, 256))
-"""For each row: the bytes of a value, and the calls in flight."""
-FIGURES = {"a second": "rate", "p99 ms": "p99_ms", "CPU µs each": "cpu_us"}
+"""For each row of `propose`: the bytes of a value, and the calls in flight."""
 
 
-def paired_ratio(rounds: Sequence[Cell], load: Load, other: str, figure: str) -> float | None:
-    """Return the median of our figure divided by that of `other`, over the rounds in which neither has failed."""
+def all_rows(seconds: float) -> dict[str, Load]:
+    load = functools.partial(Load, seconds=seconds, warm_up_s=seconds / 5)
+    rows = {
+        f"{size:,} bytes, {in_flight} in flight": load(in_flight=in_flight, value_bytes=size)
+        for size, in_flight in SIZES_AND_CALLS
+    }
+    for batch in BATCHES:
+        title = f"`propose_many`, {MANY // batch} x {batch} commands"
+        rows[title] = load(in_flight=MANY, batch=batch, what=f"propose_{batch}")
+    return rows
 
-    def figures_of(who: str) -> list[float | None]:
-        return [cell.found.get(figure) for cell in rounds if (cell.who, cell.load) == (who, load)]
 
-    pairs = zip(figures_of(OURS.name), figures_of(other), strict=True)
-    ratios = [ours / theirs for ours, theirs in pairs if ours and theirs]
-    return statistics.median(ratios) if ratios else None
-
-
-def comparison(rounds: Sequence[Cell], titles: Sequence[str]) -> str:
-    """Return a table for each of these `FIGURES`, with a row for each load, and our ratio to each other system."""
-    cells = medians(rounds)
-    found = {(cell.who, cell.load): cell.found for cell in cells}
-    systems = list(dict.fromkeys(cell.who for cell in cells))
-    others = [who for who in systems if who not in (OURS.name, FLOOR.name)]
-    tables = []
-    for title in titles:
-        rows = []
-        for load in dict.fromkeys(cell.load for cell in cells):
-            measured = [found[who, load].get(FIGURES[title]) for who in systems]
-            figures = ["failed" if figure is None else float(figure) for figure in measured]
-            ratios = [paired_ratio(rounds, load, other, FIGURES[title]) for other in others]
-            rows.append([f"{load.value_bytes:,} bytes, {load.in_flight} in flight", *figures, *ratios])
-        tables.append(table([f"proposals: {title}", *systems, *(f"ratio to {other}" for other in others)], rows))
-    return "\n".join(tables) + remarks(cells)
+def comparison(rounds: Sequence[Cell], rows: dict[str, Load], titles: Sequence[str]) -> str:
+    """Return a table for each of these `FIGURES`, with our ratio to each other system."""
+    others = [cell.who for cell in rounds if cell.who not in (OURS.name, FLOOR.name)]
+    return paired_tables(rounds, "proposals", titles, rows, {f"ratio to {who}": (OURS.name, who) for who in others})
 
 
 def headline(rounds: Sequence[Cell]) -> str:
     """Return the README's sentences."""
-    ours = {(cell.load.value_bytes, cell.load.in_flight): cell for cell in medians(rounds) if cell.who == OURS.name}
-    ratios = {row: paired_ratio(rounds, cell.load, OPENRAFT.name, "rate") for row, cell in ours.items()}
+    single = [cell for cell in medians(rounds) if cell.who == OURS.name and cell.load.batch == 1]
+    ours = {(cell.load.value_bytes, cell.load.in_flight): cell for cell in single}
+    ratios = {row: paired_ratio(rounds, cell.load, OURS.name, OPENRAFT.name, "rate") for row, cell in ours.items()}
     return (
         f"Three durable nodes answer a single proposal from Python in {ours[64, 1].found['p50_ms']:.1f} ms, and "
         f"{round(ours[64, 256].found['rate'], -3):,.0f} a second with 256 in flight.\n"
@@ -69,39 +72,43 @@ def headline(rounds: Sequence[Cell]) -> str:
     )
 
 
-def measure(systems: Sequence[Contender], folder: str, options: argparse.Namespace) -> list[Cell]:
-    seconds = options.seconds
-    loads = [
-        Load(in_flight=in_flight, value_bytes=size, seconds=seconds, warm_up_s=seconds / 5)
-        for size, in_flight in SIZES_AND_CALLS
-    ]
+def measure(
+    systems: Sequence[Contender], rows: dict[str, Load], folder: str, options: argparse.Namespace
+) -> list[Cell]:
+    loads = list(rows.values())
     return asyncio.run(run_rounds([[(system, loads) for system in systems]], options.rounds, folder))
 
 
 def main(options: argparse.Namespace) -> None:
+    rows = chosen_rows(all_rows(options.seconds), options.only)
+    if not rows:  # not an error: in `make bench-peers`, the words may be meant for side_by_side.py
+        print("the comparison with openraft is left out: --only selects none of its rows", file=sys.stderr)
+        return
     systems = [OURS]
     for system in OPENRAFT, FLOOR:
         if reason := system.missing_dependency():
             print(f"{system.name} is left out: {reason}", file=sys.stderr)
         else:
             systems.append(system)
-    if options.before:
-        systems.append(of_build(OURS, options.before))
+    if options.publish and (OPENRAFT not in systems or options.beside or options.only or options.without_journal):
+        sys.exit("--publish needs openraft, and all tables of one build: use `make bench-openraft ARGS=--publish`")
+    if options.beside:
+        systems.insert(1, of_build(OURS, options.beside))
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # each round would compile aioraft again
     machine = machine_info()
-    on_disk, with_journal = measure(systems, options.dir, options), list[Cell]()
-    text = comparison(on_disk, list(FIGURES))
-    try:
-        with journalled_folder(options.dir) as folder:
-            with_journal = measure(systems, folder, options)
-        text += f"\nOn ext4 with a journal, in a file on the same disk:\n\n{comparison(with_journal, ['a second'])}"
-    except NotMountedError as error:
-        print(f"a file system with a journal is left out: {error}", file=sys.stderr)
+    on_disk, with_journal = measure(systems, rows, options.dir, options), list[Cell]()
+    text = comparison(on_disk, rows, list(FIGURES))
+    if not options.without_journal:
+        try:
+            with journalled_folder(options.dir) as folder:
+                with_journal = measure(systems, rows, folder, options)
+            text += "\nOn ext4 with a journal, in a file on the same disk:\n\n"
+            text += comparison(with_journal, rows, ["a second"])
+        except NotMountedError as error:
+            print(f"a file system with a journal is left out: {error}", file=sys.stderr)
     print(text)
     write_json(NAME, {"machine": machine, "rounds": on_disk, "with_journal": with_journal}, options.out)
     if options.publish:
-        if OPENRAFT not in systems or options.before:
-            sys.exit("--publish needs openraft, and no --before: use `make bench-peers ARGS=--publish`")
         publish(NAME, f"{describe_run(machine, options.rounds, options.seconds, 'openraft')}\n\n{text}", PAGE)
         publish(NAME, headline(on_disk), README)
 
@@ -110,7 +117,11 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=1.5, help="of each measurement")
-    parser.add_argument("--before", type=pathlib.Path, help="a folder with another build, such as an unpacked wheel")
+    parser.add_argument("--only", nargs="+", default=[], metavar="PART", help="rows with one of these in their title")
+    parser.add_argument("--without-journal", action="store_true", help="measure only on the disk of --dir")
+    parser.add_argument(
+        "--beside", "--before", type=pathlib.Path, help="a folder with another build, such as an unpacked wheel"
+    )
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
     parser.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")

@@ -16,11 +16,12 @@ TIMEOUT_S = 60
 class Child:
     """A process that reads and writes lines of JSON, or that just runs."""
 
-    def __init__(self, *command: str, log: pathlib.Path) -> None:
+    def __init__(self, *command: str, log: pathlib.Path, **popen_options: Any) -> None:
         self.leader: int | None = None
         """The leader's id in the process's last `leader` message."""
         self.command = command
         self._log = log
+        self._popen_options = popen_options
         self._messages: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self._process: asyncio.subprocess.Process | None = None
         self._reader: asyncio.Task[None] | None = None
@@ -34,7 +35,11 @@ class Child:
         self._log.parent.mkdir(parents=True, exist_ok=True)
         with self._log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
-                *self.command, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=log
+                *self.command,
+                stdin=asyncio.subprocess.PIPE,
+                stdout=asyncio.subprocess.PIPE,
+                stderr=log,
+                **self._popen_options,
             )
         self._reader = asyncio.create_task(self._read())
         return self
@@ -48,8 +53,8 @@ class Child:
         await self.process.wait()
 
     def cpu_s(self) -> float:
-        """CPU time since its start. /proc counts in ticks of 10 ms, which is too coarse for a light load."""
-        return time.clock_gettime(~self.process.pid << 3 | 2)  # clock_getcpuclockid(3), which Python lacks
+        """CPU time since its start."""
+        return process_cpu_s(self.process.pid)
 
     async def _read(self) -> None:
         assert self.process.stdout is not None
@@ -79,6 +84,11 @@ class Child:
 
     def _log_tail(self) -> str:
         return self._log.read_text(errors="replace").strip()[-300:] or "none"
+
+
+def process_cpu_s(pid: int) -> float:
+    """Return a process's CPU time. /proc counts in ticks of 10 ms, which is too coarse for a light load."""
+    return time.clock_gettime(~pid << 3 | 2)  # clock_getcpuclockid(3), which Python lacks
 
 
 class NoAnswerError(Exception):

@@ -158,6 +158,8 @@ def aioraft_worker(keys: int, *, runs_node: bool, has_own_class: bool = False) -
 
 def of_build(contender: Contender, package: pathlib.Path) -> Contender:
     """Return a contender whose processes import aioraft from another folder, such as that of an unpacked wheel."""
+    if not (package / "aioraft").is_dir():  # Python would import the installed build instead
+        sys.exit(f"{package} has no folder aioraft: unpack a wheel there")
     path = str(package.resolve())
 
     @contextlib.asynccontextmanager
@@ -192,8 +194,8 @@ async def _start_nodes(stack: AsyncExitStack, folder: pathlib.Path, keys: int, *
     return nodes, await agreed_leader(nodes.children.values())
 
 
-def three_processes(name: str, program: pathlib.Path) -> Contender:
-    """Three nodes of a program in Rust, with the arguments of protocol.rs. The leader makes the calls."""
+def three_processes(name: str, program: pathlib.Path, *options: str) -> Contender:
+    """Three nodes of a program, with `options` and then the arguments of protocol.rs. The leader makes the calls."""
 
     @contextlib.asynccontextmanager
     async def start(folder: pathlib.Path) -> AsyncIterator[Cluster]:
@@ -202,7 +204,7 @@ def three_processes(name: str, program: pathlib.Path) -> Contender:
             all_members = ",".join(f"{number}={address}" for number, address in members.items())
             nodes = {}
             for number in members:
-                command = (str(program), str(number), all_members, str(folder / str(number)))
+                command = (str(program), *options, str(number), all_members, str(folder / str(number)))
                 nodes[number] = await stack.enter_async_context(Child(*command, log=folder / f"{number}.log"))
             await asyncio.gather(*(node.expect("ready") for node in nodes.values()))
             yield Cluster([nodes[await agreed_leader(nodes.values())]], list(nodes.values()))

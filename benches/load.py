@@ -20,6 +20,7 @@ from typing import Any
 VALUES_MAX, VALUES_BYTES_MAX = 1024, 32 << 20
 LAG_PERIOD_S = 0.002
 MANY = 256  # calls in flight at full load, values in a `propose_many`, and concurrent handlers of jobs
+BATCHES = (64, 256)  # the values of `Load.batch` for which aioraft's node has a call
 
 Call = Callable[[bytes], Awaitable[object]]
 
@@ -37,6 +38,8 @@ class Load:
     """If given, calls begin at this rate, however many are in flight. They are only counted."""
     calls: int = 0
     """If given, so many calls are made, however long they take. They are only counted."""
+    batch: int = 1
+    """The commands in each call. `in_flight` and the results "rate" and "calls" count commands."""
 
     @classmethod
     def lasting(cls, seconds: float, *, in_flight: int, what: str) -> Load:
@@ -75,9 +78,10 @@ async def measure(load: Load, calls: Sequence[Call]) -> dict[str, float]:
 
     lag = asyncio.create_task(loop_lag(begin, end))
     async with asyncio.TaskGroup() as clients:
-        for _, call in zip(range(load.in_flight), itertools.cycle(calls), strict=False):
+        for _, call in zip(range(load.in_flight // load.batch), itertools.cycle(calls), strict=False):
             clients.create_task(client(call))
-    found = summarize(latencies_s, load.seconds) | {"calls": done, "lag_p99_ms": percentile_ms(await lag, 0.99)}
+    found = summarize(latencies_s, load.seconds) | {"lag_p99_ms": percentile_ms(await lag, 0.99)}
+    found |= {"rate": found["rate"] * load.batch, "calls": done * load.batch}
     return found | {"slowest_ms": 1000 * max(slowest_s, *latencies_s)}
 
 

@@ -41,7 +41,10 @@ pub fn report_leader(leader: Option<u64>) {
 
 /// The load of `load.py`: each client keeps one call in flight. Calls that end after the warm-up are measured.
 pub struct Load {
+    /// The commands in flight.
     pub in_flight: usize,
+    /// The commands in each call.
+    pub batch: usize,
     values: Vec<Vec<u8>>,
     begin: Instant,
     end: Instant,
@@ -63,7 +66,8 @@ impl Load {
             std::iter::repeat_with(random_value).take(VALUES_MAX.min(VALUES_BYTES_MAX / value_bytes)).collect();
         let begin = Instant::now() + Duration::from_secs_f64(number("warm_up_s"));
         let end = begin + Duration::from_secs_f64(number("seconds"));
-        Self { in_flight: number("in_flight") as usize, values, begin, end, calls: 0, latencies_ms: Vec::new() }
+        let (in_flight, batch) = (number("in_flight") as usize, number("batch") as usize);
+        Self { in_flight, batch, values, begin, end, calls: 0, latencies_ms: Vec::new() }
     }
 
     /// When the next call begins; `None` if the load is over.

@@ -13,7 +13,7 @@ import shutil
 import statistics
 import subprocess
 import tomllib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
@@ -32,6 +32,8 @@ TITLES = {
 SPEEDS = {"per second": ("rate",), "ms, median-p99": ("p50_ms", "p99_ms")}
 COSTS = {"CPU us each": ("cpu_us",), "peak MiB": ("peak_mib",)}
 """`SPEEDS` and `COSTS` map the title of each published figure to its keys in `Cell.found`."""
+FIGURES = {"a second": "rate", "p99 ms": "p99_ms", "CPU µs each": "cpu_us"}
+"""The figures of `paired_tables`: their titles, and their keys in `Cell.found`."""
 README = HERE.parent / "README.md"
 PAGE = HERE.parent / "docs" / "performance.md"
 
@@ -69,6 +71,50 @@ def _median(all_results: Sequence[dict[str, Any]]) -> dict[str, Any]:
         return all_results[0]
     result: dict[str, Any] = {key: statistics.median(found[key] for found in succeeded) for key in succeeded[0]}
     return result | {"rounds": len(succeeded), "rounds_failed": len(all_results) - len(succeeded)}
+
+
+def chosen_rows(rows: Mapping[str, Load], parts: Sequence[str]) -> dict[str, Load]:
+    """Return the rows that have one of `parts` in their title, or all rows if there are no `parts`."""
+    if not parts:
+        return dict(rows)
+    return {title: load for title, load in rows.items() if any(part.lower() in title.lower() for part in parts)}
+
+
+def paired_ratio(rounds: Sequence[Cell], load: Load, one: str, other: str, figure: str) -> float | None:
+    """Return the median of `one`'s figure divided by `other`'s, over the rounds in which neither has failed."""
+
+    def figures_of(who: str) -> list[float | None]:
+        return [cell.found.get(figure) for cell in rounds if (cell.who, cell.load) == (who, load)]
+
+    pairs = zip(figures_of(one), figures_of(other), strict=True)
+    ratios = [ours / theirs for ours, theirs in pairs if ours and theirs]
+    return statistics.median(ratios) if ratios else None
+
+
+def paired_tables(
+    rounds: Sequence[Cell],
+    subject: str,
+    titles: Iterable[str],
+    rows: Mapping[str, Load],
+    ratios: Mapping[str, tuple[str, str]],
+) -> str:
+    """Return a table for each of these `FIGURES`, with a column for each system.
+
+    `ratios` maps the title of each further column to the two systems of its `paired_ratio`.
+    """
+    cells = medians(rounds)
+    found = {(cell.who, cell.load): cell.found for cell in cells}
+    systems = list(dict.fromkeys(cell.who for cell in cells))
+    tables = []
+    for title in titles:
+        lines = []
+        for label, load in rows.items():
+            measured = [found[who, load].get(FIGURES[title]) for who in systems]
+            figures = ["failed" if figure is None else float(figure) for figure in measured]
+            quotients = [paired_ratio(rounds, load, one, other, FIGURES[title]) for one, other in ratios.values()]
+            lines.append([label, *figures, *quotients])
+        tables.append(table([f"{subject}: {title}", *systems, *ratios], lines))
+    return "\n".join(tables) + remarks(cells)
 
 
 def load_tables(cells: Iterable[Cell], ours: str) -> str:
@@ -186,7 +232,7 @@ def _format_value(value: object) -> str:
 def machine_info() -> dict[str, Any]:
     """Return the hardware and the versions of the software."""
     model = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide", "saq"
+    packages = "aioraft", "pydantic", "aetcd", "pysyncobj", "redis", "hiredis", "valkey-glide", "saq", "asyncpg"
     openraft = tomllib.loads((HERE / "openraft" / "Cargo.toml").read_text())
     versions = {package: _version(package) for package in packages}
     return {

@@ -1,4 +1,8 @@
-"""Measures a whole aiohttp service with two workers, on aioraft and on Redis (`make bench-service`)."""
+"""Measures a whole aiohttp service (`make bench-service`).
+
+The table `redis` has two workers, on aioraft's objects and on Redis. The table `node` has one worker, on a plain `Node`
+and without Raft.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,23 @@ from contextlib import AsyncExitStack
 from child import Child, agreed_leader
 from contenders import FSYNCED, HERE, Cluster, Contender, glide, redis, redis_server, reserved_addresses
 from load import Load
-from report import PAGE, README, RESULTS, Cell, describe_run, machine_info, medians, publish, remarks, table, write_json
+from report import (
+    PAGE,
+    README,
+    RESULTS,
+    Cell,
+    describe_run,
+    machine_info,
+    medians,
+    paired_tables,
+    publish,
+    remarks,
+    table,
+    write_json,
+)
 from rounds import run_rounds
 
-NAME = "service"
+NAME, NODE_NAME = "service", "service-on-node"
 OURS = "aioraft, three nodes"
 CONNECTIONS = 128
 METHODS = ("PUT", "GET")
@@ -37,17 +54,40 @@ async def start_client(stack: AsyncExitStack, folder: pathlib.Path, workers: Seq
     return client
 
 
+async def start_nodes(stack: AsyncExitStack, folder: pathlib.Path, kind: str) -> tuple[list[Child], Child]:
+    """Start three workers with a node each. Return them, and the one that runs the leader."""
+    members = stack.enter_context(reserved_addresses(3))
+    nodes = {
+        number: await start(stack, folder, "service_worker.py", kind, number, json.dumps(members), folder / str(number))
+        for number in members
+    }
+    return list(nodes.values()), nodes[await agreed_leader(nodes.values())]
+
+
 @contextlib.asynccontextmanager
 async def on_aioraft(folder: pathlib.Path) -> AsyncIterator[Cluster]:
     """Each of three nodes runs in a worker. The requests go to the leader's, and to a second worker of that node."""
     async with AsyncExitStack() as stack:
-        members = stack.enter_context(reserved_addresses(3))
-        commands = {it: ("service_worker.py", "aioraft", it, json.dumps(members), folder / str(it)) for it in members}
-        nodes = {number: await start(stack, folder, *command) for number, command in commands.items()}
-        leader = await agreed_leader(nodes.values())
-        second = await start(stack, folder, *commands[leader])
-        client = await start_client(stack, folder, [nodes[leader], second])
-        yield Cluster([client], [*nodes.values(), second, client])
+        nodes, leader = await start_nodes(stack, folder, "aioraft")
+        second = await stack.enter_async_context(Child(*leader.command, log=folder / "second.log"))
+        client = await start_client(stack, folder, [leader, second])
+        yield Cluster([client], [*nodes, second, client])
+
+
+@contextlib.asynccontextmanager
+async def on_plain_node(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+    async with AsyncExitStack() as stack:
+        nodes, leader = await start_nodes(stack, folder, "node")
+        client = await start_client(stack, folder, [leader])
+        yield Cluster([client], [*nodes, client])
+
+
+@contextlib.asynccontextmanager
+async def without_raft(folder: pathlib.Path) -> AsyncIterator[Cluster]:
+    async with AsyncExitStack() as stack:
+        worker = await start(stack, folder, "service_worker.py", "dict")
+        client = await start_client(stack, folder, [worker])
+        yield Cluster([client], [worker, client])
 
 
 def on_redis(system: Contender, library: str) -> Contender:
@@ -80,9 +120,8 @@ def headline(cells: Sequence[Cell]) -> str:
     ).format(*(round(rate, -2) for rate in (*ours, *theirs)))
 
 
-async def main(options: argparse.Namespace) -> None:
+async def compare_with_redis(loads: Sequence[Load], options: argparse.Namespace) -> None:
     ours = Contender(OURS, FSYNCED, on_aioraft)
-    loads = [Load.lasting(options.seconds, in_flight=CONNECTIONS, what=method) for method in METHODS]
     plan, machine = [], machine_info()
     for system in (ours, on_redis(redis(0), "redis-py"), on_redis(glide(0), "valkey-glide")):
         if reason := system.missing_dependency():
@@ -100,10 +139,32 @@ async def main(options: argparse.Namespace) -> None:
         publish(NAME, headline(medians(cells)), README)
 
 
+async def compare_without_raft(loads: Sequence[Load], options: argparse.Namespace) -> None:
+    ours = Contender("on a `Node`", FSYNCED, on_plain_node)
+    bare = Contender("without Raft", "in the memory of one process", without_raft)
+    machine = machine_info()
+    cells = await run_rounds([[(ours, loads), (bare, loads)]], options.rounds, options.dir)
+    rows = {f"{load.what}, {load.in_flight} connections": load for load in loads}
+    print(text := paired_tables(cells, "requests", ["a second", "p99 ms"], rows, {"ratio": (ours.name, bare.name)}))
+    write_json(NODE_NAME, {"machine": machine, "medians": medians(cells), "rounds": cells}, options.out)
+    if options.publish:
+        publish(NODE_NAME, f"{describe_run(machine, options.rounds, options.seconds, 'pydantic')}\n\n{text}", PAGE)
+
+
+TABLES = {"redis": compare_with_redis, "node": compare_without_raft}
+
+
+async def main(options: argparse.Namespace) -> None:
+    loads = [Load.lasting(options.seconds, in_flight=CONNECTIONS, what=method) for method in METHODS]
+    for name in options.only:
+        await TABLES[name](loads, options)
+
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement")
+    parser.add_argument("--only", nargs="+", choices=TABLES, default=list(TABLES), help="the tables to measure")
     parser.add_argument("--dir", default=".", help="on the disk to measure")
     parser.add_argument("--out", type=pathlib.Path, default=RESULTS, help="where the JSON goes")
     parser.add_argument("--publish", action="store_true", help="also update docs/performance.md and README")

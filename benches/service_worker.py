@@ -1,7 +1,8 @@
 """A worker of the aiohttp service that service.py measures. It stores orders, and shows them.
 
-    python service_worker.py aioraft NUMBER MEMBERS DATA_DIR
+    python service_worker.py aioraft|node NUMBER MEMBERS DATA_DIR
     python service_worker.py redis-py|valkey-glide HOST:PORT
+    python service_worker.py dict
 
 It writes `{"ready": its port}`, and on aioraft also the message `leader` of bench_node.py.
 """
@@ -10,7 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import pickle
 import sys
+from typing import Any
 
 from aiohttp import web
 
@@ -45,13 +48,66 @@ async def listen(app: web.Application) -> None:
     send({"ready": runner.addresses[0][1]})
 
 
-async def on_aioraft(number: str, members: str, data_dir: str) -> None:
-    orders, addresses = Dict[Order](), {int(member): it for member, it in json.loads(members).items()}
-    node = aioraft.Node.from_env(objects={"orders": orders}, id=int(number), members=addresses, data_dir=data_dir)
+def node_options(number: str, members: str, data_dir: str) -> dict[str, Any]:
+    addresses = {int(member): address for member, address in json.loads(members).items()}
+    return {"id": int(number), "members": addresses, "data_dir": data_dir}
+
+
+async def on_aioraft(*place: str) -> None:
+    orders = Dict[Order]()
+    node = aioraft.Node.from_env(objects={"orders": orders}, **node_options(*place))
     app = application(Store(orders.put, orders.get))
     aioraft.aiohttp.setup(app, node)
     await listen(app)
     await report_leader(node)
+
+
+class KeyValues(aioraft.StateMachine[None]):
+    """A command is a key, a space and the value."""
+
+    def __init__(self) -> None:
+        self._values: dict[bytes, bytes] = {}
+
+    def apply(self, entry: aioraft.Entry) -> None:
+        key, _, value = entry.data.partition(b" ")
+        self._values[key] = value
+
+    def query(self, question: bytes) -> bytes | None:
+        return self._values.get(question)
+
+    def snapshot(self) -> bytes:
+        return pickle.dumps(self._values)
+
+    def restore(self, data: bytes) -> None:
+        self._values = pickle.loads(data)
+
+
+async def on_plain_node(*place: str) -> None:
+    node = aioraft.Node(state_machine=KeyValues(), **node_options(*place))
+
+    async def put(key: str, value: bytes) -> None:
+        await node.propose(b"%b %b" % (key.encode(), value))
+
+    async def get(key: str) -> Any:
+        return await node.query(key.encode())
+
+    app = application(as_json(Store(put, get)))
+    aioraft.aiohttp.setup(app, node)
+    await listen(app)
+    await report_leader(node)
+
+
+async def on_dict() -> None:
+    values: dict[str, bytes] = {}
+
+    async def put(key: str, value: bytes) -> None:
+        values[key] = value
+
+    async def get(key: str) -> bytes | None:
+        return values.get(key)
+
+    await listen(application(as_json(Store(put, get))))
+    await asyncio.Event().wait()
 
 
 async def on_redis(library: str, address: str) -> None:
@@ -65,4 +121,12 @@ async def on_redis(library: str, address: str) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(on_aioraft(*sys.argv[2:]) if sys.argv[1] == "aioraft" else on_redis(*sys.argv[1:]))
+    match sys.argv[1:]:
+        case ["aioraft", *arguments]:
+            asyncio.run(on_aioraft(*arguments))
+        case ["node", *arguments]:
+            asyncio.run(on_plain_node(*arguments))
+        case ["dict"]:
+            asyncio.run(on_dict())
+        case arguments:
+            asyncio.run(on_redis(*arguments))

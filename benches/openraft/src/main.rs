@@ -15,6 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
+use openraft::raft::WriteOption;
 use openraft::{BasicNode, Config};
 use protocol::{Arguments, Load};
 use serde::{Deserialize, Serialize};
@@ -87,8 +89,8 @@ async fn report_leaders(raft: Raft) {
 /// The callers must share the run queue of openraft's own tasks. In a `LocalSet`, which has a separate queue, they cost
 /// openraft a third of its throughput with 256 calls in flight.
 async fn run_load(raft: &Raft, load: Load) {
-    let (in_flight, load) = (load.in_flight, Arc::new(Mutex::new(load)));
-    let clients: Vec<_> = (0..in_flight).map(|_| tokio::spawn(run_client(raft.clone(), load.clone()))).collect();
+    let (calls, load) = (load.in_flight / load.batch, Arc::new(Mutex::new(load)));
+    let clients: Vec<_> = (0..calls).map(|_| tokio::spawn(run_client(raft.clone(), load.clone()))).collect();
     for client in clients {
         client.await.unwrap();
     }
@@ -98,9 +100,18 @@ async fn run_load(raft: &Raft, load: Load) {
 async fn run_client(raft: Raft, load: Arc<Mutex<Load>>) {
     // Its commands share this buffer, so that no call copies the value.
     let command = Command(Bytes::copy_from_slice(load.lock().unwrap().value()));
+    let batch = load.lock().unwrap().batch;
     loop {
         let Some(start) = load.lock().unwrap().next_start() else { return };
-        raft.client_write(command.clone()).await.expect("this node leads");
-        load.lock().unwrap().record(start, 1);
+        if batch == 1 {
+            raft.client_write(command.clone()).await.expect("this node leads");
+        } else {
+            let commands = std::iter::repeat_n(command.clone(), batch);
+            let mut results = raft.client_write_many(commands, WriteOption::default()).await.expect("this node runs");
+            while let Some(result) = results.try_next().await.expect("this node runs") {
+                result.expect("this node leads");
+            }
+        }
+        load.lock().unwrap().record(start, batch);
     }
 }

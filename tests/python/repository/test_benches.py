@@ -6,13 +6,15 @@ import json
 import pathlib
 import subprocess
 import sys
+import tempfile
 from xml.etree import ElementTree
 
 import pytest
 
-import beside_openraft
+import beside_postgresql
 import beside_redis
 import chart
+import postgresql
 import python_calls
 import report
 from load import Load
@@ -62,7 +64,8 @@ def test_side_by_side_measures_aioraft_and_the_disk_in_turns(tmp_path: pathlib.P
 
 def test_the_binding_is_measured_in_turns_with_the_programs_that_are_built(tmp_path: pathlib.Path) -> None:
     printed = run("beside_openraft.py", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
-    assert "| 16,384 bytes, 256 in flight |" in printed
+    assert "| 16,384 bytes, 256 in flight " in printed
+    assert "| `propose_many`, 4 x 64 commands " in printed
     found = json.loads((tmp_path / "out" / "beside-openraft.json").read_text())
     assert all(cell["found"]["rate"] > 0 for cell in found["rounds"] + found["with_journal"])
     assert [it.name for it in tmp_path.iterdir()] == ["out"]
@@ -76,7 +79,29 @@ def test_a_ratio_to_openraft_is_taken_within_each_round() -> None:
         for pair in rates
         for who, rate in zip(("aioraft", "openraft"), pair, strict=True)
     ]
-    assert beside_openraft.paired_ratio(rounds, load, "openraft", "rate") == 0.75
+    assert report.paired_ratio(rounds, load, "aioraft", "openraft", "rate") == 0.75
+
+
+def test_sqlite_is_measured_beside_postgresql(tmp_path: pathlib.Path) -> None:
+    if missing := postgresql.missing_dependency():
+        pytest.skip(missing)
+    with tempfile.TemporaryDirectory() as name:  # under root, PostgreSQL's user cannot enter `tmp_path`
+        folder = pathlib.Path(name)
+        folder.chmod(0o711)
+        printed = run("beside_postgresql.py", "--connections", "8", "--dir", name, "--out", str(tmp_path))
+        assert list(folder.iterdir()) == []
+    assert printed.count("SQLiteStateMachine / PostgreSQL") == 3
+    found = cells_of(tmp_path / "beside-postgresql.json")
+    assert len(found) == 3 * len(beside_postgresql.ROWS)
+    assert found["PostgreSQL", "TPC-B", 64, 64]["server_cpu_us"] > 10  # the postmasters alone are idle
+
+
+def test_postgresql_is_shown_with_its_fastest_number_of_connections() -> None:
+    load, rates = Load(in_flight=64, what="insert"), {8: (1.0, 9.0, 2.0), 16: (3.0, 4.0, 5.0)}
+    variants = beside_postgresql.variants(load, list(rates))
+    rounds = [Cell("PostgreSQL", variants[count], {"rate": rate}) for count in rates for rate in rates[count]]
+    shown = beside_postgresql.fastest_variant(rounds, "insert", load, list(rates))
+    assert [(cell.load, cell.found["rate"]) for cell in shown] == [(load, rate) for rate in rates[16]]
 
 
 def test_growth_is_measured_for_each_subject(tmp_path: pathlib.Path) -> None:
@@ -144,6 +169,7 @@ def test_a_whole_service_is_measured(tmp_path: pathlib.Path) -> None:
     run("service.py", "--dir", str(tmp_path), "--out", str(tmp_path / "out"))
     found = cells_of(tmp_path / "out" / "service.json")
     assert all(found["aioraft, three nodes", method, 128, 64]["rate"] > 0 for method in ("PUT", "GET"))
+    assert len(cells_of(tmp_path / "out" / "service-on-node.json")) == 4
 
 
 def test_end_to_end_measures_every_step_failover_and_idle_nodes(tmp_path: pathlib.Path) -> None:
