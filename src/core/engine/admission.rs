@@ -15,8 +15,8 @@ use crate::storage::snapshot::SnapshotName;
 /// Terms and indexes beyond this are refused: raft-rs adds to them without a check.
 const COUNTER_MAX: u64 = u64::MAX >> 8;
 
-/// The most ReadIndex requests pending on a leader. Each node sends only a few at a time.
-const PENDING_READS_MAX: usize = 1024;
+/// The most ReadIndex requests pending on a leader. It allows for all rounds of 256 nodes.
+const PENDING_READS_MAX: usize = 256 * super::reads::ROUNDS_MAX;
 
 /// Why a message was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]

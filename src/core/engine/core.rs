@@ -196,7 +196,7 @@ impl Engine {
             self.send_proposals(now)?;
             let ended = self.calls.proposals.take_ended().into_iter();
             self.effects.extend(ended.map(|(token, failure)| Effect::Ended(token, CallEnd::Failed(failure))));
-            self.start_read_round();
+            self.start_read_round(now);
             if let Some(leading) = &mut self.leader_state {
                 leading.broadcast.send_if_due(&mut self.raw, now);
             }
@@ -626,13 +626,18 @@ impl Engine {
     }
 
     /// When the next timer of this replica is due, in nanoseconds of boottime, or `u64::MAX`. There are timers for a
-    /// campaign before the election timeout, for a broadcast of the commit index, and for a time entry (an entry that
-    /// only brings the leader's time to the replicas, for example so that a lease expires).
+    /// campaign before the election timeout, for a broadcast of the commit index, for a read round, and for a time entry
+    /// (an entry that only brings the leader's time to the replicas, for example so that a lease expires).
     fn next_timer_ns(&self) -> u64 {
         let leading = self.leader_state.as_ref().filter(|_| self.raw.raft.state == StateRole::Leader);
         let leader_due_ns =
             leading.map_or(u64::MAX, |leading| self.time_entry_due_ns(leading).min(leading.broadcast.due_ns()));
-        self.elections.early_campaign.due_ns().min(leader_due_ns).min(self.time_request_due_ns())
+        self.elections
+            .early_campaign
+            .due_ns()
+            .min(leader_due_ns)
+            .min(self.time_request_due_ns())
+            .min(self.calls.reads.next_round_ns())
     }
 
     /// Takes the error of a failed log read by raft-rs, if any. Such an error can make raft-rs panic.

@@ -7,8 +7,15 @@ use super::calls::Waiter;
 use super::{Failure, NodeId, Token};
 use crate::mutants::{self, Mutant};
 
-/// The most rounds under way at once. Later barriers share the next one.
-const ROUNDS_MAX: usize = 4;
+/// While fewer rounds are in flight, the next one starts at once.
+const IMMEDIATE_ROUNDS: usize = 4;
+
+/// Further rounds start this far apart. On a fast network an answer comes sooner, so many barriers share a round. On a
+/// slow one, waiting for an answer would add half a round trip to each read.
+const ROUND_INTERVAL_NS: u64 = 4_000_000;
+
+/// The most rounds in flight. Later barriers share the next one.
+pub(super) const ROUNDS_MAX: usize = 64;
 
 /// The time until a round is repeated doubles this many times.
 const DOUBLINGS_MAX: u32 = 3;
@@ -31,6 +38,9 @@ pub struct Reads {
     /// How often rounds were given up since the last answer.
     doublings: u32,
     next_deadline_ns: u64,
+    last_round_ns: u64,
+    /// When the waiting barriers get their round, if only [`ROUND_INTERVAL_NS`] delays it.
+    next_round_ns: Option<u64>,
 }
 
 impl Reads {
@@ -52,14 +62,31 @@ impl Reads {
 
     /// Starts a round for all waiting barriers. Returns its *context*, the bytes that identify the round in raft-rs.
     /// The context is unique, because raft-rs merges reads with the same context.
-    pub fn start_round(&mut self) -> Option<Vec<u8>> {
+    pub fn start_round(&mut self, now_ns: u64) -> Option<Vec<u8>> {
+        self.cancel_round_timer();
         if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
             return None;
         }
+        let due_ns = self.last_round_ns.saturating_add(ROUND_INTERVAL_NS);
+        if self.rounds.len() >= IMMEDIATE_ROUNDS && now_ns < due_ns {
+            self.next_round_ns = Some(due_ns);
+            return None;
+        }
+        self.last_round_ns = now_ns;
         self.sequence += u64::from(!mutants::on(Mutant::RepeatContext));
         let readers = std::mem::take(&mut self.waiting);
         self.rounds.push_back(Round { sequence: self.sequence, readers, ticks: 0 });
         Some(context(self.node, self.boot, self.sequence))
+    }
+
+    /// When to call [`Self::start_round`] again if no event comes, or `u64::MAX`.
+    pub fn next_round_ns(&self) -> u64 {
+        self.next_round_ns.unwrap_or(u64::MAX)
+    }
+
+    /// No round can start now.
+    pub fn cancel_round_timer(&mut self) {
+        self.next_round_ns = None;
     }
 
     /// A round was answered. Returns its readers, or none if the round was given up before.
@@ -161,13 +188,13 @@ mod tests {
     fn c6_a_barrier_never_joins_a_round_under_way_and_a_retry_has_a_new_context() {
         let mut reads = Reads::new(1, 7, 3);
         reads.add(reader(1));
-        let first = reads.start_round().unwrap();
+        let first = reads.start_round(0).unwrap();
         reads.add(reader(2));
-        let second = reads.start_round().unwrap();
+        let second = reads.start_round(0).unwrap();
         assert_ne!(first, second);
         assert_eq!(reads.finish_round(&first), [reader(1)]);
         reads.restart_rounds();
-        let third = reads.start_round().unwrap();
+        let third = reads.start_round(0).unwrap();
         assert_ne!(second, third);
         assert_eq!(reads.finish_round(&second), [], "an answer to a round that was given up");
         assert_eq!(reads.finish_round(&third), [reader(2)]);
@@ -182,29 +209,41 @@ mod tests {
         for token in 1..=10 {
             reads.add(reader(token));
         }
-        let context = reads.start_round().unwrap();
-        assert_eq!(reads.start_round(), None);
+        let context = reads.start_round(0).unwrap();
+        assert_eq!(reads.start_round(0), None);
         assert_eq!(reads.finish_round(&context).len(), 10);
         let contexts = (0..ROUNDS_MAX as u64).map(|token| {
             reads.add(reader(token));
-            reads.start_round().unwrap()
+            reads.start_round(token * ROUND_INTERVAL_NS).unwrap()
         });
         let contexts = contexts.collect::<Vec<_>>();
         reads.add(reader(99));
-        assert_eq!(reads.start_round(), None);
+        assert_eq!((reads.start_round(u64::MAX), reads.next_round_ns()), (None, u64::MAX));
         reads.finish_round(&contexts[1]);
-        assert!(reads.start_round().is_some());
+        assert!(reads.start_round(u64::MAX).is_some());
+    }
+
+    #[test]
+    fn after_the_first_few_rounds_a_barrier_waits_for_the_interval_and_not_for_an_answer() {
+        let mut reads = Reads::new(1, 1, 3);
+        for number in 0..=IMMEDIATE_ROUNDS {
+            reads.add(reader(1));
+            assert_eq!(reads.start_round(7).is_some(), number < IMMEDIATE_ROUNDS);
+        }
+        assert_eq!(reads.next_round_ns(), 7 + ROUND_INTERVAL_NS);
+        assert!(reads.start_round(7 + ROUND_INTERVAL_NS).is_some());
+        assert_eq!(reads.next_round_ns(), u64::MAX);
     }
 
     #[test]
     fn a_lost_answer_is_asked_for_again() {
         let mut reads = Reads::new(1, 1, 2);
         reads.add(reader(1));
-        reads.start_round().unwrap();
+        reads.start_round(0).unwrap();
         reads.tick();
-        assert_eq!(reads.start_round(), None);
+        assert_eq!(reads.start_round(0), None);
         reads.tick();
-        assert!(reads.start_round().is_some());
+        assert!(reads.start_round(0).is_some());
     }
 
     #[test]
@@ -212,7 +251,7 @@ mod tests {
         let mut reads = Reads::new(1, 1, 2);
         reads.add(reader(1));
         let begins_round = |_: &u32| {
-            let has_begun = reads.start_round().is_some();
+            let has_begun = reads.start_round(0).is_some();
             reads.tick();
             has_begun
         };
@@ -223,7 +262,7 @@ mod tests {
     fn readers_time_out_both_in_a_round_and_before_it() {
         let mut reads = Reads::new(1, 1, 2);
         reads.add(reader(1));
-        reads.start_round();
+        reads.start_round(0);
         reads.add(reader(2));
         let mut failed = Vec::new();
         reads.expire(99, "", &mut |token, _| failed.push(token));

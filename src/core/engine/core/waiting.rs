@@ -72,12 +72,12 @@ impl Engine {
 
     /// Starts a ReadIndex round if it can be answered. raft-rs silently drops the request if there is no leader, or
     /// if the leader has committed nothing in its term.
-    pub(super) fn start_read_round(&mut self) {
+    pub(super) fn start_read_round(&mut self, now: Now) {
         let raft = &self.raw.raft;
         let reachable = raft.state == StateRole::Leader || self.peers.connected.contains(&raft.leader_id);
         if mutants::on(Mutant::BarrierWithoutReadIndex) {
             let index = raft.raft_log.committed;
-            let context = self.calls.reads.start_round();
+            let context = self.calls.reads.start_round(now.boottime_ns);
             let readers = context.map_or_else(Vec::new, |context| self.calls.reads.finish_round(&context));
             self.answer_reads(readers, index);
             return;
@@ -85,9 +85,11 @@ impl Engine {
         // A leader that is no longer a voter serves no reads: a newer leader may exist (rule M2).
         let has_vote = raft.state != StateRole::Leader || raft.prs().conf().voters().contains(self.id);
         if reachable && has_vote && self.knows_all_commits() {
-            if let Some(context) = self.calls.reads.start_round() {
+            if let Some(context) = self.calls.reads.start_round(now.boottime_ns) {
                 self.raw.read_index(context);
             }
+        } else {
+            self.calls.reads.cancel_round_timer();
         }
     }
 
