@@ -6,6 +6,7 @@ local, such as Ctrl-C during a slow statement, this replica alone would then lac
 
 from __future__ import annotations
 
+import functools
 import sqlite3
 import types
 from collections.abc import Callable
@@ -26,6 +27,11 @@ class RecordingConnection(sqlite3.Connection):
 
     def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
         super().create_function(name, narg, self._recording(func), deterministic=deterministic)
+
+    def create_cached_function(self, name: str, function: Callable[[], object]) -> Callable[[], None]:
+        """Register a function without arguments, and return what clears its cache. A hit runs no Python code."""
+        super().create_function(name, 0, cached := functools.cache(self._recording(function)))
+        return cached.cache_clear
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
         super().create_aggregate(name, n_arg, self._recording_aggregate(aggregate_class))

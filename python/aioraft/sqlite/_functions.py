@@ -8,6 +8,8 @@ import sqlite3
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NoReturn
 
+from ._callbacks import RecordingConnection
+
 DATE_FUNCTIONS: Final = {
     "date": (0,),
     "time": (0,),
@@ -20,6 +22,10 @@ DATE_FUNCTIONS: Final = {
 """Where each has its time values. Modifiers follow the last one."""
 
 _KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+
+_OF_WHOLE_SECONDS: Final = frozenset({"date", "time", "datetime", "unixepoch"})
+_CACHED_FRACTION_MAX: Final = 0.999
+"""A later time within a second might be rounded up to the next one."""
 
 _LOCAL_MODIFIERS: Final = frozenset({"localtime", "utc"})
 _LOCAL_TIME: Final = "'localtime' and 'utc' depend on the time zone of each node: store UTC, and convert in query()"
@@ -51,19 +57,31 @@ def why_call_refused(name: str, arguments: Iterable[str]) -> str | None:
 class EqualFunctions:
     """The date functions pass their arguments on to SQLite's own, with the entry's date in place of 'now'."""
 
-    def __init__(self, connection: sqlite3.Connection, refuse: Callable[[str], NoReturn]) -> None:
+    def __init__(self, connection: RecordingConnection, refuse: Callable[[str], NoReturn]) -> None:
         """`refuse` raises, and keeps the reason: SQLite replaces the exception of a function by one of its own."""
-        self.date_s: float | None = None
+        self._date_s: float | None = None
         """That of the entry that is applied, in seconds since 1970. None if there is no entry."""
         self._refuse = refuse
         self._unchanged = sqlite3.connect(":memory:", check_same_thread=False)
         for name in DATE_FUNCTIONS:
             # Indexes and generated columns take only deterministic functions.
             connection.create_function(name, -1, functools.partial(self._call_date, name), deterministic=True)
+        self._current = functools.cache(self._evaluate)
+        self._cached_second: float | None = None
+        self._cache_clearers = [self._current.cache_clear]
         for keyword, name in _KEYWORDS.items():
-            connection.create_function(keyword, 0, functools.partial(self._call_date, name))
+            # SQLite calls these for each row. If they were registered as deterministic, an index could use them.
+            self._cache_clearers += [connection.create_cached_function(keyword, functools.partial(self._current, name))]
         for name, reason in _REFUSED.items():
             connection.create_function(name, -1, functools.partial(self._call_refused, f"{name}() {reason}"))
+
+    def set_date(self, date_s: float) -> None:
+        self._date_s, fraction = date_s, date_s % 1
+        second = date_s - fraction if fraction < _CACHED_FRACTION_MAX else date_s
+        if second != self._cached_second:
+            self._cached_second = second
+            for clear in self._cache_clearers:
+                clear()
 
     def close(self) -> None:
         self._unchanged.close()
@@ -72,6 +90,11 @@ class EqualFunctions:
         self._refuse(reason)
 
     def _call_date(self, name: str, *given: Any) -> Any:
+        if name in _OF_WHOLE_SECONDS and (not given or (len(given) == 1 and _as_word(given[0]) == "now")):
+            return self._current(name)
+        return self._evaluate(name, *given)
+
+    def _evaluate(self, name: str, *given: Any) -> Any:
         places, arguments = DATE_FUNCTIONS[name], list(given)
         if len(arguments) == places[0]:
             arguments.append("now")
@@ -86,9 +109,9 @@ class EqualFunctions:
         return self._unchanged.execute(f"SELECT {name}({', '.join('?' * len(arguments))})", arguments).fetchone()[0]
 
     def _now(self) -> str:
-        if self.date_s is None:
+        if self._date_s is None:
             self._refuse("each node runs schema[1] at another time, so it has no 'now': add such rows by a command")
-        date = datetime.datetime.fromtimestamp(self.date_s, datetime.UTC).replace(tzinfo=None)
+        date = datetime.datetime.fromtimestamp(self._date_s, datetime.UTC).replace(tzinfo=None)
         return date.isoformat(" ", "milliseconds")
 
 

@@ -301,7 +301,7 @@ class Transactions:
 
     def _begin_entry(self, entry: Entry) -> None:
         self._writer.run_own(_STORE_POSITION, (entry.index, entry.term))
-        self._writer.functions.date_s = entry.wall_time or 0.0
+        self._writer.functions.set_date(entry.wall_time or 0.0)
 
 
 def _is_full(error: Exception) -> bool:
