@@ -15,7 +15,7 @@ import sqlite3
 import threading
 import weakref
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, Final, NoReturn, Self, TypeVar
+from typing import Any, Final, NoReturn, Self, TypeVar, cast
 
 from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
@@ -32,6 +32,8 @@ OWN_PREFIX: Final = "aioraft_"
 _UNCHECKED_MARK: Final = "\n-- unchecked"
 """Ends each statement that the authorizer has not checked. It does not see a cached one again, so no statement of a
 command may have the same text."""
+
+_LAST_ROWID: Final = "SELECT last_insert_rowid()" + _UNCHECKED_MARK
 
 _new_cursor: Final = sqlite3.Connection.cursor
 _execute: Final = sqlite3.Cursor.execute
@@ -244,6 +246,21 @@ class _ReadCursor(sqlite3.Cursor):
 class Writer(_Connection, RecordingConnection):
     """Refuses, with a `NotSupportedError`, what would let the copies differ."""
 
+    # These are used for each statement. Python reads a slot much faster than the dict of a built-in type's subclass.
+    __slots__ = (
+        "_of_entry",
+        "callback_errors",
+        "current_sql",
+        "errors",
+        "functions",
+        "has_changed_schema",
+        "is_checking",
+        "refusal",
+        "run_own",
+        "trigger_targets",
+        "veto",
+    )
+
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._of_entry: list[sqlite3.Cursor | sqlite3.Blob] = []
@@ -276,8 +293,12 @@ class Writer(_Connection, RecordingConnection):
         return cursor
 
     def execute(self, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
-        self._track(cursor := _new_cursor(self, _CheckedCursor))
-        return cursor._run(_execute, sql, parameters)
+        cursor: sqlite3.Cursor = _new_cursor(self, _CheckedCursor)
+        if self.adapt is None:
+            self._of_entry.append(cursor)
+        else:
+            self._track(cursor)
+        return cursor.execute(sql, parameters)
 
     def _track(self, opened: Any) -> None:
         if self.adapt is None:
@@ -327,9 +348,8 @@ class Writer(_Connection, RecordingConnection):
     def total_changes(self) -> NoReturn:
         raise sqlite3.NotSupportedError("total_changes counts from the start of each node: use the cursor's rowcount")
 
-    def count_changes(self) -> int:
-        """Return a counter of changed rows, including those of triggers."""
-        return super().total_changes
+    changed_rows: int = cast("int", sqlite3.Connection.total_changes)
+    """A counter that includes the changes of triggers."""
 
     def close_for_good(self) -> None:
         self.functions.close()
@@ -405,11 +425,8 @@ class _CheckedCursor(sqlite3.Cursor):
     fetchall = _recording_errors(sqlite3.Cursor.fetchall)
     __next__ = _recording_errors(sqlite3.Cursor.__next__)
 
-    def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        return self._run(_execute, sql, parameters)
-
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        return self._run(sqlite3.Cursor.executemany, sql, parameters)
+        return self.execute(sql, parameters, sqlite3.Cursor.executemany)
 
     def executescript(self, script: str, /) -> Self:
         """That of the base class would commit first."""
@@ -417,7 +434,7 @@ class _CheckedCursor(sqlite3.Cursor):
             self.execute(statement).fetchall()
         return self
 
-    def _run(self, method: Callable[[Self, str, Any], object], sql: str, parameters: Any) -> Self:
+    def execute(self, sql: str, parameters: Any = (), method: Callable[[Self, str, Any], object] = _execute, /) -> Self:
         writer: Any = self.connection
         if not writer.is_checking:
             method(self, own_statement(sql if writer.adapt is None else writer.adapt(sql)), parameters)
@@ -436,10 +453,9 @@ class _CheckedCursor(sqlite3.Cursor):
                 raise sqlite3.NotSupportedError(writer.refusal) from None
             writer.errors.append(error)
             raise
-        is_many = method is sqlite3.Cursor.executemany  # which leaves `lastrowid` alone
-        if (
-            writer.own.execute("SELECT last_insert_rowid()").fetchall()[0][0] if is_many else self.lastrowid
-        ) == ROWID_MAX:
+        # `executemany` leaves `lastrowid` alone.
+        rowid = self.lastrowid if method is _execute else writer.run_own(_LAST_ROWID).fetchall()[0][0]
+        if rowid == ROWID_MAX:
             writer.veto = sqlite3.NotSupportedError(
                 f"after the rowid {ROWID_MAX}, SQLite chooses at random: use a lower one"
             )

@@ -11,10 +11,13 @@ import itertools
 import re
 import sqlite3
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
+
+import msgspec
 
 from .._connections import DESCRIBING_PRAGMAS
 from .._statements import parse_pragma, split_script
+from .._tables import SHADOW_SUFFIXES
 from .._transactions import Isolation
 from ._format import STATEMENT_BYTES_MAX
 from ._schema_rules import check_schema_change, configures_fts5, unquoted
@@ -51,7 +54,7 @@ _READ_PRAGMAS: Final = DESCRIBING_PRAGMAS | {"table_list"}
 _CACHED_CHARS_MAX: Final = 10_000
 
 
-class Analysis(NamedTuple):
+class Analysis(msgspec.Struct, frozen=True):
     sql: str
     """Without what follows its semicolon, which not all versions of Python accept."""
     verb: str
@@ -62,6 +65,8 @@ class Analysis(NamedTuple):
     """The tables that it names as targets, in lower case."""
     is_read: bool
     is_upsert: bool
+    is_ordinary_change: bool
+    """Whether it changes rows of a table that cannot be internal to a virtual table."""
     isolation: Isolation
 
     def require_read(self) -> None:
@@ -92,13 +97,16 @@ def _analyze(sql: str) -> Analysis:
         raise sqlite3.OperationalError(f'near "{tokens[0][:40]}": syntax error')
     if verb in _SCHEMA_CHANGES:
         check_schema_change(tokens, words)
+    written_tables = tuple(_written_tables(tokens, words))
+    may_be_internal = any(name.endswith(SHADOW_SUFFIXES) for name in written_tables)
     return Analysis(
         sql=statements[0],
         verb=verb,
         placeholders=tuple(dict.fromkeys(token[1:] for token in tokens if token[0] in ":@$#" and token[1:])),
-        written_tables=tuple(_written_tables(tokens, words)),
+        written_tables=written_tables,
         is_read=_is_read(sql, verb, words),
         is_upsert=("DO", "UPDATE") in itertools.pairwise(words),
+        is_ordinary_change=verb in ROW_CHANGES and bool(written_tables) and not may_be_internal,
         isolation=_isolation(sql, verb, words),
     )
 

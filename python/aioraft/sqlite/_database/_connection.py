@@ -13,7 +13,7 @@ from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._pacing import Deadline, paced_calls, paced_iterator
 from ._errors import RowCountError, sql_error_in
-from ._format import decode_answer
+from ._format import Table, decode_answer
 from ._migrations import Migration
 from ._migrator import Migrator
 from ._requests import RequestBuilder
@@ -130,10 +130,14 @@ class Connection:
             with before_sending("the write"):
                 timeout = await self._wait_for_migrations(timeout, node._config.propose_timeout)
         try:
-            return _results(await node.propose(command, key=key, holding=holding, timeout=timeout), None)
+            answer = await node.propose(command, key=key, holding=holding, timeout=timeout)
         except ApplyError as error:
             _raise_sql_error(error.__cause__, request)
             raise
+        return [
+            Result(table.rows and _rows(table, None), table.rowcount, table.lastrowid)
+            for table in decode_answer(answer)
+        ]
 
     # Reads
 
@@ -163,7 +167,8 @@ class Connection:
         Raises `sqlite3.Error`, `UnreadableValueError` if a row does not fit `row`, `MigrationError`,
         `ReadTimeoutError`, `NodeClosedError` and `FatalError`.
         """
-        return (await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), row, stale, timeout))[0].rows
+        [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
+        return _rows(table, row)
 
     @overload
     async def fetch_one(
@@ -183,8 +188,9 @@ class Connection:
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Any:
         """As `fetch`, but return the first row, or None. Add `LIMIT 1` to a query that may have many."""
-        [result] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), None, stale, timeout)
-        return next(iter(convert_rows(result.rows[:1], row)), None)
+        [table] = await self._read(RequestBuilder(is_write=False).add(sql, [parameters]), stale, timeout)
+        del table.rows[1:]
+        return next(iter(_rows(table, row)), None)
 
     @overload
     async def fetch_batch(
@@ -198,9 +204,10 @@ class Connection:
         self, *statements: Statement, row: Any = None, stale: bool = False, timeout: Timeout = DEFAULT_TIMEOUT
     ) -> list[Result[Any]]:
         """As `fetch`, for several queries, which all see the same state. For different types, use `Result.rows_as`."""
-        return await self._read(RequestBuilder(is_write=False).add_all(statements), row, stale, timeout)
+        tables = await self._read(RequestBuilder(is_write=False).add_all(statements), stale, timeout)
+        return [Result(_rows(table, row), table.rowcount, table.lastrowid) for table in tables]
 
-    async def _read(self, request: RequestBuilder, row: object, stale: bool, timeout: Timeout) -> list[Result[Any]]:
+    async def _read(self, request: RequestBuilder, stale: bool, timeout: Timeout) -> list[Table]:
         node, question = self._node, request.encode()
         if self._migrated_log is not node._log:
             timeout = await self._wait_for_migrations(timeout, node._config.read_timeout)
@@ -209,7 +216,7 @@ class Connection:
         except Exception as error:
             _raise_sql_error(error, request)
             raise
-        return _results(answer, row)
+        return decode_answer(answer)
 
     @overload
     def watch(self, sql: str, parameters: Parameters = ..., *, row: None = ...) -> AsyncIterator[list[Row]]: ...
@@ -243,15 +250,12 @@ class _Watch(AsyncIterator[list[Any]]):
         except Exception as error:
             _raise_sql_error(error, self._request)
             raise
-        return _results(answer, self._row)[0].rows
+        return _rows(decode_answer(answer)[0], self._row)
 
 
-def _results(answer: object, row: object) -> list[Result[Any]]:
-    results: list[Result[Any]] = []
-    for table in decode_answer(answer):
-        rows = [dict(zip(table.columns, values, strict=True)) for values in table.rows]
-        results.append(Result(convert_rows(rows, row), table.rowcount, table.lastrowid))
-    return results
+def _rows(table: Table, kind: object) -> list[Any]:
+    rows = [dict(zip(table.columns, values)) for values in table.rows]  # noqa: B905 - the keyword is slow
+    return rows if kind is None else convert_rows(rows, kind)
 
 
 def _raise_sql_error(raised: BaseException | None, request: RequestBuilder) -> None:

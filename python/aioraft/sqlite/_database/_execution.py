@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import collections
+import functools
 import sqlite3
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
@@ -52,7 +53,8 @@ class Reads:
         return error
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        statement.require_read()
+        if not statement.is_read:
+            statement.require_read()
         table, rows, sql = Table([], _NO_ROWS, 0, None), bytearray(), statement.sql
         if statement.verb == "EXPLAIN":  # it notices no change of the schema, and would stay in the statement cache
             [(version,)] = self._db.execute("SELECT max(schema_version) FROM pragma_schema_version, sqlite_master")
@@ -62,12 +64,9 @@ class Reads:
         return _with_rows(table, rows)
 
     def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
-        table.columns = [column[0] for column in cursor.description or ()]
-        if len(set(table.columns)) < len(table.columns):
-            [(duplicate, _)] = collections.Counter(table.columns).most_common(1)
-            raise sqlite3.ProgrammingError(f"several columns are named {duplicate!r}: rename them with AS")
+        table.columns = _column_names(cursor.description)
         bytes_max, count = len(rows) + self._bytes_left, 0
-        for count, row in enumerate(cursor, start=1):
+        for count, row in enumerate(cursor, 1):
             _encode_into(row, rows, -1)
             if len(rows) > bytes_max or count > self._rows_left:
                 raise sqlite3.DataError("the result exceeds 32 MiB or 1,000,000 rows: read it in parts, with LIMIT")
@@ -76,35 +75,48 @@ class Reads:
 
 
 class Writes(Reads):
-    __slots__ = ("_last_rowid", "_writer")
+    __slots__ = ("_cursor", "_last_rowid")
+
+    _db: Writer
 
     def __init__(self, writer: Writer) -> None:
-        super().__init__(writer)
-        self._writer, self._last_rowid = writer, 0
+        Reads.__init__(self, writer)
+        self._cursor, self._last_rowid = writer.cursor(), 0
 
     def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
         """A function such as `random()` may be rejected at a later row, where SQLite hides the reason."""
-        if type(error) is sqlite3.OperationalError and self._writer.refusal is not None:
-            return sqlite3.NotSupportedError(self._writer.refusal)
+        if type(error) is sqlite3.OperationalError and self._db.refusal is not None:
+            return sqlite3.NotSupportedError(self._db.refusal)
         return super()._explained(error)
 
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        if not statement.is_ordinary_change:
+            self._check(statement)
+            if statement.verb == "ALTER" and statement.written_tables:
+                return self._alter(statement, all_bindings)
+            if statement.verb not in ROW_CHANGES or not statement.written_tables:
+                return self._execute(statement, all_bindings)
+        writer, target, previous = self._db, statement.written_tables[0], self._last_rowid
+        changes_before = writer.changed_rows
+        was_taken = statement.is_upsert and self._has_row(target, previous)
+        table = self._execute(statement, all_bindings)
+        # SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that one too.
+        if statement.verb in INSERTS and (
+            self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous))
+        ):
+            table.lastrowid = self._last_rowid
+        self._reject_highest_rowid(target)
+        if writer.trigger_targets and writer.changed_rows - changes_before != table.rowcount:
+            for name in sorted(writer.trigger_targets):
+                self._reject_highest_rowid(name)
+        return table
+
+    def _check(self, statement: Analysis) -> None:
         statement.require_write()
         for name in statement.written_tables:
             # A node caches parts of such a table until it restarts, so later outcomes would differ.
-            if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._writer.cursor()):
+            if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._db.cursor()):
                 raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
-        if statement.verb == "ALTER" and statement.written_tables:
-            return self._alter(statement, all_bindings)
-        if statement.verb not in ROW_CHANGES or not statement.written_tables:
-            return self._execute(statement, all_bindings)
-        changes_before = self._writer.count_changes()
-        table = (self._insert if statement.verb in INSERTS else self._execute)(statement, all_bindings)
-        self._reject_highest_rowid(statement.written_tables[0])
-        if self._writer.count_changes() - changes_before != table.rowcount:
-            for name in sorted(self._writer.trigger_targets):
-                self._reject_highest_rowid(name)
-        return table
 
     def _reject_highest_rowid(self, name: str) -> None:
         """No table ever has that rowid, so it does not matter that some nodes check more tables than others."""
@@ -115,7 +127,7 @@ class Writes(Reads):
 
     def _alter(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         """SQLite reads "x" as a string until the table has a column x. An index that uses it would then be corrupt."""
-        name, execute = statement.written_tables[0], self._writer.execute
+        name, execute = statement.written_tables[0], self._db.execute
         definitions = execute("SELECT sql FROM sqlite_master WHERE lower(tbl_name) = ? AND sql NOT NULL", [name])
         other_words = {unquoted(token) for (sql,) in definitions for token in tokens_of(sql)} - self._columns_of(name)
         table = self._execute(statement, all_bindings)
@@ -124,20 +136,11 @@ class Writes(Reads):
         return table
 
     def _columns_of(self, table: str) -> set[str]:
-        return {folded(column) for _, column, *_ in self._writer.execute(f"PRAGMA table_xinfo({quoted(table)})")}
-
-    def _insert(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
-        """SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that one too."""
-        target, previous = statement.written_tables[0], self._last_rowid
-        was_taken = statement.is_upsert and self._has_row(target, previous)
-        table = self._execute(statement, all_bindings)
-        if self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous)):
-            table.lastrowid = self._last_rowid
-        return table
+        return {folded(column) for _, column, *_ in self._db.execute(f"PRAGMA table_xinfo({quoted(table)})")}
 
     def _execute(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         """`executemany` would discard the rows of RETURNING, or fail for them, depending on the version of Python."""
-        table, rows, cursor = Table([], _NO_ROWS, 0, None), bytearray(), self._writer.cursor()
+        table, rows, cursor = Table([], _NO_ROWS, 0, None), bytearray(), self._cursor
         for bindings in all_bindings:
             cursor.execute(statement.sql, bindings)
             self._last_rowid = cursor.lastrowid
@@ -148,13 +151,27 @@ class Writes(Reads):
                 self._fetch(cursor, table, rows)
             else:
                 cursor.fetchall()  # ALTER TABLE runs its checks as queries, which differ between releases
-        return _with_rows(table, rows)
+        return _with_rows(table, rows) if rows else table
 
     def _has_row(self, table: str, rowid: int) -> bool:
         try:
-            return bool(self._writer.execute(f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = ?", [rowid]).fetchall())  # noqa: S608
+            return bool(self._cursor.execute(_row_lookup(table), (rowid,)).fetchall())
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
             return False
+
+
+@functools.lru_cache(maxsize=256)
+def _row_lookup(table: str) -> str:
+    return f"SELECT 1 FROM {quoted(table)} WHERE _rowid_ = ?"  # noqa: S608
+
+
+@functools.lru_cache(maxsize=64)
+def _column_names(description: tuple[Any, ...] | None) -> list[str]:
+    names = [column[0] for column in description or ()]
+    if len(set(names)) < len(names):
+        [(duplicate, _)] = collections.Counter(names).most_common(1)
+        raise sqlite3.ProgrammingError(f"several columns are named {duplicate!r}: rename them with AS")
+    return names
 
 
 def _with_rows(table: Table, rows: bytearray) -> Table:

@@ -21,6 +21,9 @@ from .._transactions import Isolation
 HEADER: Final = b"SQL\x01"
 _ISOLATION_BY_PREFIX: Final = {HEADER + bytes([isolation]): isolation for isolation in Isolation}
 _PREFIX_BYTES: Final = len(HEADER) + 1
+_PREFIXES: Final = tuple(_ISOLATION_BY_PREFIX)
+_BATCHED: Final = Isolation.BATCHED
+"""Python 3.11 is slow to look up the member of an enum."""
 
 MIGRATION_TABLE: Final = "aioraft_migration"
 BACKOFF_TABLE: Final = "aioraft_migration_backoff"
@@ -82,18 +85,18 @@ _decode_tables: Final = msgspec.msgpack.Decoder(list[Table]).decode
 
 
 def encode_request(request: Request, isolation: Isolation = Isolation.BATCHED) -> bytes:
-    return b"%b%c%b" % (HEADER, isolation, _encode(request))
+    return _PREFIXES[isolation] + _encode(request)
 
 
 def isolation_of(command: bytes) -> Isolation:
-    return _ISOLATION_BY_PREFIX.get(command[:_PREFIX_BYTES], Isolation.BATCHED)
+    return _ISOLATION_BY_PREFIX.get(command[:_PREFIX_BYTES], _BATCHED)
 
 
 def decode_request(data: bytes) -> Request:
     """Raises `sqlite3.InterfaceError`."""
     try:
         if data[:_PREFIX_BYTES] in _ISOLATION_BY_PREFIX:
-            request = _decode_request(memoryview(data)[_PREFIX_BYTES:])
+            request = _decode_request(data[_PREFIX_BYTES:])
             if _has_plain_values(request):
                 return request
     except (msgspec.DecodeError, ValueError, TypeError, RecursionError):
@@ -104,8 +107,9 @@ def decode_request(data: bytes) -> Request:
 def _has_plain_values(request: Request) -> bool:
     for step in request.steps:
         for bindings in step.bindings:
-            if not VALUE_TYPES.issuperset(map(type, bindings.values() if isinstance(bindings, dict) else bindings)):
-                return False
+            for value in bindings if isinstance(bindings, list) else bindings.values():
+                if type(value) not in VALUE_TYPES:
+                    return False
     return True
 
 

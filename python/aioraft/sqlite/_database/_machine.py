@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import sqlite3
 from collections.abc import Mapping
-from typing import Any, ClassVar, Final, NoReturn, cast, final
+from typing import Any, ClassVar, Final, NoReturn, final
 
 from ... import ConfigError, Entry
 from ..._binding._runtime import runtime
@@ -84,7 +84,8 @@ class Database(
     def apply(self, entry: Entry) -> bytes:
         """Run the statements of a write or a migration."""
         reject_adapters()
-        writer, request = cast("Writer", self.db), decode_request(entry.data)
+        writer: Any = self.db
+        request = decode_request(entry.data)
         if request.migration is None:
             return encode_answer(_write(writer, request, entry))
         _migrate(writer, request, entry, *request.migration)
@@ -97,7 +98,7 @@ class Database(
 
 
 def _write(writer: Writer, request: Request, entry: Entry) -> list[Table]:
-    if isolation_of(entry.data) is not Isolation.WITHOUT_FOREIGN_KEYS:
+    if not (isolation := isolation_of(entry.data)) or isolation is Isolation.ALONE:
         return Writes(writer).run(request.steps)
     try:
         already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}

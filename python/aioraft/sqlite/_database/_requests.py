@@ -18,6 +18,7 @@ from ._format import Bindings, Request, Step, encode_request
 from ._values import Statement
 
 _INTEGERS: Final = range(-(2**63), 2**63)
+_UNCHANGED_TYPES: Final = frozenset({type(None), str, bytes})
 
 _DEFERRING_PRAGMAS: Final = {
     "foreign_keys": ("0", "off", "no", "false"),
@@ -47,10 +48,14 @@ class RequestBuilder:
     def add_analyzed(self, statement: Analysis, all_parameters: Iterable[object], expect: int | None) -> RequestBuilder:
         if self._is_write:
             statement.require_write()
-        else:
+        elif not statement.is_read:
             statement.require_read()
-        self._isolation = max(self._isolation, statement.isolation)
-        self.steps.append(Step(statement.sql, [_bindings(statement, given) for given in all_parameters], expect))
+        if statement.isolation:
+            self._isolation = max(self._isolation, statement.isolation)
+        step = Step(statement.sql, [], expect)
+        for given in all_parameters:
+            step.bindings.append(_bindings(statement, given))
+        self.steps.append(step)
         return self
 
     def add_all(self, statements: Iterable[Statement]) -> RequestBuilder:
@@ -118,7 +123,11 @@ def _bindings(statement: Analysis, given: Any) -> Bindings:
             raise sqlite3.ProgrammingError("the parameters must be a list, a tuple or a dict: write one as [value]")
     if statement.placeholders:  # Python 3.11 would run this, and 3.14 would not
         raise sqlite3.ProgrammingError("named placeholders need a dict: with a list, write each as ?")
-    return list(map(_stored_value, cast("Sequence[object]", given)))
+    values: list[Any] = [*given]
+    for value in values:
+        if not (type(value) in _UNCHANGED_TYPES or (type(value) is int and -(2**63) <= value < 2**63)):
+            return list(map(_stored_value, values))
+    return values
 
 
 def _named_bindings(statement: Analysis, given: Mapping[str, object]) -> Bindings:
