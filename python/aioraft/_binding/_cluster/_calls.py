@@ -448,11 +448,10 @@ class Calls(CoordinationCalls, HasReadinessChecks, abc.ABC, Generic[R]):
             results = await self._log.propose_many(commands, seconds, holding, result is not None)
         if result is not None:
             results = [read_or_error(read, outcome) for outcome in results]
-        if not return_exceptions:
+        if not return_exceptions and any(issubclass(kind, RaftError) for kind in set(map(type, results))):
             failed = [outcome for outcome in results if isinstance(outcome, RaftError)]
-            if failed:
-                failed[0].add_note(f"{len(failed)} of {len(results)} items failed; return_exceptions=True shows each")
-                raise failed[0]
+            failed[0].add_note(f"{len(failed)} of {len(results)} items failed; return_exceptions=True shows each")
+            raise failed[0]
         return results
 
     @paces_itself

@@ -38,6 +38,8 @@ def as_items(items: Iterable[Data]) -> list[Data]:
             "propose() takes a single one"
         )
     listed = list(items)
+    if set(map(type, listed)) == {bytes}:
+        return listed
     for position, item in enumerate(listed):
         if not isinstance(item, (bytes, bytearray, memoryview)):
             raise TypeError(
