@@ -81,6 +81,7 @@ fn tuning() -> Tuning {
         log_bytes: 256 << 20,
         retention: None,
         remembered_retention_memory_bytes: None,
+        catch_up_entries: 0,
         snapshot_rate: 64 << 20,
         handshake_timeout: Duration::from_secs(5),
         max_clients: 4096,

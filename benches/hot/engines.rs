@@ -130,7 +130,7 @@ fn engine(id: NodeId, voters: &[NodeId]) -> Engine {
         max_uncommitted_bytes: 256 << 20,
         max_buffered_bytes: 64 << 20,
         entry_cache_bytes: 64 << 20,
-        snapshots: SnapshotPolicy { is_supported: false, entries: u64::MAX, bytes: u64::MAX, trail: 0 },
+        snapshots: SnapshotPolicy { is_supported: false, entries: u64::MAX, bytes: u64::MAX, ..Default::default() },
         has_objects: false,
     };
     let mut state = GroupState { truncated: BOOTSTRAP, last_index: BOOTSTRAP.0, ..Default::default() };

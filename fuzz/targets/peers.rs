@@ -157,7 +157,7 @@ fn settings() -> EngineSettings {
         max_uncommitted_bytes: 1 << 16,
         max_buffered_bytes: 1 << 10,
         entry_cache_bytes: 1 << 10,
-        snapshots: SnapshotPolicy { is_supported: true, entries: 8, bytes: 1 << 12, trail: 2 },
+        snapshots: SnapshotPolicy { is_supported: true, entries: 8, bytes: 1 << 12, trail: 2, ..Default::default() },
         has_objects: false,
     }
 }

@@ -360,7 +360,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 42;
+pub const EDITION: u32 = 43;
 
 impl Plan {
     /// The plan of `seed`.
@@ -566,6 +566,9 @@ impl Plan {
         plan.has_durable_state |= plan.takes_bookmarks;
         if let Some(mut rng) = rare(40, 0xa1, 3).filter(|_| plan.takes_snapshots) {
             plan.draw_retention(&mut rng);
+        }
+        if let Some(mut rng) = rare(43, 0xc6, 3).filter(|_| !plan.has_install_faults) {
+            plan.tuning.catch_up_entries = *pick(&mut rng, &[100, 1000]);
         }
         // These plans have nothing of the above, because any other fault or caller would change what is counted.
         let plain = |nodes| Self { edition, uses_files: false, ..Self::first_edition(seed, Some(nodes)) };
@@ -1182,6 +1185,7 @@ fn draw_tuning(rng: &mut Rng) -> Tuning {
         snapshot_entries: u64::MAX,
         snapshot_bytes: u64::MAX,
         snapshot_trail: 0,
+        catch_up_entries: 0,
         log_bytes: 256 << 20,
         retention: None,
         remembered_retention_memory_bytes: None,

@@ -19,6 +19,8 @@ from ._usage import warn_of_usage
 T = TypeVar("T")
 
 _KIB = 1024
+DEFAULT_SNAPSHOT_TRAIL: Final = 10_000
+
 _MIB = 1024 * _KIB
 
 _RETAINED_LOGS_MAX: Final = 32
@@ -123,9 +125,11 @@ class Config:
     snapshot was larger than this and the disk has room, the node waits until the entries are as large as that snapshot.
     To keep the nodes apart, the first such snapshot can come after half as much. With None, the size of the entries
     causes no snapshot."""
-    snapshot_trail: int = 10_000
+    snapshot_trail: int = DEFAULT_SNAPSHOT_TRAIL
     """How many entries from before a snapshot stay in the log, up to a size of about `snapshot_bytes`. A follower that
-    is only this far behind can catch up from the log, and does not need the whole snapshot."""
+    is only this far behind can catch up from the log, and does not need the whole snapshot. Unless you lower this
+    value, a node also keeps the entries that an absent or slow member lacks, while they are smaller than the state.
+    docs/operations/running.md has the limits."""
     log_bytes: int = 256 * _MIB
     """When the log's files have this many bytes, the node deletes the files whose entries are all in a
     snapshot. `log_bytes`, `snapshot_bytes` and `max_uncommitted_bytes` are each capped at an eighth of the data
@@ -138,7 +142,7 @@ class Config:
     disk fills, or if their index would take an eighth of the memory limit; `Status.retained_since_ns` says what is
     left, and the node warns. With 0, only `snapshot_trail` is kept, and a history that exists is deleted at the start.
     With None, a history that an earlier run has kept goes on for one more duration, with a warning. A lagging member
-    gets a snapshot in any case."""
+    catches up from retained entries, and so keeps its own history, if it lacks at most `log_bytes` of them."""
     log_retention_bytes: int = 1024 * _MIB
     """How much disk space `log_retention` may take in addition to `log_bytes`, for all groups together. It may be at
     most 32 times `log_bytes`, because the log would otherwise keep too many files open."""

@@ -241,6 +241,10 @@ class Store:
             rows = self._writer.own.execute("SELECT entry_index, entry_term FROM aioraft_position").fetchall()
         return (rows[0][0], rows[0][1]) if rows else None
 
+    def size_bytes(self) -> int:
+        with self._writer_lock:
+            return int(self._writer.pragma("page_count") * self._writer.pragma("page_size"))
+
     def content(self) -> bytes:
         writer = self._writer
         with self._writer_lock:

@@ -151,6 +151,13 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
             if !is_well_formed && !mutants::on(Mutant::AdmitGap) {
                 return Err(DropReason::Field);
             }
+            // A leader has all committed entries. For a lower term raft-rs would search among the retained ones, and
+            // panic where they end.
+            let log = &raft.raft_log;
+            let contradicts_commit = || log.term(log.committed).is_ok_and(|known| (1..known).contains(&log_term));
+            if log_term < term && term >= raft.term && index >= log.committed && contradicts_commit() {
+                return Err(DropReason::Field);
+            }
         }
         MessageType::MsgHeartbeat
             if message.commit > last_index && message.term >= raft.term && !mutants::on(Mutant::AdmitLostLog) =>

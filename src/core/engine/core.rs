@@ -10,6 +10,7 @@ mod hung_disks;
 mod inspect;
 mod installs;
 mod members;
+mod missed_entries;
 mod opening;
 mod placing;
 mod proposing;
@@ -38,6 +39,7 @@ use self::elections::Elections;
 use self::exports::Exports;
 use self::failures::Failures;
 use self::held::EarlierRuns;
+use self::missed_entries::MissedEntries;
 use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
 use self::retained::RetainedSince;
@@ -147,6 +149,7 @@ pub struct Engine {
     leader_state: Option<Box<LeaderState>>,
     transfers: Transfers,
     snapshots: Snapshots,
+    missed: MissedEntries,
     exports: Option<Box<Exports>>,
     replay: ReplayRecord,
     repairs: Repairs,
@@ -250,7 +253,7 @@ impl Engine {
 
     /// The term of an entry that is in the log, or just before it; otherwise 0.
     fn term_at(&self, index: u64) -> u64 {
-        raft::Storage::term(self.raw.store(), index).unwrap_or(0)
+        self.raw.store().term_at(index).unwrap_or(0)
     }
 
     /// Whether this qualified index is that of an applied entry, or of an entry that a recovery has lost (rule N1).

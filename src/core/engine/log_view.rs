@@ -16,9 +16,11 @@ use crate::storage::snapshot::SnapshotName;
 use crate::storage::{last_conf_change_bound, GroupState, LogReader};
 
 mod entry_cache;
+mod resending;
 mod terms;
 
 use entry_cache::{memory_bytes, EntryCache};
+use resending::Resending;
 use terms::Terms;
 
 /// How many bytes are read at most when raft-rs looks for changes of the members before it campaigns.
@@ -44,6 +46,7 @@ pub struct LogView {
     terms: Terms,
     /// No entry through this (index, term) counts as retained, even if the write that removes them is still under way.
     dropped_through: (u64, u64),
+    resending: Resending,
     /// No entry after this index changes the members.
     last_change: u64,
     pub cache: EntryCache,
@@ -79,6 +82,7 @@ impl LogView {
             conf_state,
             terms: Terms { truncated: state.truncated, last_index: state.last_index, runs: state.terms.into() },
             dropped_through: (0, 0),
+            resending: Resending::default(),
             last_change: state.last_conf_change,
             cache: EntryCache::new(cache_bytes_max),
             snapshot: None,
@@ -120,7 +124,7 @@ impl LogView {
     }
 
     /// The index and term of the entry before the first that [`Self::read`] returns. If the log retains compacted entries
-    /// (rule A1), that may be before [`Self::truncated_index`], where it begins for raft-rs.
+    /// (rule A1), that may be before [`Self::truncated_index`].
     pub fn readable_after(&self) -> (u64, u64) {
         let truncated = self.terms.truncated;
         self.reader.retained_after(self.group).map_or(truncated, |start| start.max(self.dropped_through).min(truncated))
@@ -136,8 +140,8 @@ impl LogView {
         self.terms.truncated.0
     }
 
-    /// Followers get only the entries after this index, and otherwise a snapshot. The entries through a failed upgrade
-    /// are kept for readers only, because a member of release 0.3.0 would decide it again (rule E22).
+    /// Followers can get all entries after this index. For earlier ones they need a snapshot, or retained entries. Those
+    /// through a failed upgrade are for readers only, because a member of release 0.3.0 would decide it again (rule E22).
     pub fn sent_after(&self) -> u64 {
         self.truncated_index().max(if self.new_members_get_snapshot { self.failed_upgrade } else { 0 })
     }
@@ -153,6 +157,16 @@ impl LogView {
 
     pub fn take_failure(&self) -> Option<crate::storage::StorageError> {
         self.failure.lock().take()
+    }
+
+    /// The term of an entry that is not compacted, or of the last one that is.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        self.terms.term_at(index).ok()
+    }
+
+    /// About how many bytes the entries `low..high` take on the disk.
+    pub fn bytes(&self, low: u64, high: u64) -> u64 {
+        self.reader.bytes(self.group, low, high)
     }
 
     /// Entries `low..high`, at least one, up to about `max_bytes`.
@@ -197,7 +211,11 @@ impl Storage for LogView {
         // instead.
         let is_in_snapshot = low <= self.origin + 1
             && (self.has_bookmark || self.snapshot.as_ref().is_some_and(|(it, _)| it.index >= low));
-        let is_for_follower = context.can_async();
+        let (is_for_follower, max_bytes) = (context.can_async(), max_size.into());
+        if is_for_follower && low <= self.truncated_index() {
+            let entries = self.entries_to_resend(low, max_bytes.unwrap_or(u64::MAX));
+            return entries.ok_or(raft::Error::Store(StorageError::Compacted));
+        }
         let begin = if is_for_follower { self.sent_after() } else { self.truncated_index() };
         if low <= begin || self.new_members_get_snapshot && is_in_snapshot {
             return Err(raft::Error::Store(StorageError::Compacted));
@@ -205,7 +223,6 @@ impl Storage for LogView {
         if high > self.terms.last_index + 1 {
             return Err(raft::Error::Store(StorageError::Unavailable));
         }
-        let max_bytes = max_size.into();
         let entries = self.read(low, high, max_bytes.unwrap_or(CONF_CHANGE_SCAN_BYTES_MAX)).map_err(|error| {
             let text = error.to_string();
             *self.failure.lock() = Some(error);
@@ -227,11 +244,14 @@ impl Storage for LogView {
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
-        self.terms.term_at(index)
+        match index < self.truncated_index() {
+            true => self.retained_term(index).ok_or(raft::Error::Store(StorageError::Compacted)),
+            false => self.terms.term_at(index),
+        }
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(self.terms.truncated.0 + 1)
+        Ok(self.resent_after() + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {

@@ -46,6 +46,10 @@ pub struct ReplayRecord {
     /// (rule E3). Release 0.3.0 drops this field.
     #[prost(message, optional, tag = "9")]
     pub replacement: Option<SnapshotName>,
+    /// No compacted entry after this index was in `skips`. Each compaction that retains entries stores it. Release 0.3.0
+    /// drops this field when it adds a skip, and any compacted entry then counts as skipped (rule A5).
+    #[prost(uint64, optional, tag = "10")]
+    pub last_skip_max: Option<u64>,
 }
 
 /// What the application's state was after an entry.
@@ -126,6 +130,7 @@ impl ReplayRecord {
         let begin = snapshot.max(state.truncated.0);
         record.check.take_if(|check| check.index <= begin || state.term(check.index) != Some(check.term));
         record.stop.take_if(|stop| stop.last_suspect() <= snapshot);
+        record.last_skip_max = record.last_skip_max.map(|known| record.skips.iter().copied().fold(known, u64::max));
         record.skips.retain(|index| *index > state.truncated.0);
         record
     }

@@ -27,6 +27,10 @@ pub struct SnapshotPolicy {
     pub bytes: u64,
     /// Entries before the snapshot that stay in the log.
     pub trail: u64,
+    /// The most bytes of earlier entries from which a member catches up, instead of from a snapshot (rules P6, A5).
+    pub catch_up_bytes: u64,
+    /// See [`Tuning::catch_up_entries`](crate::node::Tuning::catch_up_entries).
+    pub catch_up_entries: u64,
 }
 
 /// Ticks from a failed snapshot to the next attempt, unless a call asks for one. Each failure doubles the pause, up to
@@ -384,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_failed_is_tried_again_though_nothing_new_is_applied() {
-        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         assert!(snapshots.is_due(150, 1500));
         let mut pauses = Vec::new();
@@ -406,7 +410,7 @@ mod tests {
 
     #[test]
     fn a_growing_log_does_not_shorten_the_pause_after_a_failed_snapshot() {
-        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 100, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 100, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         let mut attempts = 0;
         for tick in 1..=14 * RETRY_PAUSE_TICKS {
@@ -421,7 +425,7 @@ mod tests {
 
     #[test]
     fn d1_every_snapshot_stays_that_the_log_may_name_after_a_crash() {
-        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, ..Default::default() };
         let [first, second, third] =
             [10, 20, 30].map(|index| SnapshotName { group: 1, index, term: 1, bytes: 0, checksum: 0 });
         let mut snapshots = Snapshots::new(policy, 1, Some((first, ConfState::default())));
@@ -438,7 +442,8 @@ mod tests {
 
     #[test]
     fn low_disk_space_triggers_a_snapshot_that_keeps_no_trailing_entries() {
-        let policy = SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 20 };
+        let policy =
+            SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 20, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         for (is_short, begin) in [(false, 80), (true, 100), (false, 80)] {
             assert!(!snapshots.is_due(100, 1500));
@@ -450,7 +455,7 @@ mod tests {
 
     #[test]
     fn a_large_state_is_written_once_the_log_has_grown_by_as_much() {
-        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 9000, trail: 0 };
+        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: 9000, ..Default::default() };
         let long = |bytes| SnapshotName { group: 1, index: 6, term: 1, bytes, checksum: 0 };
         let snapshots = Snapshots::new(policy, 6, Some((long(700), ConfState::default())));
         assert!(!snapshots.is_due(10, 2000), "too few entries");
@@ -483,7 +488,7 @@ mod tests {
 
     #[test]
     fn nodes_take_their_snapshots_apart_and_at_the_same_interval() {
-        let policy = |entries, bytes| SnapshotPolicy { is_supported: true, entries, bytes, trail: 0 };
+        let policy = |entries, bytes| SnapshotPolicy { is_supported: true, entries, bytes, ..Default::default() };
         let by_entries = (policy(1000, u64::MAX), 0);
         let by_bytes = (policy(u64::MAX, 100_000), 0);
         let by_size_of_state = (policy(500, u64::MAX), 100_000);
@@ -504,7 +509,8 @@ mod tests {
 
     #[test]
     fn the_trail_of_a_postponed_snapshot_is_still_limited_by_bytes() {
-        let policy = SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: 1000, trail: 10_000 };
+        let policy =
+            SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: 1000, trail: 10_000, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         (2..=200).for_each(|index| snapshots.note_position(index, 100 * index));
         snapshots.begin(200, 20_000, ConfState::default());
@@ -513,7 +519,8 @@ mod tests {
 
     #[test]
     fn the_list_of_earlier_snapshots_is_bounded_by_the_trail() {
-        let policy = SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 20 };
+        let policy =
+            SnapshotPolicy { is_supported: true, entries: 5, bytes: u64::MAX, trail: 20, ..Default::default() };
         let mut snapshots = Snapshots::new(policy, 1, None);
         for index in (6..5000).step_by(5) {
             snapshots.begin(index, 100 * index, ConfState::default());

@@ -238,6 +238,7 @@ impl Replica {
             Request::Replay(ReplayRequest::Check { index, digests, is_in_doubt }) => {
                 self.engine.handle_check(index, digests, is_in_doubt)
             }
+            Request::Replay(ReplayRequest::DurableSize(bytes)) => self.engine.handle_durable_state_size(bytes),
             Request::Replay(ReplayRequest::Memo { name, memo }) => self.engine.handle_memo(name, memo),
             Request::Replay(ReplayRequest::UpgradeAttempted { index, result, failure }) => {
                 self.engine.handle_upgrade_attempt(index, result, failure)

@@ -36,6 +36,8 @@ pub struct Tuning {
     pub snapshot_bytes: u64,
     /// How many entries before a snapshot's index stay in the log, for followers that lag a little.
     pub snapshot_trail: u64,
+    /// Up to how many entries the log may grow beyond that for a member that lacks them (rule P6).
+    pub catch_up_entries: u64,
     /// The size of the log's files at which they are purged, in bytes.
     pub log_bytes: u64,
     /// How long the log retains compacted entries, if it does.
@@ -131,6 +133,7 @@ pub fn short_timeouts() -> Tuning {
         snapshot_entries: u64::MAX,
         snapshot_bytes: u64::MAX,
         snapshot_trail: 0,
+        catch_up_entries: 0,
         log_bytes: 256 << 20,
         retention: None,
         remembered_retention_memory_bytes: None,

@@ -339,6 +339,8 @@ pub enum ReplayRequest {
         /// See [`ReplayRecord::is_in_doubt`].
         is_in_doubt: bool,
     },
+    /// The state for which a bookmark is being taken has this many bytes.
+    DurableSize(u64),
     /// Store one of [`ReplayRecord::memos`].
     Memo {
         /// It replaces an earlier memo of this name.

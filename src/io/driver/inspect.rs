@@ -276,7 +276,7 @@ pub(crate) fn replay_committed(
         max_uncommitted_bytes: READ_BYTES,
         max_buffered_bytes: 0,
         entry_cache_bytes: 0,
-        snapshots: SnapshotPolicy { is_supported: false, entries: u64::MAX, bytes: u64::MAX, trail: 0 },
+        snapshots: SnapshotPolicy { is_supported: false, entries: u64::MAX, bytes: u64::MAX, ..Default::default() },
         has_objects: true,
     };
     let applied = catch_unwind(AssertUnwindSafe(|| -> Result<ReplicatedState, Fault> {

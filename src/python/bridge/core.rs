@@ -151,7 +151,8 @@ impl Core {
         durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None,
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
-        checks_replays: "bool" = false, bookmarks: "bool" = false, retention_memory_bytes: "int | None" = None
+        checks_replays: "bool" = false, bookmarks: "bool" = false, retention_memory_bytes: "int | None" = None,
+        catch_up_entries: "int" = 0
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -177,9 +178,11 @@ impl Core {
         checks_replays: bool,
         bookmarks: bool,
         retention_memory_bytes: Option<u64>,
+        catch_up_entries: u64,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut settings = Settings::read(config)?;
+        settings.tuning.catch_up_entries = catch_up_entries;
         let given = settings.tuning.retention.as_mut().map(|retention| &mut retention.memory_bytes);
         let limit = given.or(settings.tuning.remembered_retention_memory_bytes.as_mut());
         if let Some((limit, bytes)) = limit.zip(retention_memory_bytes) {
@@ -731,6 +734,16 @@ impl Core {
         self.check_owner()?;
         if let Some(port) = self.port.get() {
             port.inbox.request(Request::Replay(ReplayRequest::Memo { name, memo }));
+        }
+        Ok(())
+    }
+
+    /// Report the size of the state for which a bookmark is being taken (rule P6).
+    #[pyo3(signature = (size_bytes: "int"))]
+    fn report_durable_size(&self, size_bytes: u64) -> PyResult<()> {
+        self.check_owner()?;
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::Replay(ReplayRequest::DurableSize(size_bytes)));
         }
         Ok(())
     }

@@ -37,6 +37,7 @@ impl Settings {
                 snapshot_entries: count_or_max(config, "snapshot_entries")?,
                 snapshot_bytes: count_or_max(config, "snapshot_bytes")?,
                 snapshot_trail: config.getattr("snapshot_trail")?.extract()?,
+                catch_up_entries: 0, // it depends on the memory, which only a node knows
                 log_bytes: config.getattr("log_bytes")?.extract()?,
                 retention: retention(config)?,
                 remembered_retention_memory_bytes: config.getattr("log_retention")?.is_none().then_some(u64::MAX),

@@ -50,7 +50,7 @@ impl Bounds {
         Self {
             unapplied_bytes_max: tuning.max_unapplied_bytes,
             cached_bytes_max: tuning.entry_cache_bytes,
-            kept_entries,
+            kept_entries: kept_entries.saturating_add(tuning.catch_up_entries),
             too_long_since: BTreeMap::new(),
             last_kept_entries: BTreeMap::new(),
             widest_spans: BTreeMap::new(),

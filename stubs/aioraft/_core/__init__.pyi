@@ -355,7 +355,7 @@ class Core:
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
     `bookmarks` says that the state machine has `make_durable`.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False, retention_memory_bytes: "int | None" = None) -> Core: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0) -> Core: ...
     def _drain(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -621,6 +621,10 @@ class Core:
         """
         Replace the state by that of the member `source`. No entry is applied meanwhile. The future resolves with the
         index of that state once it is restored.
+        """
+    def report_durable_size(self, /, size_bytes: "int") -> None:
+        """
+        Report the size of the state for which a bookmark is being taken (rule P6).
         """
     def roam(self, /, lineage: "int", peers: "list[str]", member: "int", question: "bytes") -> None:
         """

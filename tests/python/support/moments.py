@@ -12,6 +12,10 @@ from aioraft.testing import TEST_CONFIG
 RETAINING = dataclasses.replace(TEST_CONFIG, log_retention=3600, snapshot_trail=0)
 """Each snapshot compacts the whole log, so whatever is read before it was retained."""
 
+SMALL_LOG = dataclasses.replace(RETAINING, log_bytes=4 << 20, log_retention_bytes=128 << 20)
+BEYOND_SMALL_LOG = [b"0".ljust(900_000)] * 5
+"""A member that has missed these commands gets a snapshot, although they are retained."""
+
 
 def now():
     return datetime.datetime.now(datetime.UTC).isoformat()

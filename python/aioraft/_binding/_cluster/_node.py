@@ -29,7 +29,7 @@ from .._config import (
 )
 from .._errors import ConfigError, FatalError, NodeClosedError, RaftError, RemovedError, WrongLoopError
 from .._log._route import Route
-from .._memory import Budget, fit_to_memory, retention_memory_bytes
+from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay import CheckSchedule
 from .._replica._machine_health import MachineHealth
@@ -595,6 +595,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 bookmarks=has_make_durable(self._state_machine),
                 checks_replays=self._checks is not None,
                 retention_memory_bytes=retention_memory_bytes(),
+                catch_up_entries=catch_up_entries(self._config),
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)

@@ -11,7 +11,15 @@ Every node reports its memory. Only the floor above has commands that ask the `B
 """
 
 from ._budget import ROW_BYTES, Budget, Need, Size
-from ._process import UNCHECKED_BYTES, check_read, check_spare, fit_to_memory, is_half_used, retention_memory_bytes
+from ._process import (
+    UNCHECKED_BYTES,
+    catch_up_entries,
+    check_read,
+    check_spare,
+    fit_to_memory,
+    is_half_used,
+    retention_memory_bytes,
+)
 
 __all__ = [
     "ROW_BYTES",
@@ -19,6 +27,7 @@ __all__ = [
     "Budget",
     "Need",
     "Size",
+    "catch_up_entries",
     "check_read",
     "check_spare",
     "fit_to_memory",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 from typing import Final, NamedTuple
 
-from .._config import Config
+from .._config import DEFAULT_SNAPSHOT_TRAIL, Config
 from .._errors import MemoryLimitError, format_bytes
 from .._former.errors import IN_PAGES
 from .._runtime import runtime
@@ -25,6 +25,9 @@ _BUFFER_SHARE: Final = 32
 the state is at its limit, such as during a restart."""
 
 _INFLIGHT_MESSAGES_MIN: Final = 4
+
+_ENTRY_INDEX_BYTES: Final = 128
+"""The most memory that the log's index takes for one entry."""
 
 _RETENTION_SHARE: Final = 8
 """The index of the entries that `Config.log_retention` keeps gets this fraction of the limit at most."""
@@ -144,6 +147,13 @@ def check_read(needed_bytes: int, *, is_long: bool = False) -> None:
 def retention_memory_bytes() -> int:
     """Return how much memory the log may use for the index of its retained entries."""
     return _tightest_limit().limit_bytes // _RETENTION_SHARE
+
+
+def catch_up_entries(config: Config) -> int:
+    """Return up to how many entries the log may grow for a member that lacks them (rule P6)."""
+    if config.snapshot_trail < DEFAULT_SNAPSHOT_TRAIL:  # the application has asked for a short log
+        return 0
+    return _tightest_limit().limit_bytes // _BUFFER_SHARE // _ENTRY_INDEX_BYTES
 
 
 def fit_to_memory(config: Config) -> Config:

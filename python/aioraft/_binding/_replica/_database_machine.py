@@ -32,6 +32,7 @@ class DatabaseMachine(ComparedMachine):
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
         self._database = self._machine.__embedded_database__()
+        self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:
             self._row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
             self.copies.rows = self._row_checks
@@ -49,6 +50,10 @@ class DatabaseMachine(ComparedMachine):
         """The database is about to be replaced or closed."""
         if self._row_checks is not None:
             self._row_checks.pause()
+
+    def _make_durable(self) -> Any:
+        self._core.report_durable_size(self._database.size_bytes())
+        return self._machine.make_durable()
 
     def _restore_in_steps(self, data: Any) -> Iterator[asyncio.Future[object]]:
         self.pause_checks()

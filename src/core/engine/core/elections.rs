@@ -59,6 +59,7 @@ impl Engine {
         self.raw.mut_store().new_members_get_snapshot =
             !has_export_failed && !self.snapshots.is_overdue(self.settings.election_ticks);
         self.snapshots.catch_up.tick(self.raw.raft.prs(), self.settings.election_ticks as u64);
+        self.update_member_positions();
         self.resume_compaction();
         self.transfers.tick(self.raw.raft.raft_log.committed);
         self.tick_leader();

@@ -1,7 +1,7 @@
 //! Snapshots: taking, receiving and installing them, and compaction of the log up to them (rules C1, C2, D1, S5).
 
 use raft::eraftpb::Message;
-use raft::{SnapshotStatus, StateRole, Storage};
+use raft::{SnapshotStatus, StateRole};
 
 use super::repairs::STATE_CONTEXT;
 use super::Engine;
@@ -16,6 +16,15 @@ use crate::engine::{CallEnd, Effect, Failure, Fault, GroupId, NodeId, Token};
 use crate::ids::FIRST_GROUP;
 use crate::mutants::{self, Mutant};
 use crate::storage::snapshot::SnapshotName;
+
+/// Which entries before a snapshot stay in the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kept {
+    All,
+    /// The trail, and what members lack (`missed_entries.rs`).
+    Missed,
+    Trail,
+}
 
 impl Engine {
     /// A snapshot of the authenticated peer `from` has arrived. Its file is complete and durable, and contains `state`.
@@ -105,9 +114,13 @@ impl Engine {
         }
         match outcome {
             Ok(name) => {
-                let keeps_log = self.snapshots.is_checkpoint && self.calls.snapshots.is_empty();
+                let kept = match self.snapshots.is_checkpoint {
+                    _ if !self.calls.snapshots.is_empty() => Kept::Trail,
+                    true => Kept::All,
+                    false => Kept::Missed,
+                };
                 if self.snapshots.handle_taken(name) {
-                    let persist = self.record_snapshot(name, keeps_log);
+                    let persist = self.record_snapshot(name, kept);
                     self.effects.push(Effect::Persist(persist));
                     self.probe_new_members();
                 }
@@ -181,6 +194,7 @@ impl Engine {
         let undelivered = self.applier.install(name, *state)?;
         self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
         self.raw.mut_store().install(name.index, name.term);
+        self.missed.end_deferral();
         self.discard_exports();
         self.offer_snapshot();
         self.writes.snapshot_ready = Some(number);
@@ -290,7 +304,7 @@ impl Engine {
             return;
         }
         // The log still has the entry: it is compacted only up to the last snapshot.
-        let Ok(term) = self.raw.store().term(applied) else { return };
+        let Some(term) = self.raw.store().term_at(applied) else { return };
         // The application replaces this position by its own.
         let bookmark = self.snapshots.takes_bookmarks.then_some(Bookmark { index: applied, term });
         let state = ReplicatedState { conf_state: self.conf_state(), bookmark, ..self.applier.state.clone() };
@@ -304,18 +318,20 @@ impl Engine {
     /// Removes the entries that the last compaction has left for a follower, once the follower has them. Otherwise they
     /// would stay until the next snapshot, which a group without proposals never takes.
     pub(super) fn resume_compaction(&mut self) {
-        if !self.snapshots.catch_up.take_resume_compaction() || self.writes.snapshot_ready.is_some() {
+        let is_due = self.snapshots.catch_up.take_resume_compaction() | self.take_ended_deferral();
+        if !is_due || self.writes.snapshot_ready.is_some() {
             return;
         }
         if let Some((name, _)) = self.snapshots.newest {
-            self.compact_up_to(name);
+            let persist = self.record_snapshot(name, Kept::Missed);
+            self.effects.push(Effect::Persist(persist));
         }
     }
 
     /// Compacts the log up to this snapshot, except for the *trail*: the last entries, which stay for followers that
     /// lag. The application has applied the snapshot's index already (rule C1).
     pub(super) fn compact_up_to(&mut self, name: SnapshotName) {
-        let persist = self.record_snapshot(name, false);
+        let persist = self.record_snapshot(name, Kept::Trail);
         self.effects.push(Effect::Persist(persist));
     }
 
@@ -324,27 +340,30 @@ impl Engine {
     pub(super) fn compact_up_to_foreign(&mut self, name: SnapshotName) {
         self.snapshots.must_free_space = true;
         self.raw.mut_store().drop_retained(name.index, name.term);
-        let persist = PersistRequest { drops_retained: true, ..self.record_snapshot(name, false) };
+        let persist = PersistRequest { drops_retained: true, ..self.record_snapshot(name, Kept::Trail) };
         self.effects.push(Effect::Persist(persist));
     }
 
-    /// Makes the log name the newest snapshot (rule D1), and compacts it unless it `keeps_log`. Returns the write.
-    fn record_snapshot(&mut self, name: SnapshotName, keeps_log: bool) -> PersistRequest {
+    /// Makes the log name the newest snapshot (rule D1), and compacts it. Returns the write.
+    fn record_snapshot(&mut self, name: SnapshotName, kept: Kept) -> PersistRequest {
         let begin = self.raw.store().truncated_index();
         // Without room on the disk, a follower gets another snapshot instead of the log.
         if self.raw.raft.state != StateRole::Leader || self.snapshots.must_free_space {
             self.snapshots.catch_up.clear();
         }
-        let index = match keeps_log {
-            true => begin,
-            false => {
+        let index = match kept {
+            Kept::All => begin,
+            Kept::Missed | Kept::Trail => {
+                let keeps_missed = kept == Kept::Missed && !self.snapshots.must_free_space;
                 let trail_start = self.snapshots.trail_start(name.index);
-                self.snapshots.catch_up.limit_compaction(trail_start).max(begin)
+                self.missed.end_deferral();
+                let limit = if keeps_missed { self.keep_missed_entries(trail_start) } else { trail_start };
+                self.snapshots.catch_up.limit_compaction(trail_start).min(limit).max(begin)
             }
         };
         let index = if mutants::on(Mutant::CompactOnlyFirstGroup) && name.group != FIRST_GROUP { begin } else { index };
         let log = self.raw.mut_store();
-        let truncated = log.term(index).ok().map(|term| (index, term));
+        let truncated = log.term_at(index).map(|term| (index, term));
         let truncated = truncated.filter(|_| index > begin && !mutants::on(Mutant::NeverCompact));
         if let Some((index, term)) = truncated {
             log.compact(index, term);
@@ -353,6 +372,7 @@ impl Engine {
         }
         self.offer_snapshot();
         let snapshot = Some(name).filter(|_| !mutants::on(Mutant::NamelessSnapshot));
-        PersistRequest { truncated, snapshot, sync: true, ..Default::default() }
+        let replay = truncated.and(self.replay.last_skip_max).map(|_| Box::new(self.replay.clone()));
+        PersistRequest { truncated, snapshot, replay, sync: true, ..Default::default() }
     }
 }

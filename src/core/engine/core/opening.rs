@@ -174,6 +174,7 @@ impl Engine {
             leader_state: None,
             transfers: Transfers::new(settings.id, settings.election_ticks),
             snapshots,
+            missed: super::MissedEntries::default(),
             exports: bookmark.map(|it| Box::new(Exports::new(check_bookmark(it, durable, begin).err()))),
             repairs: Repairs::new(replay.source),
             upgrades: Upgrades::new(replay.versions.clone(), last),
@@ -189,6 +190,7 @@ impl Engine {
             has_more: false,
             effects: if groups.is_empty() { Vec::new() } else { vec![Effect::Groups(groups)] },
         };
+        engine.allow_resending();
         if let Some((index, _)) = durable.filter(|(index, _)| *index > begin) {
             engine.recover_upgrade_attempt(index)?;
         }

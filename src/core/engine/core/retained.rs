@@ -1,4 +1,4 @@
-//! Reads the committed part of the log as far back as it is retained (rule A1). No decision of Raft depends on this.
+//! Reads the committed part of the log as far back as it is retained (rule A1).
 
 use std::cell::Cell;
 
@@ -21,6 +21,17 @@ impl Engine {
     /// Whether the log retains compacted entries.
     pub fn has_retention(&self) -> bool {
         self.raw.store().has_retention()
+    }
+
+    /// Lets followers get retained entries (rule A5), but none that an operator may have had this node skip (rule E4).
+    pub(super) fn allow_resending(&mut self) {
+        let (log, replay) = (self.raw.mut_store(), &mut self.replay);
+        let known = replay.last_skip_max.unwrap_or(log.truncated_index());
+        replay.last_skip_max = log.has_retention().then(|| replay.skips.iter().copied().fold(known, u64::max));
+        if let Some(last_skip) = replay.last_skip_max {
+            // Only a new member lacks the first entry, and it has no history to lose.
+            log.resend_retained(last_skip.max(log.origin + 1), self.snapshots.policy.catch_up_bytes);
+        }
     }
 
     /// Whether the first entry that the log has ever had can still be read.
@@ -73,10 +84,6 @@ impl Engine {
         if index >= log.truncated_index() {
             return self.term_at(index);
         }
-        match log.readable_after() {
-            (start, term) if index == start => term,
-            (start, _) if index < start => 0,
-            _ => log.read(index, index + 1, 0).ok().and_then(|entries| Some(entries.first()?.term)).unwrap_or(0),
-        }
+        log.retained_term(index).unwrap_or(0)
     }
 }

@@ -6,6 +6,7 @@
 mod admission;
 mod bookmarks;
 mod caching;
+mod catch_up;
 mod clients;
 mod commit_broadcast;
 mod delivery;
@@ -106,8 +107,14 @@ pub(super) struct TestCluster {
 }
 
 /// Snapshots are taken only when a call requests one.
-pub(super) const ON_DEMAND: SnapshotPolicy =
-    SnapshotPolicy { is_supported: true, entries: u64::MAX, bytes: u64::MAX, trail: 0 };
+pub(super) const ON_DEMAND: SnapshotPolicy = SnapshotPolicy {
+    is_supported: true,
+    entries: u64::MAX,
+    bytes: u64::MAX,
+    trail: 0,
+    catch_up_bytes: u64::MAX,
+    catch_up_entries: 0,
+};
 
 pub(super) fn settings(id: NodeId, boot: u64, voters: &[NodeId]) -> EngineSettings {
     EngineSettings {
@@ -217,6 +224,10 @@ impl TestCluster {
 
     /// A cluster whose nodes take snapshots by this policy.
     pub fn with(nodes: u64, policy: SnapshotPolicy) -> Self {
+        Self::retaining(nodes, policy, None)
+    }
+
+    pub fn retaining(nodes: u64, policy: SnapshotPolicy, retention: Option<storage::Retention>) -> Self {
         let members = (1..=nodes).collect::<Vec<_>>();
         let mut world = Self {
             machines: BTreeMap::new(),
@@ -229,7 +240,8 @@ impl TestCluster {
         };
         for id in &members {
             let settings = EngineSettings { snapshots: policy, ..settings(*id, 1, &members) };
-            let mut machine = machine(&settings, bootstrap(), storage::memory::open(), Files::new(), true);
+            let mut machine =
+                machine(&settings, bootstrap(), storage::memory::open_retaining(retention), Files::new(), true);
             for peer in members.iter().filter(|peer| *peer != id) {
                 machine.engine.handle_connected(*peer);
             }

@@ -93,7 +93,8 @@ fn e19_an_upgrade_that_was_skipped_without_a_recorded_outcome_stays_without_effe
 
 #[test]
 fn e22_no_upgrade_begins_while_a_connected_voter_needs_a_snapshot() {
-    let mut world = TestCluster::with(3, SnapshotPolicy { is_supported: true, entries: 2, bytes: u64::MAX, trail: 0 });
+    let mut world =
+        TestCluster::with(3, SnapshotPolicy { is_supported: true, entries: 2, bytes: u64::MAX, ..Default::default() });
     world.elect(1);
     world.isolate(3);
     (1..6).for_each(|token| world.propose(1, token, b"command"));

@@ -18,7 +18,7 @@ from aioraft._cli._command import ExitStatus as Status
 from aioraft.prometheus import RaftCollector
 from aioraft.testing import TEST_CONFIG, Cluster
 from machines import Kept
-from moments import RETAINING, compact_all, now, with_notices
+from moments import BEYOND_SMALL_LOG, RETAINING, SMALL_LOG, compact_all, now, with_notices
 from waiting import until
 
 pytestmark = pytest.mark.asyncio
@@ -187,7 +187,7 @@ async def test_a_recovery_begins_a_new_history():
 
 @pytest.mark.slow
 async def test_a_group_without_a_history_shows_in_the_status_and_leaves_the_own_log(capsys, caplog):
-    async with Cluster(3, Kept, groups={"sums": Kept}, config=RETAINING, data_dir="nodes") as cluster:
+    async with Cluster(3, Kept, groups={"sums": Kept}, config=SMALL_LOG, data_dir="nodes") as cluster:
 
         async def group_on(number):
             return await cluster.groups(number, "sums").open("a")
@@ -201,6 +201,7 @@ async def test_a_group_without_a_history_shows_in_the_status_and_leaves_the_own_
             await (await group_on(away)).read_barrier()
             await cluster.nodes[away - 1].aclose()
             groups = [await group_on(number) for number in others]
+            await groups[0].propose_many(BEYOND_SMALL_LOG)
             last_index = groups[0].status().last_index
             while min(group.status().first_index for group in groups) <= last_index + 1:
                 await groups[0].propose(b"1")

@@ -16,7 +16,7 @@ from aioraft.objects import Counter
 from aioraft.testing import TEST_CONFIG
 from durable_sqlite import Accounts
 from machines import Counting, Kept
-from moments import RETAINING, compact_all, now, restored_node
+from moments import BEYOND_SMALL_LOG, RETAINING, SMALL_LOG, compact_all, now, restored_node
 from processes import reserved_addresses
 from rooms import groups_of, open_on_all
 from test_cli_backup import node_of, token_of
@@ -103,9 +103,9 @@ async def test_a3_members_that_join_a_restored_node_have_its_state(raft_cluster,
 
 
 @pytest.mark.slow
-async def test_a1_readers_gain_the_time_and_a_lagging_member_still_gets_a_snapshot(raft_cluster, typed):
+async def test_a1_readers_gain_the_time_and_a_member_that_is_far_behind_gets_a_snapshot(raft_cluster, typed):
     began_ns = time.time_ns()
-    async with raft_cluster(3, Counting, config=RETAINING, data_dir="nodes") as cluster:
+    async with raft_cluster(3, Counting, config=SMALL_LOG, data_dir="nodes") as cluster:
         leader = await cluster.leader()
         lagging = next(node.id for node in cluster.nodes if node is not leader)
         await leader.propose(b"1")
@@ -113,6 +113,7 @@ async def test_a1_readers_gain_the_time_and_a_lagging_member_still_gets_a_snapsh
         await typed("backup", "base", "--node", leader.address)
         await cluster.crash(lagging)
         await leader.propose_many([b"%d" % number for number in range(100)])
+        await leader.propose_many(BEYOND_SMALL_LOG)
         for node in cluster.nodes:
             if node.id != lagging:
                 await node.snapshot()

@@ -1,0 +1,102 @@
+//! Keeps the entries that an absent or slow member lacks, while they are smaller than the state (rule P6).
+//!
+//! Snapshots are taken as usual, and only the compaction is deferred. So a healthy cluster keeps no extra entries.
+//! Followers keep them too, because any of them may lead when the member returns. Other groups than the first keep none:
+//! their logs share one budget (rule P5).
+
+use std::collections::BTreeMap;
+
+use raft::StateRole;
+
+use super::Engine;
+use crate::engine::{NodeId, FIRST_GROUP};
+
+#[derive(Debug, Default)]
+pub(super) struct MissedEntries {
+    /// The end of each other member's log. Only a leader knows it. Others assume that a connected member keeps up.
+    positions: BTreeMap<NodeId, u64>,
+    deferral: Option<Deferral>,
+    /// The size of a durable state, which its bookmark does not show. If the application has not reported it, the state
+    /// counts as large.
+    durable_state_bytes: Option<u64>,
+}
+
+/// A compaction that has stopped early for `member`.
+#[derive(Clone, Copy, Debug)]
+struct Deferral {
+    member: NodeId,
+    /// Where it would have stopped otherwise.
+    target: u64,
+    /// The applied index and bytes beyond which the kept entries exceed a limit.
+    index_max: u64,
+    applied_bytes_max: u64,
+}
+
+impl MissedEntries {
+    pub fn end_deferral(&mut self) {
+        self.deferral = None;
+    }
+}
+
+impl Engine {
+    /// The application takes a bookmark of a state of this size.
+    pub fn handle_durable_state_size(&mut self, bytes: u64) {
+        self.missed.durable_state_bytes = Some(bytes);
+    }
+
+    pub(super) fn update_member_positions(&mut self) {
+        if self.group() != FIRST_GROUP || self.snapshots.policy.catch_up_entries == 0 {
+            return;
+        }
+        let (raft, positions) = (&self.raw.raft, &mut self.missed.positions);
+        positions.retain(|id, _| raft.prs().get(*id).is_some());
+        for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != self.id) {
+            // A member that was absent at this node's start may lack any entry.
+            let position = positions.entry(*id).or_insert(raft.store().truncated_index());
+            match raft.state {
+                StateRole::Leader if progress.matched == 0 => {}
+                StateRole::Leader => *position = progress.matched,
+                _ if self.peers.connected.contains(id) => *position = self.applier.state.index,
+                _ => {}
+            }
+        }
+    }
+
+    /// The index through which the log may be compacted, `target` at most.
+    pub(super) fn keep_missed_entries(&mut self, target: u64) -> u64 {
+        self.update_member_positions();
+        let (log, policy, applied) = (self.raw.store(), self.snapshots.policy, self.applied());
+        let state_bytes = match self.snapshots.is_bookmark {
+            true => self.missed.durable_state_bytes.unwrap_or(u64::MAX),
+            false => self.snapshots.bytes(),
+        };
+        let bytes_max = state_bytes.min(policy.bytes).min(policy.catch_up_bytes);
+        let lagging =
+            self.missed.positions.iter().filter(|(_, position)| (log.sent_after()..target).contains(position));
+        let within_limits = lagging.filter_map(|(member, position)| {
+            let keep_after = |begin: u64| {
+                let index_max = Some(begin.saturating_add(policy.catch_up_entries)).filter(|max| applied <= *max)?;
+                let spare_bytes = bytes_max.checked_sub(log.bytes(begin + 1, applied + 1))?;
+                let applied_bytes_max = self.applier.applied_bytes.saturating_add(spare_bytes);
+                Some((begin, Deferral { member: *member, target, index_max, applied_bytes_max }))
+            };
+            // A follower notices an absence late, so the trail before that position stays too if there is room.
+            keep_after(position.saturating_sub(policy.trail).max(log.truncated_index()))
+                .or_else(|| keep_after(*position))
+        });
+        let (begin, deferral) = within_limits.min_by_key(|(begin, _)| *begin).unzip();
+        self.missed.deferral = deferral;
+        begin.unwrap_or(target)
+    }
+
+    /// Whether the kept entries are no longer needed, or exceed a limit. Returns true only once.
+    pub(super) fn take_ended_deferral(&mut self) -> bool {
+        let (MissedEntries { positions, deferral, .. }, applier) = (&mut self.missed, &self.applier);
+        let has_ended = |it: &mut Deferral| {
+            positions.get(&it.member).is_none_or(|position| *position >= it.target)
+                || applier.state.index > it.index_max
+                || applier.applied_bytes > it.applied_bytes_max
+        };
+        deferral.take_if(has_ended).is_some()
+    }
+}

@@ -1,0 +1,64 @@
+//! Lets a leader send retained entries instead of a snapshot, which would end the follower's history (rule A5).
+//!
+//! These entries can be deleted at any moment, and may be damaged. The follower then gets a snapshot.
+
+use std::cell::Cell;
+
+use raft::eraftpb::Entry;
+
+use super::LogView;
+
+#[derive(Debug, Default)]
+pub(super) struct Resending {
+    /// No retained entry through this index is sent; `None` if none is sent at all.
+    after: Option<u64>,
+    /// A follower that lacks more bytes of them gets a snapshot.
+    bytes_max: u64,
+    /// The highest index from which on they were too large or unreadable. raft-rs asks again for each proposal.
+    refused: Cell<u64>,
+    /// The last range whose size was within the limit: its first and last index.
+    accepted: Cell<(u64, u64)>,
+}
+
+impl LogView {
+    /// Call this after raft-rs has started, which takes the first index for its commit index.
+    pub fn resend_retained(&mut self, after: u64, bytes_max: u64) {
+        self.resending = Resending { after: Some(after), bytes_max, ..Resending::default() };
+    }
+
+    /// Followers that lack the entry at `index` get a snapshot once it is compacted.
+    pub fn never_resend_through(&mut self, index: u64) {
+        self.resending.after = self.resending.after.map(|after| after.max(index));
+    }
+
+    /// The index after which the log begins for raft-rs. It must not change during a call of raft-rs, so it ignores which
+    /// entries the disk still has.
+    pub(super) fn resent_after(&self) -> u64 {
+        self.resending.after.unwrap_or(u64::MAX).min(self.truncated_index())
+    }
+
+    /// Retained entries from `low` on, up to about `max_bytes`; `None` if the follower needs a snapshot.
+    pub(super) fn entries_to_resend(&self, low: u64, max_bytes: u64) -> Option<Vec<Entry>> {
+        let (Resending { refused, accepted, bytes_max, .. }, last) = (&self.resending, self.truncated_index());
+        if low <= self.resent_after().max(refused.get()).max(self.readable_after().0) {
+            return None;
+        }
+        let (accepted_low, accepted_last) = accepted.get();
+        let fits = low >= accepted_low && last == accepted_last || self.bytes(low, last + 1) <= *bytes_max;
+        let entries = fits.then(|| self.read(low, last + 1, max_bytes).ok()).flatten();
+        match entries {
+            Some(_) => accepted.set((low, last)),
+            None => refused.set(low),
+        }
+        entries
+    }
+
+    /// The term of an entry before [`Self::truncated_index`], if it can be read.
+    pub fn retained_term(&self, index: u64) -> Option<u64> {
+        match self.readable_after() {
+            (start, term) if index == start => Some(term),
+            (start, _) if index < start => None,
+            _ => Some(self.read(index, index + 1, 0).ok()?.first()?.term),
+        }
+    }
+}

@@ -1,0 +1,57 @@
+"""A member that returns gets the entries that it has missed, if that is cheaper or keeps its history (rules P6, A5)."""
+
+import dataclasses
+
+import pytest
+
+import aioraft
+from aioraft._binding._memory import _process
+from aioraft.testing import TEST_CONFIG, Cluster
+from databases import Statements, fill, sql
+from machines import Kept
+from moments import RETAINING
+from waiting import until
+
+pytestmark = [pytest.mark.virtual, pytest.mark.slow]
+
+TRAIL = aioraft.Config().snapshot_trail
+MISSED = TRAIL + 2500
+
+
+@pytest.mark.parametrize(
+    ("kilobytes", "trail", "lacks_memory", "snapshots"),
+    [(2000, TRAIL, False, 0), (1, TRAIL, False, 1), (2000, 100, False, 1), (2000, TRAIL, True, 1)],
+)
+async def test_p6_missed_entries_are_weighed_against_the_database(
+    tmp_path, monkeypatch, kilobytes, trail, lacks_memory, snapshots
+):
+    if lacks_memory:
+        monkeypatch.setattr(_process, "_ENTRY_INDEX_BYTES", 2**40)
+    config = dataclasses.replace(TEST_CONFIG, snapshot_entries=1000, snapshot_trail=trail)
+    async with Cluster(3, Statements, config=config, data_dir=tmp_path) as cluster:
+        await cluster.nodes[0].propose(sql(fill(kilobytes)))
+        await cluster.wait_agreement()
+        await cluster.crash(3)
+        leader = await cluster.leader()
+        for _ in range(MISSED // 500):
+            await leader.propose_many([sql("SELECT 1")] * 500)
+        returned = await cluster.restart(3)
+        await cluster.wait_agreement()
+        assert returned.metrics().snapshots.installed == snapshots
+        await until(lambda: all(node.status().first_index > 1000 for node in cluster.nodes), "the logs are compacted")
+
+
+async def test_a5_a_rolling_restart_keeps_the_history_of_every_node(tmp_path):
+    async with Cluster(3, Kept, config=RETAINING, data_dir=tmp_path) as cluster:
+        await cluster.nodes[0].propose(b"7")
+        for id in 1, 2, 3:
+            await cluster.wait_agreement()
+            await cluster.crash(id)
+            await (await cluster.leader()).propose_many([b"1"] * 50)
+            for survivor in (node for node in cluster.nodes if node.id != id):
+                await survivor.read_barrier()
+                await survivor.snapshot()
+            await cluster.restart(id)
+        await cluster.wait_agreement()
+        for node in cluster.nodes:
+            assert (await anext(node.commits(after=0))).data == b"7"
