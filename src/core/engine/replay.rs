@@ -46,10 +46,11 @@ pub struct ReplayRecord {
     /// (rule E3). Release 0.3.0 drops this field.
     #[prost(message, optional, tag = "9")]
     pub replacement: Option<SnapshotName>,
-    /// No compacted entry after this index was in `skips`. Each compaction that retains entries stores it. Release 0.3.0
-    /// drops this field when it adds a skip, and any compacted entry then counts as skipped (rule A5).
+    /// A member that lacks this index catches up only from the trail or a snapshot: it may have missed a skipped entry, a
+    /// failed upgrade or a repair (rules P6, A5). Release 0.3.0 drops this field when it adds a skip. The beginning of the
+    /// log counts then.
     #[prost(uint64, optional, tag = "10")]
-    pub last_skip_max: Option<u64>,
+    pub catch_up_floor: Option<u64>,
 }
 
 /// What the application's state was after an entry.
@@ -130,7 +131,7 @@ impl ReplayRecord {
         let begin = snapshot.max(state.truncated.0);
         record.check.take_if(|check| check.index <= begin || state.term(check.index) != Some(check.term));
         record.stop.take_if(|stop| stop.last_suspect() <= snapshot);
-        record.last_skip_max = record.last_skip_max.map(|known| record.skips.iter().copied().fold(known, u64::max));
+        record.catch_up_floor = record.catch_up_floor.map(|known| record.skips.iter().copied().fold(known, u64::max));
         record.skips.retain(|index| *index > state.truncated.0);
         record
     }

@@ -18,6 +18,8 @@ const STALLED_TIMEOUTS_MAX: u64 = 60;
 struct LaggingFollower {
     /// The follower has everything through this index.
     index: u64,
+    /// Whether it has acknowledged the snapshot.
+    has_installed: bool,
     /// Ticks since the follower reached that index.
     stalled_ticks: u64,
     /// Ticks since raft-rs last counted it as active.
@@ -36,7 +38,7 @@ pub struct SnapshotCatchUp {
 impl SnapshotCatchUp {
     /// A snapshot of `index` is being sent to `peer`.
     pub fn record_sent(&mut self, peer: NodeId, index: u64) {
-        self.peers.insert(peer, LaggingFollower { index, stalled_ticks: 0, inactive_ticks: 0 });
+        self.peers.insert(peer, LaggingFollower { index, has_installed: false, stalled_ticks: 0, inactive_ticks: 0 });
     }
 
     /// A tick has passed. Drops followers that do not answer or make no progress.
@@ -47,6 +49,7 @@ impl SnapshotCatchUp {
             // stalls, the transport ends it.
             follower.stalled_ticks += u64::from(progress.state != ProgressState::Snapshot);
             follower.inactive_ticks += 1;
+            follower.has_installed |= progress.matched >= follower.index;
             if progress.matched > follower.index {
                 (follower.index, follower.stalled_ticks) = (progress.matched, 0);
             }
@@ -76,8 +79,8 @@ impl SnapshotCatchUp {
 
     /// The index through which the log may be compacted, `index` at most.
     pub fn limit_compaction(&mut self, index: u64) -> u64 {
-        // Followers that have reached `index` have caught up.
-        self.peers.retain(|_, follower| follower.index < index);
+        // Followers that have reached `index` have caught up. A snapshot that is still being sent may be newer too.
+        self.peers.retain(|_, follower| follower.index < index || !follower.has_installed);
         let allowed = self.peers.values().map(|follower| follower.index).fold(index, u64::min);
         self.deferred_compaction = Some(index).filter(|_| allowed < index);
         allowed

@@ -369,10 +369,12 @@ impl Engine {
             log.compact(index, term);
             let forgotten = if mutants::on(Mutant::RetainWithoutSkipped) { index } else { log.readable_after().0 };
             self.applier.handle_compacted(forgotten);
+            self.allow_resending();
         }
         self.offer_snapshot();
         let snapshot = Some(name).filter(|_| !mutants::on(Mutant::NamelessSnapshot));
-        let replay = truncated.and(self.replay.last_skip_max).map(|_| Box::new(self.replay.clone()));
+        // After a restart, `catch_up_floor` says which of the retained entries may be sent.
+        let replay = (truncated.is_some() && self.has_retention()).then(|| Box::new(self.replay.clone()));
         PersistRequest { truncated, snapshot, replay, sync: true, ..Default::default() }
     }
 }

@@ -11,14 +11,24 @@ use raft::StateRole;
 use super::Engine;
 use crate::engine::{NodeId, FIRST_GROUP};
 
+/// A follower cannot see a member catch up, and allows this many election timeouts for that.
+const CATCH_UP_TIMEOUTS: usize = 30;
+
 #[derive(Debug, Default)]
 pub(super) struct MissedEntries {
-    /// The end of each other member's log. Only a leader knows it. Others assume that a connected member keeps up.
-    positions: BTreeMap<NodeId, u64>,
+    positions: BTreeMap<NodeId, Position>,
     deferral: Option<Deferral>,
     /// The size of a durable state, which its bookmark does not show. If the application has not reported it, the state
     /// counts as large.
     durable_state_bytes: Option<u64>,
+}
+
+/// The end of another member's log. Only a leader knows it. Others assume that a connected member keeps up.
+#[derive(Clone, Copy, Debug)]
+struct Position {
+    index: u64,
+    /// For how long the member has been connected while there was a leader; `usize::MAX` once it keeps up.
+    present_ticks: usize,
 }
 
 /// A compaction that has stopped early for `member`.
@@ -44,19 +54,41 @@ impl Engine {
         self.missed.durable_state_bytes = Some(bytes);
     }
 
+    /// See [`ReplayRecord::catch_up_floor`](crate::engine::replay::ReplayRecord::catch_up_floor).
+    pub(super) fn catch_up_floor(&self) -> u64 {
+        self.replay.catch_up_floor.unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn raise_catch_up_floor(&mut self, index: u64) {
+        if index > self.catch_up_floor() {
+            self.replay.catch_up_floor = Some(index);
+            self.store_replay_record();
+            self.allow_resending();
+        }
+    }
+
+    /// Call this with each tick.
     pub(super) fn update_member_positions(&mut self) {
         if self.group() != FIRST_GROUP || self.snapshots.policy.catch_up_entries == 0 {
             return;
         }
         let (raft, positions) = (&self.raw.raft, &mut self.missed.positions);
+        let trail_start = self.snapshots.newest_index().saturating_sub(self.snapshots.policy.trail);
+        let kept = raft.store().truncated_index()..trail_start;
         positions.retain(|id, _| raft.prs().get(*id).is_some());
         for (id, progress) in raft.prs().iter().filter(|(id, _)| **id != self.id) {
             // A member that was absent at this node's start may lack any entry.
-            let position = positions.entry(*id).or_insert(raft.store().truncated_index());
+            let position = positions.entry(*id).or_insert(Position { index: kept.start, present_ticks: 0 });
+            let is_present = self.peers.connected.contains(id) && raft.leader_id != raft::INVALID_ID;
+            position.present_ticks = if is_present { position.present_ticks.saturating_add(1) } else { 0 };
+            let is_catching_up = kept.contains(&position.index)
+                && position.present_ticks / CATCH_UP_TIMEOUTS < self.settings.election_ticks;
             match raft.state {
                 StateRole::Leader if progress.matched == 0 => {}
-                StateRole::Leader => *position = progress.matched,
-                _ if self.peers.connected.contains(id) => *position = self.applier.state.index,
+                StateRole::Leader => position.index = progress.matched,
+                _ if is_present && !is_catching_up => {
+                    *position = Position { index: self.applier.state.index, present_ticks: usize::MAX }
+                }
                 _ => {}
             }
         }
@@ -71,8 +103,8 @@ impl Engine {
             false => self.snapshots.bytes(),
         };
         let bytes_max = state_bytes.min(policy.bytes).min(policy.catch_up_bytes);
-        let lagging =
-            self.missed.positions.iter().filter(|(_, position)| (log.sent_after()..target).contains(position));
+        let lowest = log.truncated_index().max(self.catch_up_floor());
+        let lagging = self.missed.positions.iter().filter(|(_, position)| (lowest..target).contains(&position.index));
         let within_limits = lagging.filter_map(|(member, position)| {
             let keep_after = |begin: u64| {
                 let index_max = Some(begin.saturating_add(policy.catch_up_entries)).filter(|max| applied <= *max)?;
@@ -81,8 +113,7 @@ impl Engine {
                 Some((begin, Deferral { member: *member, target, index_max, applied_bytes_max }))
             };
             // A follower notices an absence late, so the trail before that position stays too if there is room.
-            keep_after(position.saturating_sub(policy.trail).max(log.truncated_index()))
-                .or_else(|| keep_after(*position))
+            keep_after(position.index.saturating_sub(policy.trail).max(lowest)).or_else(|| keep_after(position.index))
         });
         let (begin, deferral) = within_limits.min_by_key(|(begin, _)| *begin).unzip();
         self.missed.deferral = deferral;
@@ -91,9 +122,10 @@ impl Engine {
 
     /// Whether the kept entries are no longer needed, or exceed a limit. Returns true only once.
     pub(super) fn take_ended_deferral(&mut self) -> bool {
+        let floor = self.catch_up_floor();
         let (MissedEntries { positions, deferral, .. }, applier) = (&mut self.missed, &self.applier);
         let has_ended = |it: &mut Deferral| {
-            positions.get(&it.member).is_none_or(|position| *position >= it.target)
+            positions.get(&it.member).is_none_or(|position| !(floor..it.target).contains(&position.index))
                 || applier.state.index > it.index_max
                 || applier.applied_bytes > it.applied_bytes_max
         };

@@ -105,6 +105,7 @@ impl Engine {
         let snapshot_index = snapshot.as_ref().map_or(0, |(name, _)| name.index);
         let mut replay = ReplayRecord::read(&state, snapshot_index);
         snapshot.iter().for_each(|(_, meta)| replay.versions.adopt(&meta.versions));
+        replay.catch_up_floor.get_or_insert(replay.skips.iter().copied().fold(begin, u64::max));
         let stopped = replay.stop.as_ref().map_or(0, |stop| stop.index.min(state.last_index));
         let known = snapshot_index.max(replay.checked_index()).max(stopped).max(durable.map_or(0, |(index, _)| index));
         state.hard_state.commit = state.hard_state.commit.max(known);

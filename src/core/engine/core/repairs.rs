@@ -391,6 +391,7 @@ impl Engine {
             (metadata.index, metadata.term, metadata.conf_state) = (name.index, name.term, Some(conf_state));
             self.effects.push(send_effect(message));
             self.repairs.outgoing.insert(peer, OutgoingState::Sent);
+            self.raise_catch_up_floor(name.index);
         }
     }
 

@@ -23,14 +23,13 @@ impl Engine {
         self.raw.store().has_retention()
     }
 
-    /// Lets followers get retained entries (rule A5), but none that an operator may have had this node skip (rule E4).
+    /// Lets followers get retained entries (rule A5). A new group's log has a retention only after its first write, so
+    /// each compaction calls this too.
     pub(super) fn allow_resending(&mut self) {
-        let (log, replay) = (self.raw.mut_store(), &mut self.replay);
-        let known = replay.last_skip_max.unwrap_or(log.truncated_index());
-        replay.last_skip_max = log.has_retention().then(|| replay.skips.iter().copied().fold(known, u64::max));
-        if let Some(last_skip) = replay.last_skip_max {
+        if self.has_retention() {
+            let (floor, log) = (self.catch_up_floor(), self.raw.mut_store());
             // Only a new member lacks the first entry, and it has no history to lose.
-            log.resend_retained(last_skip.max(log.origin + 1), self.snapshots.policy.catch_up_bytes);
+            log.resend_retained(floor.max(log.origin + 1), self.snapshots.policy.catch_up_bytes);
         }
     }
 

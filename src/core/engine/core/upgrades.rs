@@ -223,9 +223,9 @@ impl Engine {
             self.store_replay_record();
         }
         // An application that waits for a decision takes no snapshot, and the decision may need the lagging voter.
-        let (failed_at, log) = (self.versions().failed_at(), self.raw.mut_store());
-        log.failed_upgrade = if self.upgrades.is_idle() { failed_at } else { 0 };
-        log.never_resend_through(failed_at);
+        let failed_at = if self.upgrades.is_idle() { self.versions().failed_at() } else { 0 };
+        self.raw.mut_store().failed_upgrade = failed_at;
+        self.raise_catch_up_floor(self.versions().failed_at());
     }
 
     /// Repeats this replica's reports, which also ask for those of its peers.

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use raft::eraftpb::Entry;
 
 use super::LogView;
+use crate::storage::StorageError;
 
 #[derive(Debug, Default)]
 pub(super) struct Resending {
@@ -26,11 +27,6 @@ impl LogView {
         self.resending = Resending { after: Some(after), bytes_max, ..Resending::default() };
     }
 
-    /// Followers that lack the entry at `index` get a snapshot once it is compacted.
-    pub fn never_resend_through(&mut self, index: u64) {
-        self.resending.after = self.resending.after.map(|after| after.max(index));
-    }
-
     /// The index after which the log begins for raft-rs. It must not change during a call of raft-rs, so it ignores which
     /// entries the disk still has.
     pub(super) fn resent_after(&self) -> u64 {
@@ -45,7 +41,7 @@ impl LogView {
         }
         let (accepted_low, accepted_last) = accepted.get();
         let fits = low >= accepted_low && last == accepted_last || self.bytes(low, last + 1) <= *bytes_max;
-        let entries = fits.then(|| self.read(low, last + 1, max_bytes).ok()).flatten();
+        let entries = fits.then(|| self.read(low, last + 1, max_bytes).inspect_err(warn_if_unreadable).ok()).flatten();
         match entries {
             Some(_) => accepted.set((low, last)),
             None => refused.set(low),
@@ -60,5 +56,11 @@ impl LogView {
             (start, _) if index < start => None,
             _ => Some(self.read(index, index + 1, 0).ok()?.first()?.term),
         }
+    }
+}
+
+fn warn_if_unreadable(error: &StorageError) {
+    if !matches!(error, StorageError::Compacted { .. }) {
+        tracing::warn!("a follower gets a snapshot, because retained log entries cannot be read: {error}");
     }
 }

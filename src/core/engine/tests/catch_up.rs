@@ -72,6 +72,7 @@ fn p6_each_node_keeps_the_missed_entries_until_the_member_has_them() {
         assert_eq!(world.machine(1).leadership.leader, Some(leader));
         write(&mut world, 26..31);
         assert!(!needs_snapshot(&mut world));
+        world.tick(30 * ELECTION_TICKS);
         assert!(longest_log(&world) <= 4);
     }
 }
@@ -91,6 +92,44 @@ fn p6_a_restarted_node_keeps_them_even_if_it_takes_a_snapshot_before_its_first_t
     });
     assert!(recorded_snapshot(&world.machine(2).state).unwrap().index > position.0);
     assert_eq!(world.machine(2).state.truncated, begin);
+}
+
+#[test]
+fn p6_a_follower_keeps_them_if_the_leader_fails_as_the_member_returns() {
+    let mut world = durable(KEEPING, u64::MAX);
+    world.heal();
+    world.isolate(1);
+    world.elect(2);
+    assert!(!needs_snapshot(&mut world));
+}
+
+#[test]
+fn a_compaction_within_the_trail_of_a_snapshot_does_not_forget_its_receiver() {
+    let mut world = with_absence(TestCluster::with(3, SnapshotPolicy { trail: 10, ..COMPACTING }));
+    let mut held = Vec::new();
+    world.heal();
+    for token in 26..60 {
+        (0..3).for_each(|_| world.tick_holding_snapshots(3, &mut held));
+        world.propose(1, token, &PAYLOAD);
+    }
+    held.into_iter().for_each(|(from, to, packet)| world.deliver(from, to, packet));
+    assert!(needs_snapshot(&mut world));
+    assert_eq!(world.machine(3).restored.len(), 1);
+}
+
+#[test]
+fn p6_a5_a_member_that_has_missed_a_repair_gets_a_snapshot_from_its_source_or_its_target() {
+    for (target, source) in [(1, 2), (2, 1)] {
+        let worlds = [durable(KEEPING, u64::MAX), retaining(COMPACTING, u64::MAX), retaining(COMPACTING, u64::MAX)];
+        for (mut world, restarts) in worlds.into_iter().zip([false, false, true]) {
+            world.machine(target).engine.handle_repair(Reader { token: 99, deadline_ns: u64::MAX }, None, source);
+            world.tick(5);
+            if restarts {
+                restart_leader(&mut world, |_| ());
+            }
+            assert!(needs_snapshot(&mut world), "{target} from {source}");
+        }
+    }
 }
 
 #[test]
@@ -183,7 +222,7 @@ fn a5_no_follower_gets_a_failed_upgrade_or_what_an_older_release_may_have_skippe
         record.versions.decide(15, false);
         record.versions.note_failure(15);
     };
-    let changes: [fn(&mut ReplayRecord); 3] = [fail_upgrade, |it| it.skips.push(15), |it| it.last_skip_max = None];
+    let changes: [fn(&mut ReplayRecord); 3] = [fail_upgrade, |it| it.skips.push(15), |it| it.catch_up_floor = None];
     for change in changes {
         let mut world = retaining(COMPACTING, u64::MAX);
         restart_leader(&mut world, change);

@@ -55,3 +55,37 @@ async def test_a5_a_rolling_restart_keeps_the_history_of_every_node(tmp_path):
         await cluster.wait_agreement()
         for node in cluster.nodes:
             assert (await anext(node.commits(after=0))).data == b"7"
+
+
+async def test_a5_a_group_that_was_created_in_this_run_keeps_its_history(tmp_path):
+    async with Cluster(3, groups={"sums": Kept}, config=RETAINING, data_dir=tmp_path) as cluster:
+        *survivors, absent = [await cluster.groups(id, "sums").open("a") for id in (1, 2, 3)]
+        await absent.propose(b"7")
+        await cluster.crash(3)
+        for survivor in survivors:
+            await survivor.propose_many([b"1"] * 50)
+            await survivor.snapshot()
+        await cluster.restart(3)
+        returned = await cluster.groups(3, "sums").open("a")
+        await returned.read_barrier()
+        assert (await anext(returned.commits(after=0))).data == b"7"
+
+
+@pytest.mark.asyncio
+@pytest.mark.real_time
+async def test_a5_a_damaged_retained_entry_causes_a_warning_and_a_snapshot(tmp_path, caplog):
+    async with Cluster(3, Kept, config=RETAINING, data_dir=tmp_path) as cluster:
+        await cluster.nodes[2].propose(b"1")
+        await cluster.crash(3)
+        for survivor in cluster.nodes[:2]:
+            await survivor.propose(b"123456789")
+            await survivor.snapshot()
+        for path in tmp_path.rglob("*.raftlog"):
+            with path.open("r+b") as file:
+                if (offset := file.read().find(b"123456789")) >= 0:
+                    file.seek(offset)
+                    file.write(b"9")
+        returned = await cluster.restart(3)
+        await returned.read_barrier()
+        assert returned.state_machine.total == 1 + 2 * 123456789
+        await until(lambda: "retained log entries cannot be read" in caplog.text, "the warning")
