@@ -194,7 +194,6 @@ impl Engine {
         let undelivered = self.applier.install(name, *state)?;
         self.snapshots.handle_installed(name, conf_state, self.applier.applied_bytes);
         self.raw.mut_store().install(name.index, name.term);
-        self.missed.end_deferral();
         self.discard_exports();
         self.offer_snapshot();
         self.writes.snapshot_ready = Some(number);

@@ -133,6 +133,37 @@ fn p6_a5_a_member_that_has_missed_a_repair_gets_a_snapshot_from_its_source_or_it
 }
 
 #[test]
+fn p6_a_follower_keeps_them_as_long_as_there_is_no_leader() {
+    let mut world = durable(KEEPING, u64::MAX);
+    let begin = world.machine(2).state.truncated;
+    world.isolate(1);
+    world.machine(2).engine.handle_connected(3);
+    world.tick(40 * ELECTION_TICKS);
+    assert_eq!(world.machine(2).state.truncated, begin);
+}
+
+#[test]
+fn p6_a_follower_that_notices_the_absence_late_keeps_them_too() {
+    let mut world = TestCluster::with(3, SnapshotPolicy { trail: 5, ..KEEPING });
+    world.machines.values_mut().for_each(|it| it.engine.admit_application(true).unwrap());
+    world.elect(1);
+    write(&mut world, 0..10);
+    world.isolate(3);
+    write(&mut world, 10..14);
+    world.machine(2).engine.handle_disconnected(3);
+    write(&mut world, 14..30);
+    assert!(world.machines[&2].state.truncated.0 <= world.machines[&3].state.last_index);
+}
+
+#[test]
+fn a5_a_skip_that_an_older_release_has_recorded_counts_too() {
+    let mut world = retaining(ON_DEMAND, u64::MAX);
+    restart_leader(&mut world, |record| (record.skips, record.catch_up_floor) = (vec![15], None));
+    world.machine(2).applied.retain(|entry| entry.0 != 15);
+    assert!(needs_snapshot(&mut world));
+}
+
+#[test]
 fn p6_the_size_of_the_state_and_each_limit_end_that() {
     for (policy, state_bytes) in [
         (KEEPING, 15_000),
