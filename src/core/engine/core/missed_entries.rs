@@ -31,6 +31,15 @@ struct Position {
     present_ticks: usize,
 }
 
+impl Position {
+    /// Whether the member may lack entries through `target`, and has those through `floor`. A follower notices an
+    /// absence late, so `index` may be too high by about a `trail`.
+    fn may_lack(self, floor: u64, target: u64, trail: u64) -> bool {
+        let margin = if self.present_ticks == 0 { trail } else { 0 };
+        self.index >= floor && self.index.saturating_sub(margin) < target
+    }
+}
+
 /// A compaction that has stopped early for `member`.
 #[derive(Clone, Copy, Debug)]
 struct Deferral {
@@ -104,7 +113,8 @@ impl Engine {
         };
         let bytes_max = state_bytes.min(policy.bytes).min(policy.catch_up_bytes);
         let lowest = log.truncated_index().max(self.catch_up_floor());
-        let lagging = self.missed.positions.iter().filter(|(_, position)| (lowest..target).contains(&position.index));
+        let lagging =
+            self.missed.positions.iter().filter(|(_, position)| position.may_lack(lowest, target, policy.trail));
         let within_limits = lagging.filter_map(|(member, position)| {
             let keep_after = |begin: u64| {
                 let index_max = Some(begin.saturating_add(policy.catch_up_entries)).filter(|max| applied <= *max)?;
@@ -112,20 +122,21 @@ impl Engine {
                 let applied_bytes_max = self.applier.applied_bytes.saturating_add(spare_bytes);
                 Some((begin, Deferral { member: *member, target, index_max, applied_bytes_max }))
             };
-            // A follower notices an absence late, so the trail before that position stays too if there is room.
+            // The margin of `may_lack` stays too if there is room.
             keep_after(position.index.saturating_sub(policy.trail).max(lowest)).or_else(|| keep_after(position.index))
         });
-        let (begin, deferral) = within_limits.min_by_key(|(begin, _)| *begin).unzip();
+        let (begin, deferral) =
+            within_limits.filter(|(begin, _)| *begin < target).min_by_key(|(begin, _)| *begin).unzip();
         self.missed.deferral = deferral;
         begin.unwrap_or(target)
     }
 
     /// Whether the kept entries are no longer needed, or exceed a limit. Returns true only once.
     pub(super) fn take_ended_deferral(&mut self) -> bool {
-        let floor = self.catch_up_floor();
+        let (floor, trail) = (self.catch_up_floor(), self.snapshots.policy.trail);
         let (MissedEntries { positions, deferral, .. }, applier) = (&mut self.missed, &self.applier);
         let has_ended = |it: &mut Deferral| {
-            positions.get(&it.member).is_none_or(|position| !(floor..it.target).contains(&position.index))
+            positions.get(&it.member).is_none_or(|position| !position.may_lack(floor, it.target, trail))
                 || applier.state.index > it.index_max
                 || applier.applied_bytes > it.applied_bytes_max
         };
