@@ -1384,6 +1384,7 @@ mod tests {
         assert_eq!(drawn(40), drawn(39));
         assert_eq!(drawn(41), 0x78d4b3093b8ebabe);
         assert_eq!(drawn(42), 0xe7e8199012119909);
-        assert_eq!(EDITION, 42, "a new edition needs a line of its own here");
+        assert_eq!(drawn(43), drawn(42));
+        assert_eq!(EDITION, 43, "a new edition needs a line of its own here");
     }
 }

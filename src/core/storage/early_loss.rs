@@ -37,3 +37,10 @@ impl EarlyLosses {
         tracing::warn!("this node's history is shorter than Config.log_retention, because {reason}");
     }
 }
+
+/// Warns that retained entries cannot be sent to a follower, unless they have just been deleted (rule A5).
+pub fn warn_if_unreadable(error: &super::StorageError) {
+    if !matches!(error, super::StorageError::Compacted { .. }) {
+        tracing::warn!("a follower gets a snapshot, because retained log entries cannot be read: {error}");
+    }
+}

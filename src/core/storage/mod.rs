@@ -29,7 +29,7 @@ mod early_loss;
 mod error;
 mod state;
 
-pub use early_loss::{EarlyLoss, EarlyLosses};
+pub use early_loss::{warn_if_unreadable, EarlyLoss, EarlyLosses};
 pub use error::{StorageError, MULTIPLE_WORKERS_ADVICE};
 pub use state::LogChange;
 

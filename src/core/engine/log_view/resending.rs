@@ -7,7 +7,7 @@ use std::cell::Cell;
 use raft::eraftpb::Entry;
 
 use super::LogView;
-use crate::storage::StorageError;
+use crate::storage::warn_if_unreadable;
 
 #[derive(Debug, Default)]
 pub(super) struct Resending {
@@ -56,11 +56,5 @@ impl LogView {
             (start, _) if index < start => None,
             _ => Some(self.read(index, index + 1, 0).ok()?.first()?.term),
         }
-    }
-}
-
-fn warn_if_unreadable(error: &StorageError) {
-    if !matches!(error, StorageError::Compacted { .. }) {
-        tracing::warn!("a follower gets a snapshot, because retained log entries cannot be read: {error}");
     }
 }
