@@ -60,8 +60,8 @@ SHOWN_TYPES := tests/python/documents/test_documents.py::test_the_programs_in_th
 
 SCENARIOS := $(BIN)/python tests/python/simulation/run_scenarios.py
 
-# The commit of the last release, 0.3.0, for `make test-upgrade` and the check of the public API.
-FORMER ?= 7dcd04a7
+# The commit of the last release, 0.4.0, for `make test-upgrade` and the check of the public API.
+FORMER ?= f8daff24
 
 # The number of seeds that `make sim` runs.
 SEEDS ?= 1000

@@ -21,6 +21,7 @@ STAGES: Final = (
     Stage("lints", "verify verify-features"),
     Stage("large", "test-large"),
     Stage("upgrade", "test-upgrade"),
+    Stage("skip-one", "test-upgrade FORMER=7dcd04a7"),
     Stage("first", "test-upgrade FORMER=f1f607db"),
     Stage("older", "test-upgrade FORMER=c65567d6"),
     Stage("lowest", "test-lowest"),
