@@ -46,6 +46,7 @@ async fn run(Arguments { id, members, data_dir }: Arguments) {
         takes_bookmarks: false,
         known_version: 1,
         sql: Vec::new(),
+        machine_presence: Default::default(),
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

@@ -24,7 +24,7 @@ pub mod _core {
             errors::import_errors,
             faults::Faults,
             groups::Groups,
-            inspect::{inspect, recorded},
+            inspect::{inspect, machine_traces, recorded},
             kernel_file::read_kernel_file,
             listen_at::listeners,
             long_answer::LongAnswer,

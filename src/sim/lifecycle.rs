@@ -171,6 +171,7 @@ impl World {
             takes_bookmarks: self.plan.takes_bookmarks,
             known_version: crate::engine::versions::FIRST,
             sql: Vec::new(),
+            machine_presence: Default::default(),
             checks_replays: self.plan.checks_replays,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             dispatch: tracing::Dispatch::none(),

@@ -52,7 +52,21 @@ pub struct DurableState {
     pub last_index: u64,
 }
 
-/// What a node states about the upgrades and the schema of its state machine. Release 0.3.0 states none of it.
+/// Whether a node has a state machine for the main log (rule D7).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(u8)]
+pub enum MachinePresence {
+    /// Releases before 0.5.0 do not state it.
+    Unstated = 0,
+    /// It has only locks and replicated objects.
+    Absent = 1,
+    /// It has a state machine, and cannot apply the commands of objects.
+    Alone = 2,
+    /// It has a state machine and objects.
+    WithObjects = 3,
+}
+
+/// What a node states about its state machine, its upgrades and its schema. Release 0.3.0 states none of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UpgradeFacts {
     /// Whether its release agrees with its peers on the outcome of an upgrade (rule E19).
@@ -61,6 +75,8 @@ pub struct UpgradeFacts {
     pub first_sql: SqlDigest,
     /// Whether it has received entries, so that this SQL counts as the cluster's.
     pub has_entries: bool,
+    /// Whether it has a state machine at all.
+    pub presence: MachinePresence,
 }
 
 /// A node's description of itself.
@@ -371,6 +387,7 @@ pub fn encode_offer(kind: FrameKind, offer: &HandshakeOffer) -> Result<Vec<u8>, 
         buffer.push(hello.upgrades.joins_ballots.into());
         buffer.extend_from_slice(&hello.upgrades.first_sql.to_le_bytes());
         buffer.push(hello.upgrades.has_entries.into());
+        buffer.push(hello.upgrades.presence as u8);
     })
 }
 
@@ -424,6 +441,7 @@ pub fn decode_offer(kind: FrameKind, body: &[u8]) -> Result<HandshakeOffer, Wire
                 joins_ballots: former::added(&mut fields, Fields::u8)? != 0,
                 first_sql: former::added(&mut fields, Fields::u64)?,
                 has_entries: former::added(&mut fields, Fields::u8)? != 0,
+                presence: MachinePresence::from_i32(former::added(&mut fields, Fields::u8)?.into()).unwrap_or_default(),
             },
         };
         Some(Ok(HandshakeOffer { hello, version_min, version_max }))
@@ -587,7 +605,12 @@ mod tests {
                 process: Some(ProcessMark { id: keepalive_interval_ms, descriptor: 3, nonce: lineage }),
                 levels: KnownLevels::from_words(&[from, boot, level::OWN]),
                 known_version: term,
-                upgrades: UpgradeFacts { joins_ballots: true, first_sql: vote, has_entries: true },
+                upgrades: UpgradeFacts {
+                    joins_ballots: true,
+                    first_sql: vote,
+                    has_entries: true,
+                    presence: MachinePresence::Alone,
+                },
             },
         )
     }
@@ -602,7 +625,7 @@ mod tests {
             let mut body = frame[HEADER_LEN..].to_vec();
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             // A newer build adds fields at the end, and older builds lack the last fields.
-            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 10].to_vec();
+            let mut older = body[..body.len() - 13 - 20 - 25 - 28 - 2 - 8 - 11].to_vec();
             body.extend(more);
             prop_assert_eq!(decode_offer(FrameKind::Hello, &body), Ok(offer.clone()));
             let hello = Hello {
@@ -644,7 +667,7 @@ mod tests {
     fn a_hello_has_the_flags_that_clients_of_earlier_releases_look_for() {
         let frame = encode_offer(FrameKind::Welcome, &HandshakeOffer::new(peer_hello(1, 0))).unwrap();
         // Groups; no batches, no process and no levels; channels, and checks. The version and `UpgradeFacts` follow.
-        assert!(frame[..frame.len() - 8 - 10].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
+        assert!(frame[..frame.len() - 8 - 11].ends_with(&[1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1]), "{frame:?}");
     }
 
     #[test]

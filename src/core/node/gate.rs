@@ -14,7 +14,7 @@ use crate::engine::level::{self, Level};
 use crate::engine::membership::Membership;
 use crate::engine::versions::{self, OlderBuild, Version};
 use crate::engine::{GroupId, NodeId};
-use crate::messages::handshake::UpgradeFacts;
+use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 use crate::messages::wire::printable;
 use crate::messages::{self, Addresses, DurableState, Hello, Refusal, RefusalCode, Role, Source};
 use crate::mutants::{self, Mutant};
@@ -241,6 +241,16 @@ impl Members {
             true => self.known_version,
             false => self.stated_versions.get(&member).map_or(versions::FIRST, |(version, _)| *version),
         }
+    }
+
+    /// [`UpgradeFacts::presence`] in the last handshake of each peer.
+    pub(super) fn stated_machines(&self) -> Vec<(NodeId, MachinePresence)> {
+        let presence = |facts: &UpgradeFacts| match facts.presence {
+            // Release 0.4.0 states only the schema. A state machine that has one cannot run beside objects.
+            MachinePresence::Unstated if facts.first_sql != 0 => MachinePresence::Alone,
+            stated => stated,
+        };
+        self.stated_versions.iter().map(|(peer, (_, facts))| (*peer, presence(facts))).collect()
     }
 
     /// [`UpgradeFacts::joins_ballots`] in the last handshake of `peer`.

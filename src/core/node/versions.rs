@@ -9,7 +9,7 @@ use super::{Node, Routes};
 use crate::engine::group_table::Group;
 use crate::engine::versions::{self, Build, Version};
 use crate::engine::{Fault, GroupId, NodeId, BOOTSTRAP, FIRST_GROUP};
-use crate::messages::handshake::UpgradeFacts;
+use crate::messages::handshake::{MachinePresence, UpgradeFacts};
 
 impl Node {
     /// The newest version that the build of `member`, which may be this node, knows for the state machine of `group`.
@@ -52,6 +52,20 @@ impl Node {
                 peer,
                 "node {peer} has created its database with another schema[1] than this node, so their rows may differ: \
                  replace the member whose SQL was edited"
+            );
+        }
+    }
+
+    /// Warns before this node's first command stops a peer (rule D7).
+    pub(super) fn warn_of_missing_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+        let own = self.members.borrow().upgrades.presence;
+        let has_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);
+        if has_machine && stated.presence == MachinePresence::Absent && self.may_log(("no machine", peer)) {
+            tracing::warn!(
+                node = self.id,
+                peer,
+                "node {peer} runs without a state machine, and will stop at the first command for one: start it with \
+                 the same state_machine= as this node"
             );
         }
     }

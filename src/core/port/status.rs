@@ -9,6 +9,7 @@ use crate::engine::membership::Metadata;
 use crate::engine::versions::{Build, Version};
 use crate::engine::NodeId;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth};
+use crate::messages::handshake::MachinePresence;
 use crate::messages::Address;
 use crate::messages::{MachineReport, MemoryReport};
 use crate::node::impairments::Impairment;
@@ -98,6 +99,9 @@ pub struct Status {
     pub version: Version,
     /// The newest version that this node's build knows; 0 until that is known.
     pub known_version: Version,
+    /// What each node has stated in its last handshake with this run (rule D7). This includes a leader that is not yet
+    /// among the `peers` of a new member.
+    pub stated_machines: Vec<(NodeId, MachinePresence)>,
     /// The identity of the data directory.
     pub identity: Identity,
     /// The boot number: how many times the node was started with this data directory.

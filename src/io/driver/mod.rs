@@ -13,6 +13,7 @@
 //! | [`captures`] | the threads that write snapshots |
 //! | `work_mark` | whether the process of an earlier run still works under locks |
 //! | [`inspect`] | reports what a data directory contains, without a node |
+//! | [`machine_traces`] | finds what a state machine has left in a data directory |
 //! | [`recover`] | continues a cluster that has lost its majority for good, from one data directory |
 //! | [`replay`] | stores an operator's order for the next replay in a data directory |
 //! | [`restore`] | starts a new cluster with the state in a backup |
@@ -22,6 +23,7 @@ pub mod captures;
 pub mod client;
 pub mod faults;
 pub mod inspect;
+pub mod machine_traces;
 pub mod moment;
 mod node;
 pub mod options;

@@ -8,6 +8,7 @@ use crate::engine::formation::Identity;
 use crate::engine::membership::Metadata;
 use crate::engine::versions::{SqlDigest, Version};
 use crate::engine::NodeId;
+use crate::messages::handshake::MachinePresence;
 use crate::node::{NodeSettings, Tuning, LOAD_WARM_UP, SESSION_TTL_MIN};
 use crate::transport::tls::TlsFiles;
 
@@ -47,6 +48,8 @@ pub struct NodeOptions {
     pub known_version: Version,
     /// Its SQL for each version, from the first on; empty if it has none (rules E19, E23).
     pub sql: Vec<SqlDigest>,
+    /// What this node tells its peers about its application (rule D7).
+    pub machine_presence: MachinePresence,
     /// See [`NodeSettings::checks_replays`].
     pub checks_replays: bool,
     /// The logger of raft-rs.

@@ -259,6 +259,7 @@ pub fn resume(options: &NodeOptions, opened: OpenLog, nonces: &StartNonces) -> R
     members.max_entry_bytes = options.tuning.max_entry_bytes;
     members.known_version = options.known_version;
     members.upgrades.first_sql = options.sql.first().copied().unwrap_or(0);
+    members.upgrades.presence = options.machine_presence;
     members.keepalive_interval = options.tuning.keepalive_interval();
     members.groups.insert(engine.group());
     if members.formation.is_formed() {

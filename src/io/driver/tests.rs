@@ -218,6 +218,7 @@ pub(super) fn options(
         takes_bookmarks: false,
         known_version: 1,
         sql: Vec::new(),
+        machine_presence: Default::default(),
         checks_replays: false,
         logger: slog::Logger::root(slog::Discard, slog::o!()),
         dispatch: tracing::Dispatch::none(),

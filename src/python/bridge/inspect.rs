@@ -9,6 +9,7 @@ use raft::eraftpb::{ConfState, HardState};
 use super::dicts::AsDict;
 use super::errors::{ConfigError, FatalError, RaftError};
 use crate::driver::inspect::{GroupName, GroupReport, GuardReport, Report};
+use crate::driver::start::StartError;
 use crate::engine::formation::{FormationStage, Identity};
 use crate::engine::membership::Membership;
 use crate::engine::replay::ReplayRecord;
@@ -44,11 +45,34 @@ pub fn recorded<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Option<AnyD
         true => Ok(super::machines::node_record(&data_dir)),
         false => py.detach(|| crate::driver::inspect::stored_node_record(&data_dir)),
     };
-    let record = record.map_err(|error| match error.is_misconfiguration() {
-        true => ConfigError::new_err(error.to_string()),
-        false => FatalError::new_err(error.to_string()),
-    })?;
+    let record = record.map_err(start_error)?;
     record.map(|record| node_to_dict(py, &record).map(AnyDict)).transpose()
+}
+
+/// Return what a state machine has left in a data directory, or None if that has no log. Private.
+///
+/// Releases the GIL. Raises the same errors as `recorded`.
+#[pyfunction]
+#[pyo3(signature = (data_dir: "str"))]
+pub fn machine_traces<'py>(py: Python<'py>, data_dir: PathBuf) -> PyResult<Option<AnyDict<'py>>> {
+    let traces = py.detach(|| crate::driver::machine_traces::machine_traces(&data_dir));
+    let Some(traces) = traces.map_err(start_error)? else { return Ok(None) };
+    Ok(Some(AnyDict(dict!(py, {
+        has_snapshot: traces.has_snapshot,
+        has_bookmark: traces.has_bookmark,
+        has_commands: traces.has_commands,
+        has_upgrade: traces.has_upgrade,
+        has_schema: traces.has_schema,
+        has_memo: traces.has_memo,
+    }))))
+}
+
+fn start_error(error: StartError) -> PyErr {
+    if error.is_misconfiguration() {
+        ConfigError::new_err(error.to_string())
+    } else {
+        FatalError::new_err(error.to_string())
+    }
 }
 
 fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>> {

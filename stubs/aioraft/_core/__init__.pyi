@@ -8,7 +8,7 @@ from asyncio import AbstractEventLoop, Future
 from collections.abc import Awaitable, Iterable
 from typing import Any, Final, SupportsFloat, SupportsIndex, final
 
-__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
+__all__ = ["AdminClient", "CallQueue", "Capture", "Chunks", "ClaimNumbers", "Claims", "Core", "Entry", "Faults", "GroupRoutes", "Groups", "LongAnswer", "Machines", "QueryCaller", "ReadyItems", "RecordingCallback", "RowParts", "Rows", "TailEntries", "TrackedEntries", "World", "check_backup", "cluster_of_backup", "defer_sigterm", "drop_from_subjects", "end_by_sigterm", "import_errors", "inspect", "is_sigterm_deferred", "lease_check_pause", "lease_initial_margin", "lease_length", "lease_renewal_due", "listeners", "machine_traces", "notice_fork", "open_backup", "order_replay", "plan_shards", "read_backup", "read_kernel_file", "recorded", "recover", "restore", "weigh_json", "weigh_msgpack", "_raw"]
 
 @final
 class AdminClient:
@@ -355,7 +355,7 @@ class Core:
     calls the methods of `state_machine.replay`, an `aioraft._binding._replica._checks._replay.ReplayCheck`.
     `bookmarks` says that the state machine has `make_durable`.
     """
-    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0) -> Core: ...
+    def __new__(cls, /, *, loop: AbstractEventLoop, node_id: "int", members: "dict[int, str]", cluster: "str", data_dir: "str | None", listen: "str | int", advertise: "str | None", config: Any, state_machine: Any, batch: "bool" = False, snapshots: "bool" = False, objects: "bool" = False, durable_applied: "tuple[int, int] | None" = None, faults: "Faults | None" = None, joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None, metadata: "dict[str, str] | None" = None, own_socket: "bool" = False, durable: "bool" = False, checks_replays: "bool" = False, bookmarks: "bool" = False, retention_memory_bytes: "int | None" = None, catch_up_entries: "int" = 0, machine_presence: "int" = 0) -> Core: ...
     def _drain(self, /) -> None:
         """
         Handle the driver's completions: committed entries and the results of calls. Called by the event loop.
@@ -682,6 +682,11 @@ class Core:
         listens. It fails with `FatalError`, for example if the log cannot be opened, or `ConfigError`, for example if
         the directory belongs to another node. Raises RaftError if the node was started before. Cancelling does not stop
         the start; `close` does.
+        """
+    def stated_machines(self, /) -> list[tuple[int, int]]:
+        """
+        For each node that has connected to this run: its id, and the `MachinePresence` that it has stated last. Never
+        waits.
         """
     def status(self, /) -> dict[str, Any]:
         """
@@ -1363,6 +1368,13 @@ def listeners(port: SupportsIndex) -> str:
     """
     Return the process that listens on this TCP port, such as "process 4711 (python3)", or "" if this user has no right
     to see it.
+    """
+
+def machine_traces(data_dir: "str") -> dict[str, Any] | None:
+    """
+    Return what a state machine has left in a data directory, or None if that has no log. Private.
+
+    Releases the GIL. Raises the same errors as `recorded`.
     """
 
 def notice_fork() -> None:

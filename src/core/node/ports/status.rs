@@ -107,6 +107,7 @@ impl PortService<'_> {
             identity: members.record.identity,
             lineage: members.lineage(),
             boot: members.record.boot,
+            stated_machines: members.stated_machines(),
             address: members.advertise.clone(),
             is_refused: engine.peers.iter().any(|(id, _)| self.node.reporting.refusing_peers.contains(id)),
             out_of_reach,

@@ -24,6 +24,7 @@ use crate::engine::epoch;
 use crate::hints::EventLoop;
 use crate::ids::GroupId;
 use crate::logging::Loggers;
+use crate::messages::handshake::MachinePresence;
 
 #[pymethods]
 impl Core {
@@ -36,7 +37,7 @@ impl Core {
         joins: "tuple[str, int | None] | None" = None, client_socket: "str | None" = None,
         metadata: "dict[str, str] | None" = None, own_socket: "bool" = false, durable: "bool" = false,
         checks_replays: "bool" = false, bookmarks: "bool" = false, retention_memory_bytes: "int | None" = None,
-        catch_up_entries: "int" = 0
+        catch_up_entries: "int" = 0, machine_presence: "int" = 0
     ))]
     #[allow(clippy::too_many_arguments)] // Python passes all of them by name
     fn new(
@@ -63,6 +64,7 @@ impl Core {
         bookmarks: bool,
         retention_memory_bytes: Option<u64>,
         catch_up_entries: u64,
+        machine_presence: i32,
     ) -> PyResult<Self> {
         let waker = Arc::new(LoopWaker::new()?);
         let mut settings = Settings::read(config)?;
@@ -91,6 +93,7 @@ impl Core {
             takes_bookmarks: bookmarks,
             known_version: core.machine.versions.known,
             sql: core.machine.versions.sql.clone(),
+            machine_presence: MachinePresence::from_i32(machine_presence).unwrap_or_default(),
             checks_replays,
             logger: slog::Logger::root(RaftDrain(Arc::clone(&core.logs.queue)), slog::o!()),
             dispatch: tracing::Dispatch::new(Subscriber::new(Arc::clone(&core.logs.queue))),

@@ -28,6 +28,15 @@ impl Core {
         Ok(self.last_status().peers.iter().map(row).collect())
     }
 
+    /// For each node that has connected to this run: its id, and the `MachinePresence` that it has stated last. Never
+    /// waits.
+    fn stated_machines(&self) -> PyResult<Vec<(NodeId, u64)>> {
+        self.check_process()?;
+        let Some(port) = self.port.get() else { return Ok(Vec::new()) };
+        let status = port.status.lock();
+        Ok(status.stated_machines.iter().map(|(peer, presence)| (*peer, *presence as u64)).collect())
+    }
+
     /// For each connected peer: its id, and the digests of its `upgrade` and of each version's SQL, as for
     /// `peers_versions`. The first digest is None until the peer has stated its build.
     #[pyo3(signature = (kind: "str | None"))]

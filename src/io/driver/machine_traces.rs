@@ -1,0 +1,85 @@
+//! Finds what a state machine has left in a data directory, before a node without one starts there (rule D7).
+
+use std::path::Path;
+
+use raft::eraftpb::{Entry, EntryType};
+
+use super::replay::record_of;
+use super::start::StartError;
+use crate::engine::snapshot::Meta;
+use crate::engine::{command, versions, FIRST_GROUP};
+use crate::storage::snapshot::{self, SnapshotName};
+use crate::storage::{disk, LogReader, StorageError};
+
+/// The most bytes of entries that are read at a time.
+const READ_BYTES: u64 = 4 << 20;
+
+/// Facts about the main log.
+#[derive(Clone, Copy, Debug)]
+pub struct MachineTraces {
+    /// Whether it has a snapshot.
+    pub has_snapshot: bool,
+    /// Whether that snapshot relies on a durable state machine (rule D5).
+    pub has_bookmark: bool,
+    /// Whether a command for a state machine follows the snapshot, committed or not.
+    pub has_commands: bool,
+    /// Whether a state machine's version was upgraded.
+    pub has_upgrade: bool,
+    /// Whether the node's last run had a SQL schema.
+    pub has_schema: bool,
+    /// Whether some run has stored a memo, which only nodes with a state machine do.
+    pub has_memo: bool,
+}
+
+/// Reads the directory without changing it. Returns `None` if it has no log that a node could open.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn machine_traces(dir: &Path) -> Result<Option<MachineTraces>, StartError> {
+    let view = match disk::view_before_start(dir) {
+        Err(StorageError::NotADataDirectory { .. }) => return Ok(None),
+        view => view?,
+    };
+    let Some(log) = view.log else { return Ok(None) };
+    let Some(state) = log.groups.get(&FIRST_GROUP) else { return Ok(None) };
+    let record = record_of(state)?;
+    let snapshot = snapshot::snapshot_name(state)?;
+    let meta = match snapshot {
+        Some(name) => read_meta(dir, name)?,
+        None => None,
+    };
+    let replay_after = snapshot.map_or(0, |name| name.index).max(state.truncated.0);
+    let snapshot_version = meta.as_ref().map_or(versions::FIRST, |meta| meta.versions.newest());
+    Ok(Some(MachineTraces {
+        has_snapshot: snapshot.is_some(),
+        has_bookmark: meta.is_some_and(|meta| meta.bookmark.is_some()),
+        has_commands: has_commands(log.reader.as_ref(), replay_after, state.last_index)?,
+        has_upgrade: record.versions.newest().max(snapshot_version) > versions::FIRST,
+        has_schema: record.first_sql != 0,
+        has_memo: !record.memos.is_empty(),
+    }))
+}
+
+/// Returns `None` for a damaged snapshot, which the node's start reports.
+fn read_meta(dir: &Path, name: SnapshotName) -> Result<Option<Meta>, StorageError> {
+    let view = snapshot::view(&dir.join(disk::SNAPSHOTS_DIR), &[name])?;
+    Ok(view.in_use.first().and_then(|(_, head)| Meta::decode(&head.meta).ok()))
+}
+
+fn has_commands(reader: &dyn LogReader, after: u64, through: u64) -> Result<bool, StorageError> {
+    let mut next = after.saturating_add(1);
+    let end = through.saturating_add(1);
+    while next < end {
+        let entries = reader.entries(FIRST_GROUP, next, end, READ_BYTES)?;
+        if entries.iter().any(is_command) {
+            return Ok(true);
+        }
+        next = next.saturating_add(entries.len() as u64);
+    }
+    Ok(false)
+}
+
+fn is_command(entry: &Entry) -> bool {
+    entry.entry_type == EntryType::EntryNormal as i32
+        && command::decode(&entry.data).is_ok_and(|header| header.kind.is_for_application())
+}
