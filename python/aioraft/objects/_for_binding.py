@@ -11,9 +11,10 @@ from .._binding._config import Timeout, resolve_timeout
 from .._binding._errors import ConfigError, OutcomeUnknownError, safe_repr
 from .._binding._log._fences import Holding
 from .._binding._log._log import Log
+from .._binding._replica._compared_machine import remedy_for_objects
 from .._binding._state_machine import StateMachine
 from ._classes._replicated import UNATTACHED, Replicated, check_object_name
-from ._evolution._registry._states import has_rows
+from ._evolution._registry._states import has_data
 from ._former.snapshots import read_chunks
 from ._log._object_log import ObjectLog
 from ._ready_made_bases import ready_made_base
@@ -128,12 +129,13 @@ def skip_to_state_machine(chunks: Iterator[bytes]) -> bool | None:
 
 
 def restore_without_objects(chunks: Iterator[bytes], machine: StateMachine[Any] | None) -> None:
-    """Restore only the state machine from a snapshot of `Objects`. Raises if an object has a state."""
+    """Restore only the state machine from a snapshot of `Objects`. Raises if an object has a state.
+
+    `machine` is None if the node's state machine cannot run beside objects.
+    """
     objects = Objects({}, machine)
     objects.restore(chunks)
     for name, target in objects.targets.items():
-        if has_rows(target) or vars(target).get("total"):
-            raise SnapshotMismatch(
-                f"the snapshot holds the object {name!r}, which this node was not given: see objects=. With "
-                "objects={}, it holds ready-made objects without using them"
-            )
+        if has_data(target):
+            remedy = remedy_for_objects(can_have_objects=machine is not None)
+            raise SnapshotMismatch(f"the snapshot holds the object {name!r}, which this node was not given: {remedy}")

@@ -40,6 +40,7 @@ def test_a_seed_gives_one_trace_with_other_string_hashes_and_log_levels(name):
     ("name", "bug"),
     [
         ("takeover", "keys-not-restored"),
+        ("scripts", "scripts-host-freely"),
         ("terms", "term-not-sent"),
         ("versions", "last-member-not-awaited"),
         ("divergence", "state-not-pinned"),

@@ -10,6 +10,7 @@
 | `_calls`, `_changes` | the methods that `Node`, `Client` and `Group` share; those of `Node` that change the members |
 | `_start`, `_one_cluster` | how a node binds its address, gets its id, and avoids a second cluster |
 | `_restored`, `_location` | the checks of a directory that was restored; of one that was copied or moved |
+| `_machine_check` | refuses a node without a state machine in the directory of one |
 | `_state_folder` | the folder that a state machine gets for its database |
 | `_backup_replay` | opens a backup in a state machine, without a node |
 | `_acceptance` | when the members begin to count a node that has started |

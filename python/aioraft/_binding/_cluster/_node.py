@@ -32,6 +32,7 @@ from .._log._route import Route
 from .._memory import Budget, catch_up_entries, fit_to_memory, retention_memory_bytes
 from .._replica._applier import begin_test_checks
 from .._replica._checks._replay import CheckSchedule
+from .._replica._machine_guard import MachineGuard, MachinePresence
 from .._replica._machine_health import MachineHealth
 from .._replica._replica import NodeParts, Replica
 from .._runtime import runtime
@@ -71,6 +72,7 @@ from ._groups import Groups, NodeGroups
 from ._groups._arrival import wait_for_copies
 from ._inventory import Inventory
 from ._location import check_if_copied, record_location
+from ._machine_check import MachineCheck
 from ._one_cluster import OneCluster
 from ._policy import PolicySettings, Standing, check_policy
 from ._restored import has_yet_to_serve, note_serving, refuse_other_cluster
@@ -351,7 +353,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
         code: see `Worker`.
 
         - `objects`: as for `Node`. The node gets its own instances, created with the same arguments.
-        - `state_machine`: a class, or a function that returns a new state machine.
+        - `state_machine`: a class, or a function that returns a new state machine. If the machine's node has one, a
+          process that omits it is only a client, and never runs the node.
         - `defaults`: other arguments of `Node`, such as `data_dir` and `config`. Variables override them; `config` is
           overridden field by field.
 
@@ -413,9 +416,10 @@ class Node(ReplicaCalls[R], ChangesMembers):
         another node or to a cluster with a different name, is a copy of a running node's directory, or was restored
         only partially or alongside another cluster. Raises `FatalError` if the log cannot be opened or written, if
         `restore` raises, if the replay produces a different state than the node had before
-        (docs/advanced/changing-code.md), or if the state machine was upgraded to a version that this build does not
-        support. If it fails or is cancelled, it leaves nothing open. You can retry it if the only problem was an
-        unavailable address or unresponsive seeds; otherwise create a new Node with a new state machine.
+        (docs/advanced/changing-code.md), if the data directory belongs to a state machine and this node has none, or if
+        the state machine was upgraded to a version that this build does not support. If it fails or is cancelled, it
+        leaves nothing open. You can retry it if the only problem was an unavailable address or unresponsive seeds;
+        otherwise create a new Node with a new state machine.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: create a new Node with a fresh state machine")
@@ -562,6 +566,11 @@ class Node(ReplicaCalls[R], ChangesMembers):
 
     async def _run_core(self, bound: socket.socket, place: Place | None, folder: StateFolder | None) -> None:
         is_restored = self._data_dir is not None and await has_yet_to_serve(self._data_dir)
+        presence = self._machine_presence()
+        machine_check = None
+        if self._data_dir is not None:
+            machine_check = MachineCheck(self._data_dir, has_machine=presence is not MachinePresence.ABSENT)
+            await machine_check.refuse_if_missing()
         if self._closing:
             raise self._closed_during_start_error()
         joins = None
@@ -601,6 +610,7 @@ class Node(ReplicaCalls[R], ChangesMembers):
                 checks_replays=self._checks is not None,
                 retention_memory_bytes=retention_memory_bytes(),
                 catch_up_entries=catch_up_entries(self._config),
+                machine_presence=presence,
             )
 
         replica = Replica(self._state_machine, self._display_name, self._config, log=self._log)
@@ -617,6 +627,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             MachineHealth(None if folder is None else folder.path),
         )
         replica.on_end = None if folder is None else functools.partial(replica.close_state, folder.close)
+        if presence is MachinePresence.ABSENT:
+            replica.machine_guard = MachineGuard(self._id, self._data_dir, may_be_script=self._host is not None)
         core = replica.open(parts, make_core, durable_index)
         if not is_restored:
             self._log.replace(replica)
@@ -636,6 +648,8 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._inventory.attach()
             await replica.wait_for_state(durable_index)
             await replica.applier.check_build()
+            if machine_check is not None:
+                machine_check.record_start()
             report_when_accepted(self._groups, core)
         except BaseException:
             # The state machine may have seen entries: this node cannot be started again.
@@ -643,6 +657,12 @@ class Node(ReplicaCalls[R], ChangesMembers):
             await wait_uninterrupted(core.close(0))
             replica.core = None
             raise
+
+    def _machine_presence(self) -> MachinePresence:
+        state = self._state_machine
+        if not (_objects_layer.is_loaded() and isinstance(state, _objects_layer.Objects)):
+            return MachinePresence.ALONE
+        return MachinePresence.ABSENT if state.own is None else MachinePresence.WITH_OBJECTS
 
     async def _admit_restored_directory(self, core: Core, data_dir: str) -> None:
         """Call this once the core listens. A node with a name has asked its seeds before that (rule M6)."""

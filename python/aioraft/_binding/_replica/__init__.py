@@ -9,6 +9,7 @@
 | `_result_copies` | encodes its results in time, if it runs beside objects |
 | `_upgrades` | calls its `upgrade`, and says whether the members allow an upgrade |
 | `_schedule` | proposes its scheduled commands |
+| `_machine_record`, `_machine_guard` | whether a directory has a state machine; stops a node that lacks its peers' |
 | `_machine_health` | collects what the status shows about the state machines of a node |
 | `_watched_questions`, `_refresh_rounds` | keeps its watched answers current; paces that, also for objects |
 | `_client_waits` | stands in for the clients that wait for news |

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import itertools
+import logging
 import operator
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, cast
@@ -15,17 +16,20 @@ from .._errors import BuildRefusal
 from .._hooks import is_deferred_work
 from .._log._route import Route
 from .._state_machine import StateMachine, _overrides, has_snapshot, is_durable, is_refusal
-from .._wire._entries import APPLICATION, NOTE, OBJECT
+from .._wire._entries import APPLICATION, NOTE, OBJECT, REGISTER_OBJECTS
 from .._wire._reports import decode_report, encode_report
 from ._applier import Applier
 from ._checks._comparison import StateComparison
 from ._checks._digests import STATE_DIGEST_PART, Digests, value_digest
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
+from ._machine_record import MANUAL_PAGE
 from ._outdated import hide_machine
 from ._snapshots import OBJECTS_MAGIC, restore_in_thread
 
 _entry_kind = operator.attrgetter("kind")
+
+_log = logging.getLogger("aioraft.snapshot")
 
 
 class ObjectsMissing(BuildRefusal):
@@ -34,6 +38,18 @@ class ObjectsMissing(BuildRefusal):
     This is the cause of the `FatalError`. It is a BaseException: an Exception that `apply` raises is a result, and does
     not stop the node.
     """
+
+
+def remedy_for_objects(*, can_have_objects: bool) -> str:
+    """Say what to do about replicated objects in the log of a node that has only a state machine."""
+    if can_have_objects:
+        return (
+            "start it with the same objects= as the process that stored them. For ready-made ones, objects={} will do"
+        )
+    return (
+        "a durable state machine, or one without snapshot(), cannot share its log with objects. Use a new data "
+        f"directory, or first delete the objects' data with the program that stored it ({MANUAL_PAGE})"
+    )
 
 
 class _TrackedBatch(list[Entry]):
@@ -151,8 +167,17 @@ class ComparedMachine(Applier):
 
     def _restore_without_objects(self, chunks: Iterator[bytes]) -> None:
         """Restore the snapshot of a build that had objects, or no state machine. Only the objects layer can read it."""
-        can_be_beside_objects = has_snapshot(self._machine) and not is_durable(self._machine)
-        _objects_layer.restore_without_objects(chunks, self._machine if can_be_beside_objects else None)
+        _objects_layer.restore_without_objects(chunks, self._machine if self._can_have_objects else None)
+        if self._machine.durable_applied() is not None:
+            # Only releases before 0.5.0 take such a snapshot after a command. It does not show whether it omits any.
+            _log.warning(
+                "a process without the state machine has taken this node's snapshot, so this replica may lack "
+                "commands: if `aioraft status` reports a divergence, run `aioraft repair --from` a correct node"
+            )
+
+    @property
+    def _can_have_objects(self) -> bool:
+        return has_snapshot(self._machine) and not is_durable(self._machine)
 
     def digests_for_check(self) -> tuple[Digests, bool]:
         state = self._machine.state_digest()
@@ -164,10 +189,11 @@ class ComparedMachine(Applier):
         self.copies.compare(entry, lambda: digests_of(self._machine, result))
 
     def _receive(self, entry: Entry) -> None:
-        if entry.kind == OBJECT:
+        # A script that started before the service may have declared objects without using them (rule D7).
+        if entry.kind == OBJECT and not entry.data.startswith(REGISTER_OBJECTS):
             raise ObjectsMissing(
-                f"entry {entry.index} calls a replicated object, and this node was started without any: start it with "
-                "the same objects= as the other nodes"
+                f"entry {entry.index} calls a replicated object, and this node was started without any: "
+                + remedy_for_objects(can_have_objects=self._can_have_objects)
             )
         report = decode_report(entry.data) if entry.kind == NOTE else None
         if report is not None:

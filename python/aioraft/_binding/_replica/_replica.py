@@ -46,6 +46,7 @@ from ._client_waits import ClientWaits
 from ._compared_machine import ComparedMachine
 from ._database_machine import DatabaseMachine
 from ._database_queries import DatabaseQueries
+from ._machine_guard import MachineGuard
 from ._machine_health import MachineHealth
 from ._schedule import Schedule
 from ._site import CopySite
@@ -95,6 +96,8 @@ class Replica(Route):
     """Also used by the core."""
     database_queries: DatabaseQueries | None = None
     """Set if the state machine has an embedded database."""
+    machine_guard: MachineGuard | None = None
+    """Set before `open`, for the main log of a node without a state machine."""
 
     def __init__(
         self,
@@ -172,6 +175,8 @@ class Replica(Route):
             database = machine.__embedded_database__()
             node.health.sqlite_releases = {node.id: database.release}
             self.database_queries = DatabaseQueries(self, applier, database)
+        if self.machine_guard is not None:
+            self.machine_guard.connect(core)
         if self.replay is not None:
             self.replay.attach(core)
         if self.copies.raised is not None:

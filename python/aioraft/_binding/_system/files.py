@@ -60,3 +60,14 @@ def replace_without_sync(path: pathlib.Path, content: bytes) -> None:
     partial = path.with_suffix(".part")
     partial.write_bytes(content)
     partial.replace(path)
+
+
+def replace_durably(path: pathlib.Path, content: bytes) -> None:
+    """Write a file so that a power failure leaves either its previous content or the new one."""
+    partial = path.with_suffix(".part")
+    with partial.open("wb") as file:
+        file.write(content)
+        file.flush()
+        sync_file(file.fileno())
+    partial.replace(path)
+    sync_directory(path.parent)

@@ -25,6 +25,9 @@ that its replicated objects have."""
 UPGRADE: Final = 12
 """The kind of the entry that upgrades the state machine to its next version."""
 
+REGISTER_OBJECTS: Final = b"\x01d"
+"""The header of the `OBJECT` entry that declares ready-made objects and their types. It stores no values."""
+
 _DIGEST_BYTES: Final = 16
 
 UNREACHABLE_INDEX: Final = 2**64 - 1

@@ -12,6 +12,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Any
 
 from ..._binding._codec._values import encoder
+from ..._binding._wire._reports import decode_report
 from .._classes._methods import Method
 from .._wire._announcements import Announcement, Versions, decode_announcement, encode_announcement
 from ._own_classes._initial_fields import InitialFields
@@ -70,7 +71,12 @@ class Announcements:
         """Record what an entry announces. Raises `TypeChanged` if this build cannot read its initial values."""
         announcement = decode_announcement(data)
         node = announcement.node
-        if self.commands.get(node) != announcement.commands:
+        if decode_report(data) is not None:
+            # Only a node without objects sends this form. If it counted as announced, the first registration would no
+            # longer wait for it.
+            self.commands.pop(node, None)
+            self.agreed.clear()
+        elif self.commands.get(node) != announcement.commands:
             self.commands[node] = announcement.commands
             self.agreed.clear()
         if announcement.digest_report is not None:  # it says nothing else about the build

@@ -17,6 +17,7 @@ from ..._binding._replica._checks._comparison import StateComparison
 from ..._binding._replica._checks._digests import Digests
 from ..._binding._replica._checks._raised import RaisedEntries
 from ..._binding._replica._checks._replay import ReplayCheck
+from ..._binding._replica._machine_guard import MachineGuard
 from ..._binding._replica._result_copies import ResultCopies
 from ..._binding._replica._site import CopySite
 from ..._binding._runtime import runtime
@@ -131,6 +132,7 @@ class Objects(StateMachine[Any]):
         self._alarm: float | None = None
         self.replay: ReplayCheck | None = None
         self._raised: RaisedEntries | None = None
+        self._machine_guard: MachineGuard | None = None
         self._due = 0.0
         """When an object's `wake` or the comparison of the state is next due, whichever is earlier. This is replicated
         time: `_run_due` runs before the first entry whose timestamp has reached it."""
@@ -206,6 +208,7 @@ class Objects(StateMachine[Any]):
             self.lookup,
             self.copies.chores,
             has_state_machine=self.own is not None,
+            machine_guard=self._machine_guard,
         )
         watches = WatchAnnouncer(site, lambda name: announcements.encode(site.id, watched_object=name))
         self._running = RunningCopy(site, memory_gate, rollout, watches, self._on_end)
@@ -355,6 +358,8 @@ class Objects(StateMachine[Any]):
 
     def snapshot(self) -> SnapshotData:
         """Return the state of all objects, and of the application's state machine."""
+        if self._machine_guard is not None:
+            self._machine_guard.check_snapshot()
         if self._running is not None:
             self._announcements.forget_former_members(self._running.site.members())
         return self._snapshot_codec.take(self._progress.entry, self.copies.migrated)
@@ -485,6 +490,10 @@ class Objects(StateMachine[Any]):
         if entry.kind == TIME:
             return self._receive(entry)
         if self.own is None:
+            if self._machine_guard is not None:
+                self._machine_guard.check_command(entry)
+            if self.replay is not None:
+                self.replay.covers_results = False
             raise ConfigError("these nodes have no state_machine that could apply it: call one of their objects")
         try:
             if not has_batch(self.own):
@@ -509,6 +518,8 @@ class Objects(StateMachine[Any]):
             announcement = self._announcements.receive(entry.data)
         except TypeChanged as error:
             raise ObjectsMismatch(str(error)) from None
+        if self._machine_guard is not None:
+            self._machine_guard.receive_note(announcement.node, announcement.digest_report)
         if announcement.digest_report is not None:
             self.copies.receive(entry, announcement.node, announcement.digest_report, self._digests_for_comparison)
             return

@@ -18,7 +18,7 @@ from .._evolution._own_classes._initial_fields import Fields, check_fields, read
 from .._evolution._own_classes._types import local_types_of
 from .._former.snapshots import MIGRATION_BARRIER, REGISTRY_BARRIER, export_barrier, originals_chunk
 from ._shared_watches import save_watches
-from ._snapshot_mismatch import SnapshotMismatch
+from ._snapshot_mismatch import SnapshotMismatch, SnapshotNeedsMachine
 from ._staged_snapshot import StagedSnapshot
 from ._transactions._ledger import Ledger
 
@@ -129,7 +129,7 @@ class SnapshotCodec:
                 "state_machine= to every node before you propose commands"
             )
         elif machine is not None:
-            raise SnapshotMismatch(
+            raise SnapshotNeedsMachine(
                 "the snapshot holds the state of a state_machine, which this node was not given: pass one that "
                 "can restore that state, even if you no longer propose commands"
             )

@@ -3,7 +3,12 @@
 from __future__ import annotations
 
 from ..._binding._errors import BuildRefusal, ConfigError
+from ..._binding._replica._machine_record import MachineMissing
 
 
 class SnapshotMismatch(ConfigError, BuildRefusal):
     """A snapshot holds a part that this build cannot restore."""
+
+
+class SnapshotNeedsMachine(SnapshotMismatch, MachineMissing):
+    """That part is the state of a state machine."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-REGISTER: Final = b"\x01d"
+from ..._binding._wire._entries import REGISTER_OBJECTS
+
+REGISTER: Final = REGISTER_OBJECTS
 """The header of the entry with a list of `Registration`."""
 RELEASE: Final = b"\x01r"
 """The header of the entry with the name of an object that goes to a class of the application."""

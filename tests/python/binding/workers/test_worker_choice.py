@@ -21,6 +21,7 @@ OLD, NEW, SCRIPT = {"code": {"a": "old"}}, {"code": {"a": "new"}}, {"serves": Fa
         pytest.param([OLD, NEW, OLD], [0, 2], id="its rollback"),
         pytest.param([OLD, NEW | SCRIPT], [0], id="a script beside a server"),
         pytest.param([OLD | SCRIPT, NEW | SCRIPT], [1], id="only scripts"),
+        pytest.param([{"code": {"state machine": ""}}, OLD], [0], id="later objects without the state machine"),
         pytest.param([OLD, {"code": {}}], [0], id="fewer objects"),
         pytest.param([{"code": {"a": "old", "b": ""}}, OLD], [0], id="a library that one worker has imported"),
         pytest.param([OLD, OLD | {"parents": [0]}], [1], id="a reloader"),

@@ -10,6 +10,7 @@ a read sends only its barrier through the socket (`Session.log_here`).
 | `_environment`, `_socket` | the settings; where the workers reach the node |
 | `_declaration` | what the calls of `from_env` in a process give the node |
 | `_directory`, `_held_file` | which processes may run the node at all; files that show that their process lives |
+| `_eligibility` | keeps a process without the directory's state machine a client |
 | `_admission` | the record without which the workers use no other member |
 | `_choice`, `_seat` | the rule that says which of them runs it; how they agree on that through files |
 | `_bell` | wakes the others when that one leaves |

@@ -1,4 +1,4 @@
-"""Which process runs a machine's node: a serving one if there is any, with the code that was loaded last.
+"""Which process runs a machine's node: preferably a serving one, with a state machine, and the code loaded last.
 
 Every process computes this from the same cards, whichever runs the node now. So they never pass it round in a circle.
 """
@@ -7,6 +7,10 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterable
+from typing import Final
+
+MACHINE: Final = "state machine"
+"""The key of the state machine in `Card.code`."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,15 +27,20 @@ class Card:
     is_main: bool = False
     """Whether a web application has this worker. Within a process, the node belongs in that event loop."""
     has_failed: bool = False
-    """Whether the node has failed in it lately."""
+    """Whether the node has failed in it lately, or is likely to."""
     has_node: bool = False
     has_started: bool = False
+
+    @property
+    def has_machine(self) -> bool:
+        return MACHINE in self.code
 
 
 def chosen(cards: Iterable[Card]) -> list[Card]:
     """Return those that are equally fit to run the node. It moves only if it runs in none of them."""
     fit = [it for it in cards if not it.has_failed]
     fit = [it for it in fit if it.serves] or fit
+    fit = [it for it in fit if it.has_machine] or fit
     if not fit:
         return []
     last = max(fit, key=lambda it: (it.loaded_at, sorted(it.code.items())))

@@ -16,6 +16,7 @@ from ..._state_machine import StateMachine
 from .._groups._of_node import NodeGroups, check_kind
 from .._node import Node
 from .._stop_log import LastFailure
+from ._choice import MACHINE
 from ._environment import Defaults, Environment, read_environment
 
 _all: Final[list[weakref.ref[Declaration]]] = []
@@ -42,7 +43,7 @@ class Declaration:
         self.code = {f"object {name}": digest for name, digest in digests.items()}
         """As `Card.code`. Taken now, before the running program changes its global variables."""
         if make_machine is not None:
-            self.code["state machine"] = digest_of(make_machine)
+            self.code[MACHINE] = digest_of(make_machine)
         self.data_dir: str | None = None
         """That of its last start."""
         self.is_closed = False

@@ -13,6 +13,7 @@ import weakref
 from typing import Any, Final
 
 from ..._errors import BuildRefusal, ConfigError, FatalError, RemovedError
+from ..._replica._machine_record import MachineMissing
 from ..._runtime import runtime
 from ..._runtime._futures import failure_of
 from ..._runtime._other_loops import post, run_on_thread
@@ -23,9 +24,10 @@ from .._node import Node
 from .._policy import Standing
 from .._stop_log import log_stops_once
 from ._bell import Bell
-from ._choice import Card, chosen
+from ._choice import MACHINE, Card, chosen
 from ._declaration import Build
 from ._directory import is_log_locked, prepare_directory
+from ._eligibility import Eligibility, WaitForHost, eligibility_of
 from ._environment import Environment
 from ._hosting import Hosting
 from ._machine_run import MachineRun
@@ -82,11 +84,14 @@ class Keeper:
             ) from error
         self._bell = Bell(settings["client_socket"])
         self._session = session
-        self._obstacles = Obstacles(settings, build.code.get("state machine")) if self._has_peers else None
+        self._obstacles = Obstacles(settings, build.code.get(MACHINE)) if self._has_peers else None
         self._loop = self._callers_loop = asyncio.get_running_loop()
         """Where the work is done; and where the futures and the task below belong."""
         self._hosting: Hosting | None = None
         self._is_closing = self._is_settled = False
+        self._is_client_only = False
+        self._wait_for_host: WaitForHost | None = None
+        """Set once this process has withdrawn, because it lacks the state machine."""
         self._pause_s = 0.0
         self._looks_at: list[float] = []
         self._failed_at = self._described_at = -math.inf
@@ -104,6 +109,9 @@ class Keeper:
         """The node, from the end of its start until it closes."""
         hosting = self._hosting
         return hosting.node if hosting is not None and self._seat.card.has_started else None
+
+    def why_down(self) -> str | None:
+        return self.trouble if self._wait_for_host is None else self._wait_for_host.reason
 
     def _standing(self) -> Standing | None:
         hosting = self._hosting
@@ -152,7 +160,7 @@ class Keeper:
         self._loop = asyncio.get_running_loop()
         log_stops_once(self._build.own.last_failure)
         self._looks_at = [self._loop.time() + it for it in LOOKS_S]
-        while await self._wait_for_turn():
+        while not self._is_client_only and await self._wait_for_turn():
             began = self._loop.time()
             self._bell.hold()
             try:
@@ -168,6 +176,9 @@ class Keeper:
                     self._obstacles.check_room()
                 await self._host(self._hosting)
             except Exception as error:
+                if isinstance(error.__cause__, MachineMissing) and not self._seat.card.has_machine:
+                    self._is_client_only = True
+                    return
                 self._on_failure(error, self._loop.time() - began)
                 if isinstance(error, FatalError) and self._blocks_log(error):
                     await self._end_process(error)
@@ -210,9 +221,15 @@ class Keeper:
                 if self._is_apart and self._build.runs_own_code:
                     return False
                 has_failed = now < self._failed_at + self._pause_s
-                self._seat.publish(code=self._build.code, loaded_at=self._build.loaded_at, has_failed=has_failed)
+                self._seat.publish(code=self._build.code, loaded_at=self._build.loaded_at)
                 self._describe()
-                own, others = self._seat.card, self._seat.others()
+                others = self._seat.others()
+                eligibility = eligibility_of(self._seat.card, others, self._settings["data_dir"])
+                if eligibility is Eligibility.CLIENT_ONLY:
+                    self._is_client_only = True
+                    return False
+                self._seat.publish(has_failed=has_failed or eligibility is Eligibility.LAST_RESORT)
+                own = self._seat.card
                 if self._is_master and any(own.pid in it.parents for it in others):
                     return False  # it forks again and again, which a process with a node should not
                 fit = chosen([own, *others])
@@ -294,6 +311,8 @@ class Keeper:
     def _can_rely_on_others(self) -> bool:
         """A script need not have all the code, nor need a server that uses only a part of another process's."""
         own, others = self._seat.card, [it for it in self._seat.others() if not it.has_failed]
+        if own.has_machine:  # it is the service itself, if the others are only scripts without one
+            others = [it for it in others if it.has_machine or it.serves]
         return any(not own.serves or it.code.items() > own.code.items() for it in others)
 
     def _blocks_log(self, error: FatalError) -> bool:
@@ -330,5 +349,8 @@ class Keeper:
         self._bell.close()
         self._seat.close()
         self._run.close()
+        if self._is_client_only:
+            self._forget_failure()
+            self._wait_for_host = WaitForHost(self._session, self._settings["data_dir"])
         error = failure_of(task)  # as when no thread can be started
         self._settle(error if isinstance(error, Exception) else None)

@@ -136,7 +136,7 @@ class Worker(Client, ChangesMembers):
         self._declaration.is_main = True
 
     def _why_down(self) -> str | None:
-        trouble = None if self._keeper is None else self._keeper.trouble
+        trouble = None if self._keeper is None else self._keeper.why_down()
         return trouble or super()._why_down()
 
     async def aclose(self, *, leave: bool = False) -> None:

@@ -96,6 +96,7 @@ class ReplayCheck:
         "_snapshot_check",
         "_starts",
         "_waiters",
+        "covers_results",
         "has_failed",
         "is_complete",
     )
@@ -119,6 +120,8 @@ class ReplayCheck:
         self._must_compare = False
         self._waiters: tuple[asyncio.Future[None], ...] = ()
         self._digests_at_s = 0.0
+        self.covers_results = True
+        """False once a command was rejected for lack of a state machine: a replay with one has other results."""
         self.has_failed = False
         self.is_complete = False
         """Whether the last check has covered the whole state."""
@@ -300,7 +303,7 @@ class ReplayCheck:
         check = {
             **parts_for_check(parts),
             "complete": self.is_complete and bool(parts),
-            "results": {start: self._results_since(start, results) for start in self._starts},
+            "results": {start: self._results_since(start, results) for start in self._starts if self.covers_results},
             "spans": {start: round(self._changed_at_s - first_s, 1) for start, first_s in self._first_changes.items()},
         }
         return json.dumps(check, separators=(",", ":")).encode()

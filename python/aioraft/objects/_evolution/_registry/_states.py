@@ -46,6 +46,11 @@ def has_rows(target: Replicated) -> bool:
     return any(tables_of(target).values())
 
 
+def has_data(target: Replicated) -> bool:
+    """Whether a ready-made object stores anything. Only a `Counter` does so without rows."""
+    return has_rows(target) or bool(vars(target).get("total"))
+
+
 class ObjectStates:
     """The state of each object of one log, as this node sees it."""
 

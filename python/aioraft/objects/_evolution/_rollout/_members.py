@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 
+from ...._binding._replica._machine_guard import MachineGuard
 from ..._site import ObjectSite
 from ..._wire._registry import NO_LIMITS, Limits
 from .._announcements import Announcements
+from .._registry._states import has_data
 from ._planner import Member
 
 
 class Members:
     """Each method reads the core's status, which takes a while. Call them only when the answer is needed."""
 
-    def __init__(self, site: ObjectSite, announcements: Announcements) -> None:
+    def __init__(self, site: ObjectSite, announcements: Announcements, machine_guard: MachineGuard | None) -> None:
         self._site, self._announcements = site, announcements
+        self._machine_guard = machine_guard
         self._time = asyncio.get_running_loop().time
         self._connected_by = self._time() + site.config.election_timeout
         """Until then, a learner without a connection may be serving: this node has only just started."""
@@ -51,6 +54,17 @@ class Members:
             elif has_announced:
                 absent.append(node)
         return serving, absent
+
+    def without_objects(self) -> list[int]:
+        """Return the members that run only a state machine, and would stop at any command of an object (rule D7).
+
+        A script may have announced objects for such a member before its service started. If an object has data already,
+        that member cannot run anyway, and must not block the others.
+        """
+        peers = [] if self._machine_guard is None else self._machine_guard.peers_without_objects()
+        if peers and any(map(has_data, self._announcements.registry.targets.values())):
+            return []
+        return peers
 
     def about(self, name: str) -> list[Member]:
         """Return what each member, serving or not, has announced about an object."""

@@ -124,7 +124,7 @@ class Negotiator:
         key = method.head, method.is_registered, self._site.core.applied
         if key in self._lacking_now:
             return self._lacking_now[key]
-        lacking = self._lacking_version(method)
+        lacking = self._members.without_objects() or self._lacking_version(method)
         if not lacking and self._registrar.open_gates_for(method):
             lacking = [self._site.id]
         if lacking:
@@ -233,6 +233,8 @@ class Negotiator:
         name, types, status = method.target._name, self._announcements.types, self._site.status()
         if status.leader is None:
             return f"there was no leader: {why_no_leader(status)}"
+        if nodes := self._members.without_objects():
+            return f"node {nodes[0]} runs a state machine without objects=, and would stop at this command"
         # This node's id in `lacking` means that one of its own entries is not committed yet.
         entry_not_committed = self._announcer.error or "a quorum did not respond in time"
         if self._site.id in lacking and types.is_unannounced(name):  # the log lacks this node's types for the object

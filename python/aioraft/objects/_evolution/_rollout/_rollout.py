@@ -8,6 +8,7 @@ import asyncio
 import functools
 from typing import Final
 
+from ...._binding._replica._machine_guard import MachineGuard
 from ...._binding._runtime._chores import Chores
 from ..._site import ObjectSite
 from ..._wire._announcements import Announcement
@@ -40,6 +41,7 @@ class Rollout:
         chores: Chores,
         *,
         has_state_machine: bool,
+        machine_guard: MachineGuard | None,
     ) -> None:
         """Call `announcer.announce_when_led` next. `chores` lets the logs of a node propose a few at a time."""
         self._site, self._announcements, self._chores = site, announcements, chores
@@ -49,7 +51,7 @@ class Rollout:
         self._loop = asyncio.get_running_loop()
         self._leader_by = self._loop.time() + _ELECTIONS_UNTIL_LEADER * site.config.election_timeout
 
-        members = Members(site, announcements)
+        members = Members(site, announcements, machine_guard)
         self.judge = judge = Judge(site, registry, lookup, members, self._on_trial_end)
         self.announcer = Announcer(site, announcements, chores, lambda: judge.has_caught_up)
         self.registrar = Registrar(site, announcements, command_gate, lookup, members, judge)

@@ -1,0 +1,70 @@
+"""Keeps a node without a state machine from starting in the data directory of one (rule D7)."""
+
+from __future__ import annotations
+
+import os
+
+from ..._core import machine_traces
+from .._errors import FatalError
+from .._replica._machine_record import FILE_NAME, MANUAL_PAGE, MachineMissing, MachineRecord
+from .._runtime import runtime
+from ._state_folder import FOLDER_NAME
+
+
+class MachineCheck:
+    """Create it before the core opens the directory."""
+
+    def __init__(self, data_dir: str, *, has_machine: bool) -> None:
+        self._data_dir = data_dir
+        self._has_machine = has_machine
+        self._record = MachineRecord.read(data_dir)
+        self._has_log = os.path.isdir(os.path.join(data_dir, "log"))
+        self._has_folder = os.path.isdir(os.path.join(data_dir, FOLDER_NAME))
+        """A failed start also leaves a state machine's folder, so it proves nothing without commands."""
+
+    async def refuse_if_missing(self) -> None:
+        """Raise `FatalError` if the directory needs a state machine, and the node has none. Changes no file."""
+        if not self._has_machine and await self._needs_machine():
+            reason = (
+                f"the data directory {self._data_dir} belongs to a state machine, and this node was started without "
+                f"one: pass the same state_machine= as before. To remove it, the file {FILE_NAME} must contain only "
+                f"the word 'none' ({MANUAL_PAGE})"
+            )
+            raise FatalError(reason, False) from MachineMissing(reason)
+
+    def record_start(self) -> None:
+        """Call this once the node has restored its state: a refused build must not lock out the previous one."""
+        if MachineRecord.read(self._data_dir) is not self._record:
+            return  # `MachineGuard` has decided meanwhile
+        try:
+            self._next_record().write(self._data_dir)
+        except OSError as error:
+            raise FatalError(f"cannot write {FILE_NAME} in {self._data_dir}: {error}", False) from error
+
+    def _next_record(self) -> MachineRecord:
+        if not self._has_machine:
+            return MachineRecord.NONE if self._record is MachineRecord.NONE else MachineRecord.UNDECIDED
+        is_new_directory = self._record is None and not self._has_log
+        if is_new_directory or self._record is MachineRecord.REQUIRED:
+            return MachineRecord.REQUIRED
+        return MachineRecord.ADDED
+
+    async def _needs_machine(self) -> bool:
+        """A snapshot that contains a state machine's data needs no check here, because restoring it fails."""
+        record = self._record
+        if record is MachineRecord.REQUIRED:
+            return True
+        if record is MachineRecord.NONE or (record is MachineRecord.UNDECIDED and not self._has_folder):
+            return False
+
+        traces = await runtime.to_thread(machine_traces, self._data_dir) if self._has_log else None
+        if traces is None:
+            return record is MachineRecord.ADDED
+        if traces["has_bookmark"] or traces["has_upgrade"]:
+            return True
+        if record is None and not traces["has_snapshot"]:
+            # This directory is from an earlier release. A node without a state machine would have taken a snapshot
+            # within seconds of rejecting a command.
+            return bool(traces["has_commands"] or traces["has_schema"])
+        has_had_machine = record is MachineRecord.ADDED or self._has_folder or traces["has_memo"]
+        return bool(has_had_machine and traces["has_commands"])

@@ -1,0 +1,51 @@
+"""`MachineRecord`: whether a data directory belongs to a state machine (rule D7).
+
+It is one word in the file `STATE_MACHINE`. Releases before 0.5.0 neither write nor read that file.
+"""
+
+from __future__ import annotations
+
+import enum
+import pathlib
+from typing import Final
+
+from .._errors import BuildRefusal
+from .._system import files
+from .._system.text import decode_text
+
+FILE_NAME: Final = "STATE_MACHINE"
+
+MANUAL_PAGE: Final = "docs/advanced/changing-code.md#adding-or-removing-a-state-machine"
+
+
+class MachineMissing(BuildRefusal):
+    """The main log belongs to a state machine, and this node has none. This is the cause of the `FatalError`."""
+
+
+class MachineRecord(enum.Enum):
+    """The values are a stored format."""
+
+    UNDECIDED = "undecided"
+    """Only nodes without a state machine have run here. They may have been scripts that started before the service."""
+    NONE = "none"
+    """The cluster has no state machine: all voters lacked one when a command arrived, or an operator has removed it."""
+    ADDED = "added"
+    """A state machine has started on an existing log. Its deployment can be rolled back until its first command."""
+    REQUIRED = "required"
+    """No node may start here without a state machine."""
+
+    @classmethod
+    def read(cls, data_dir: str) -> MachineRecord | None:
+        """Return None if there is no readable record. Unknown content counts as `REQUIRED`, which loses no data."""
+        try:
+            content = pathlib.Path(data_dir, FILE_NAME).read_bytes()
+            return cls(decode_text(content).strip().lower())
+        except OSError:
+            return None
+        except ValueError:
+            return cls.REQUIRED
+
+    def write(self, data_dir: str) -> None:
+        """Store this value durably, unless it is stored already. Raises OSError."""
+        if self.read(data_dir) is not self:
+            files.replace_durably(pathlib.Path(data_dir, FILE_NAME), f"{self.value}\n".encode())

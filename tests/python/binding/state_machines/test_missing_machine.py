@@ -1,0 +1,134 @@
+"""A node without a state machine does not start in the data directory of one, unless that is intended (rule D7)."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+import aioraft
+from counting_services import SERVICES, WITHOUT_MACHINE, Service, single_node
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
+
+BARE, OBJECTS = WITHOUT_MACHINE.values()
+DATABASE, MEMORY = SERVICES["Database"], SERVICES["memory"]
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return tmp_path / "data"
+
+
+async def run(service, folder, *, commands=0, snapshot=False):
+    """Run a node, and close it without a final snapshot."""
+    async with single_node(service, folder, close_timeout=0) as node:
+        await node.ready()
+        for _ in range(commands):
+            with contextlib.suppress(*([] if service.machine else [aioraft.ApplyError])):
+                await service.add(node)
+        if snapshot:
+            await node.snapshot()
+
+
+async def assert_refused(folder):
+    with pytest.raises(aioraft.FatalError) as refusal:
+        await run(OBJECTS, folder)
+    assert isinstance(refusal.value.__cause__, aioraft._binding._replica._machine_record.MachineMissing)
+
+
+def as_of_earlier_release(folder):
+    (folder / "STATE_MACHINE").unlink()
+
+
+@pytest.mark.mostly_slow
+@pytest.mark.parametrize("history", ["new", "added", "0.4.0", "0.4.0 with a snapshot"])
+@pytest.mark.parametrize("kind", SERVICES)
+async def test_a_node_without_the_state_machine_is_refused(kind, history, folder):
+    service = SERVICES[kind]
+    if history == "added":
+        await run(OBJECTS, folder, snapshot=True)
+    await run(service, folder, commands=2, snapshot="snapshot" in history and kind != "no snapshots")
+    if "0.4.0" in history:
+        as_of_earlier_release(folder)
+    await assert_refused(folder)
+    async with single_node(service, folder) as node:
+        assert await service.count(node) == 2
+
+
+class SecondVersion(MEMORY.machine, version=2):
+    pass
+
+
+@pytest.mark.parametrize("service", [DATABASE, Service(SecondVersion)], ids=["schema", "version"])
+async def test_an_earlier_release_shows_its_state_machine_without_any_command(service, folder):
+    await run(service, folder)
+    as_of_earlier_release(folder)
+    await assert_refused(folder)
+
+
+@pytest.mark.parametrize("kind", ["folder", "external"])
+async def test_a_state_machine_that_an_earlier_release_has_added_after_a_snapshot_is_found(kind, folder):
+    await run(BARE, folder, snapshot=True)
+    await run(SERVICES[kind], folder, commands=1)
+    if kind == "external":
+        as_of_earlier_release(folder)
+    else:
+        (folder / "STATE_MACHINE").write_text("undecided")
+    await assert_refused(folder)
+
+
+async def test_a_log_of_an_earlier_release_without_a_state_machine_opens(folder):
+    await run(BARE, folder, commands=1, snapshot=True)
+    await run(BARE, folder, commands=1)
+    as_of_earlier_release(folder)
+    async with single_node(BARE, folder) as node:
+        entries = node.commits(after=0)
+        assert [(await anext(entries)).data for _ in range(2)] == [b"1", b"1"]
+
+
+async def test_the_folder_of_a_refused_database_does_not_lock_out_the_objects(folder):
+    async with single_node(OBJECTS, folder) as node:
+        await node.objects["hits"].add()
+    with pytest.raises(aioraft.FatalError, match="first delete the objects' data"):
+        await run(DATABASE, folder)
+    as_of_earlier_release(folder)
+    async with single_node(OBJECTS, folder) as node:
+        assert await node.objects["hits"].add() == 2
+        await node.objects["hits"].add(-2)
+    await run(DATABASE, folder, commands=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commands", [0, 1])
+async def test_a_server_rolls_back_an_added_state_machine_until_its_first_command(commands, folder):
+    await run(BARE, folder)
+    await run(DATABASE, folder, commands=commands)
+    worker = aioraft.Node.from_env(data_dir=folder)
+    worker._serve()
+    async with asyncio.timeout(30), worker:
+        if commands:
+            await worker._keeper.task
+            assert "start the service" in worker._why_down()
+        else:
+            await worker.ready()
+            assert worker._node is not None
+
+
+@pytest.mark.parametrize("content", [b"none\n", "None \r\n".encode("utf-16"), "NONE".encode("utf-8-sig")])
+async def test_an_operator_removes_a_state_machine_that_has_no_snapshot(content, folder):
+    await run(SERVICES["no snapshots"], folder, commands=1)
+    (folder / "STATE_MACHINE").write_bytes(b"no\xff")
+    await assert_refused(folder)
+    (folder / "STATE_MACHINE").write_bytes(content)
+    async with single_node(OBJECTS, folder) as node:
+        assert await node.objects["hits"].add() == 1
+
+
+async def test_a_database_that_has_missed_a_snapshot_without_it_warns(folder, caplog):
+    await run(BARE, folder, snapshot=True)
+    await run(DATABASE, folder, commands=1)
+    assert "may lack commands" not in caplog.text
+    (folder / "STATE_MACHINE").write_text("none")  # lets a script do what it did with 0.4.0
+    await run(BARE, folder, commands=1, snapshot=True)
+    await run(DATABASE, folder)
+    assert "may lack commands" in caplog.text

@@ -1,0 +1,53 @@
+"""A script without the state machine is the first process of this release in a directory of the previous one."""
+
+import asyncio
+import pathlib
+import subprocess
+import sys
+
+import pytest
+
+import aioraft
+import counting_services
+from releases import FORMER, FORMER_VERSION, environment_of
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(FORMER_VERSION < "0.4.0", reason="needs 0.4.0")]
+
+ADD_ONE = """
+import asyncio, os, sys
+import aioraft, counting_services
+
+async def main(kind, folder, end):
+    service = counting_services.SERVICES[kind]
+    async with aioraft.Node.from_env(data_dir=folder, **service.arguments(folder)) as node:
+        await service.add(node)
+        print(await service.count(node), flush=True)
+        if end == "killed":
+            os._exit(0)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def add_with_previous_release(*arguments):
+    command = sys.executable, "-c", ADD_ONE, *arguments
+    return int(
+        subprocess.check_output(
+            command, env=environment_of(FORMER), cwd=pathlib.Path(counting_services.__file__).parent
+        )
+    )
+
+
+@pytest.mark.parametrize("end", ["closed", "killed"])
+@pytest.mark.parametrize("kind", counting_services.SERVICES)
+async def test_it_waits_for_the_service_and_the_directory_can_return(kind, end, tmp_path, monkeypatch):
+    monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 0.1)
+    service, folder = counting_services.SERVICES[kind], tmp_path / "data"
+    assert add_with_previous_release(kind, folder, end) == 1
+    async with asyncio.timeout(60), aioraft.Node.from_env(data_dir=folder) as script:
+        await script._keeper.task  # it has withdrawn
+        async with aioraft.Node.from_env(data_dir=folder, **service.arguments(folder)):
+            await service.add(script)
+            assert await service.count(script) == 2
+            await script.aclose()
+    assert add_with_previous_release(kind, folder, end) == 3
