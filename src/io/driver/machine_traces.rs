@@ -23,12 +23,12 @@ pub struct MachineTraces {
     pub has_bookmark: bool,
     /// Whether a command for a state machine follows the snapshot, committed or not.
     pub has_commands: bool,
+    /// Whether the snapshot covers such a command, or the log has none of its entries left to tell.
+    pub has_earlier_commands: bool,
     /// Whether a state machine's version was upgraded.
     pub has_upgrade: bool,
     /// Whether the node's last run had a SQL schema.
     pub has_schema: bool,
-    /// Whether some run has stored a memo, which only nodes with a state machine do.
-    pub has_memo: bool,
 }
 
 /// Reads the directory without changing it. Returns `None` if it has no log that a node could open.
@@ -50,13 +50,14 @@ pub fn machine_traces(dir: &Path) -> Result<Option<MachineTraces>, StartError> {
     };
     let replay_after = snapshot.map_or(0, |name| name.index).max(state.truncated.0);
     let snapshot_version = meta.as_ref().map_or(versions::FIRST, |meta| meta.versions.newest());
+    let has_no_trail = snapshot.is_some() && replay_after == state.truncated.0;
     Ok(Some(MachineTraces {
         has_snapshot: snapshot.is_some(),
         has_bookmark: meta.is_some_and(|meta| meta.bookmark.is_some()),
         has_commands: has_commands(log.reader.as_ref(), replay_after, state.last_index)?,
+        has_earlier_commands: has_no_trail || has_commands(log.reader.as_ref(), state.truncated.0, replay_after)?,
         has_upgrade: record.versions.newest().max(snapshot_version) > versions::FIRST,
         has_schema: record.first_sql != 0,
-        has_memo: !record.memos.is_empty(),
     }))
 }
 

@@ -17,7 +17,6 @@ class MachineCheck:
     def __init__(self, data_dir: str, *, has_machine: bool) -> None:
         self._data_dir = data_dir
         self._has_machine = has_machine
-        self._record = MachineRecord.read(data_dir)
         self._has_log = os.path.isdir(os.path.join(data_dir, "log"))
         self._has_folder = os.path.isdir(os.path.join(data_dir, FOLDER_NAME))
         """A failed start also leaves a state machine's folder, so it proves nothing without commands."""
@@ -34,24 +33,23 @@ class MachineCheck:
 
     def record_start(self) -> None:
         """Call this once the node has restored its state: a refused build must not lock out the previous one."""
-        if MachineRecord.read(self._data_dir) is not self._record:
-            return  # `MachineGuard` has decided meanwhile
         try:
             self._next_record().write(self._data_dir)
         except OSError as error:
             raise FatalError(f"cannot write {FILE_NAME} in {self._data_dir}: {error}", False) from error
 
     def _next_record(self) -> MachineRecord:
-        if not self._has_machine:
-            return MachineRecord.NONE if self._record is MachineRecord.NONE else MachineRecord.UNDECIDED
-        is_new_directory = self._record is None and not self._has_log
-        if is_new_directory or self._record is MachineRecord.REQUIRED:
-            return MachineRecord.REQUIRED
-        return MachineRecord.ADDED
+        record = MachineRecord.read(self._data_dir)
+        if record is MachineRecord.REQUIRED:
+            return record
+        if self._has_machine:
+            is_new_directory = record is None and not self._has_log
+            return MachineRecord.REQUIRED if is_new_directory else MachineRecord.ADDED
+        return record if record is MachineRecord.NONE else MachineRecord.UNDECIDED
 
     async def _needs_machine(self) -> bool:
         """A snapshot that contains a state machine's data needs no check here, because restoring it fails."""
-        record = self._record
+        record = MachineRecord.read(self._data_dir)
         if record is MachineRecord.REQUIRED:
             return True
         if record is MachineRecord.NONE or (record is MachineRecord.UNDECIDED and not self._has_folder):
@@ -62,9 +60,11 @@ class MachineCheck:
             return record is MachineRecord.ADDED
         if traces["has_bookmark"] or traces["has_upgrade"]:
             return True
-        if record is None and not traces["has_snapshot"]:
-            # This directory is from an earlier release. A node without a state machine would have taken a snapshot
-            # within seconds of rejecting a command.
-            return bool(traces["has_commands"] or traces["has_schema"])
-        has_had_machine = record is MachineRecord.ADDED or self._has_folder or traces["has_memo"]
-        return bool(has_had_machine and traces["has_commands"])
+        if not traces["has_commands"]:
+            # A refused start also stores its schema, but the objects that refuse it are in a snapshot.
+            return record is None and traces["has_schema"] and not traces["has_snapshot"]
+        if record is MachineRecord.ADDED or self._has_folder:
+            return True
+        # This directory is from an earlier release. A node without a state machine would have taken a snapshot within
+        # seconds of rejecting its first command.
+        return not traces["has_earlier_commands"]

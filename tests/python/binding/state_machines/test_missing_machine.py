@@ -66,11 +66,11 @@ async def test_an_earlier_release_shows_its_state_machine_without_any_command(se
     await assert_refused(folder)
 
 
-@pytest.mark.parametrize("kind", ["folder", "external"])
+@pytest.mark.parametrize("kind", ["folder", "no snapshots"])
 async def test_a_state_machine_that_an_earlier_release_has_added_after_a_snapshot_is_found(kind, folder):
     await run(BARE, folder, snapshot=True)
     await run(SERVICES[kind], folder, commands=1)
-    if kind == "external":
+    if kind == "no snapshots":
         as_of_earlier_release(folder)
     else:
         (folder / "STATE_MACHINE").write_text("undecided")

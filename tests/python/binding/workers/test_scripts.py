@@ -209,6 +209,18 @@ def test_a_neighbor_without_any_node_says_what_it_waits_for(serves, caplog):
     assert caplog.text.count("because it lacks that node's state machine") == 1
 
 
+def test_a_server_without_the_state_machine_leaves_the_node_to_a_job_consumer_that_has_added_it():
+    async def script(machines):
+        await stop(await start(machines, BARE))
+        [consumer] = await start(machines, DATABASE)
+        node = consumer.process.node
+        await start(machines, OBJECTS, serves=True)
+        await asyncio.sleep(LONG_S)
+        assert consumer.process.node is node
+
+    play(1, script)
+
+
 def test_a_script_notices_a_host_that_writes_no_record():
     async def script(machines):
         services = await start(machines, MEMORY)
