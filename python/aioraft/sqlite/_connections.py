@@ -15,7 +15,7 @@ import sqlite3
 import threading
 import weakref
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, Final, NoReturn, Self, TypeVar, cast
+from typing import Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
 from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
@@ -149,7 +149,10 @@ class _Connection(sqlite3.Connection):
 
 
 class Reader(_Connection):
-    """It cannot write, has SQLite's own functions, and belongs to one thread at a time."""
+    """It cannot write, has SQLite's own functions, and belongs to one thread at a time.
+
+    A call from another thread, such as `to_thread(db.backup, target)`, is redirected to that thread's own connection.
+    """
 
     is_confined = False
     """Whether `sqlite3` rejects its use in other threads."""
@@ -157,7 +160,9 @@ class Reader(_Connection):
     """Whether all statements fail until `end_reads`."""
     thread_id: int | None = None
     of_current_thread: Callable[[], sqlite3.Connection]
-    """Returns the calling thread's own connection, to which a call like `to_thread(db.execute, sql)` is redirected."""
+    """Returns the calling thread's own connection. Raises while the database is closed or being restored."""
+    opened_by_current_thread: Callable[[], sqlite3.Connection | None]
+    """Returns that connection if it exists, even then: a transaction that stays open keeps its thread's reads stale."""
 
     _progress: tuple[Any, int] = None, 0
 
@@ -181,7 +186,10 @@ class Reader(_Connection):
 
     def cursor(self, factory: Any = None) -> Any:
         if self.thread_id != threading.get_ident():
-            return self.of_current_thread().cursor(factory)
+            redirected: sqlite3.Cursor = self.of_current_thread().cursor(factory)
+            if self.row_factory is not None and isinstance(redirected.connection, Reader):
+                redirected.row_factory = self.row_factory
+            return redirected
         cursor = _new_cursor(self, factory or _ReadCursor)
         self._track(cursor)
         return cursor
@@ -197,6 +205,34 @@ class Reader(_Connection):
     def set_progress_handler(self, progress_handler: Any, n: int) -> None:
         super().set_progress_handler(progress_handler, n)
         self._progress = progress_handler, n
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: Any) -> Literal[False]:
+        if (own := self._own_reader()) is not None:
+            sqlite3.Connection.__exit__(own, *exception)
+        return False
+
+    def commit(self) -> None:
+        if (own := self._own_reader()) is not None:
+            sqlite3.Connection.commit(own)
+
+    def rollback(self) -> None:
+        if (own := self._own_reader()) is not None:
+            sqlite3.Connection.rollback(own)
+
+    @property
+    def in_transaction(self) -> bool:
+        own = self._own_reader()
+        return own is not None and super(Reader, own).in_transaction
+
+    def _own_reader(self) -> Reader | None:
+        """Return the reader that has the calling thread's transaction. A command's transaction must not be ended."""
+        if self.thread_id == threading.get_ident():
+            return self
+        own = self.opened_by_current_thread()
+        return own if isinstance(own, Reader) else None
 
     @property
     def has_cursors(self) -> bool:
@@ -222,8 +258,44 @@ class Reader(_Connection):
         """Call this before each change. As long as a read goes on, all others would see its older state."""
         self.finish_statements()
         self.is_aborted = False
-        if self.in_transaction:
-            self.rollback()
+        if super().in_transaction:
+            super().rollback()
+
+
+_REDIRECTED_METHODS: Final = (
+    "backup",
+    "blobopen",
+    "create_aggregate",
+    "create_collation",
+    "create_function",
+    "create_window_function",
+    "enable_load_extension",
+    "getconfig",
+    "getlimit",
+    "load_extension",
+    "serialize",
+    "set_authorizer",
+    "set_progress_handler",
+    "set_trace_callback",
+    "setconfig",
+    "setlimit",
+)
+"""Not every build of Python has all of them. The methods that run statements are redirected by `Reader.cursor`."""
+
+
+def _redirected(method: Callable[..., object]) -> Callable[..., object]:
+    @functools.wraps(method)
+    def call(reader: Reader, /, *arguments: object, **options: object) -> object:
+        if reader.thread_id == threading.get_ident():
+            return method(reader, *arguments, **options)
+        return getattr(reader.of_current_thread(), method.__name__)(*arguments, **options)
+
+    return call
+
+
+for _name in _REDIRECTED_METHODS:
+    if hasattr(Reader, _name):
+        setattr(Reader, _name, _redirected(getattr(Reader, _name)))
 
 
 class _ReadCursor(sqlite3.Cursor):

@@ -64,6 +64,9 @@ class Readers:
         of_thread.end = _ThreadEnd(functools.partial(self._close_unless_used, reader))
         return reader
 
+    def _opened_by_current_thread(self) -> sqlite3.Connection | None:
+        return self.of_thread.lent or self.of_thread.reader
+
     def _close_unless_used(self, reader: Reader) -> None:
         """A connection is part of a reference cycle. With a thread for each request, its files would pile up."""
         if not reader.has_cursors:
@@ -100,6 +103,7 @@ class Readers:
     def _open(self, path: pathlib.Path, *, is_confined: bool = False, is_read_only: bool = True) -> Reader:
         reader = connect(path, Reader, is_read_only=is_read_only, is_confined=is_confined)
         reader.is_confined, reader.of_current_thread = is_confined, self.current
+        reader.opened_by_current_thread = self._opened_by_current_thread
         with self.lending(reader):
             self._configure(reader)
         return reader

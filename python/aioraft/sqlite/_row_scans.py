@@ -20,6 +20,7 @@ from msgspec import msgpack
 
 from .._binding._database import UNREADABLE, Position, RangeDigests
 from .._binding._runtime import runtime
+from ._connections import Reader
 from ._readers import Readers, decode_text
 from ._tables import OrderedTable, Tables
 
@@ -50,7 +51,7 @@ class RowScanner:
         self._logged_problems: set[str] = set()
 
     @functools.cached_property
-    def _db(self) -> sqlite3.Connection:
+    def _db(self) -> Reader:
         reader = self._readers.open_unlimited(self._path)
         with contextlib.ExitStack() as opened:
             opened.callback(reader.close_for_good)
@@ -86,7 +87,7 @@ class RowScanner:
         """The first slice only pins the state."""
         with contextlib.ExitStack() as transaction:
             try:
-                transaction.callback(self._db.rollback)
+                transaction.callback(self._db.end_reads)
                 cursor = transaction.enter_context(contextlib.closing(sqlite3.Cursor(self._db)))
                 cursor.execute("PRAGMA shrink_memory")  # a cached page would hide a change on the disk
                 cursor.execute("BEGIN")

@@ -390,5 +390,5 @@ async def test_a_thread_closes_its_connection_at_its_end_unless_a_cursor_has_esc
 
     machine = opened()
     with pytest.raises(sqlite3.ProgrammingError, match="closed database"):
-        in_new_thread(lambda: machine.db).commit()
+        in_new_thread(lambda: machine.db).interrupt()
     assert in_new_thread(lambda: machine.db.execute(COUNT)).fetchall() == [(0,)]
