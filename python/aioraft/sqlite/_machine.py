@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Final, TypeVar, final
 from .. import ConfigError, Entry, FatalError, StateMachine
 from .._binding._database import EmbeddedDatabase
 from ._former import UPGRADE_METHODS
+from ._integrity import is_corruption
 from ._statements import sql_digest
 from ._store import Store, UnusedDatabase
 from ._transactions import Isolation
@@ -126,7 +127,7 @@ class SQLiteStateMachine(StateMachine[R], folder=True):
                 path.unlink()
                 self.__open(path)
         except sqlite3.DatabaseError as error:
-            if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CORRUPT):
+            if not is_corruption(error):
                 raise
             raise FatalError(
                 f"{path} is damaged ({error}): move it away with the other files in its directory, and adopt another "

@@ -53,6 +53,7 @@ def _import(arguments: argparse.Namespace) -> ExitStatus:
     data_dir = arguments.data_dir
     if is_pipe(arguments.file):
         raise CommandError("a SQLite database cannot be read from a pipe: name its file", ExitStatus.USAGE)
+    warnings: list[str] = []
     try:
         with (
             keeping_owner(data_dir),
@@ -60,11 +61,13 @@ def _import(arguments: argparse.Namespace) -> ExitStatus:
             temporary_path("import") as state,
             progress(lambda: f"copying and checking {format_bytes(size_of(state))}"),
         ):
-            rows = prepare_state(pathlib.Path(arguments.file), pathlib.Path(state))
+            rows = prepare_state(pathlib.Path(arguments.file), pathlib.Path(state), warnings.append)
             _core.restore(state, data_dir, id=arguments.id, cluster=arguments.cluster, is_bare=True)
     except (OSError, UnicodeError, RaftError, sqlite3.Error) as error:
         is_full = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
         raise _failure(f"{arguments.file} cannot be {'copied to TMPDIR' if is_full else 'imported'}", error) from error
+    for warning in warnings:
+        write_notice("aioraft import-sqlite", f"warning: {warning}")
     summary = f"node {arguments.id} is the only member of a new cluster {arguments.cluster!r}, with {_describe(rows)}"
     write_result(arguments, CopiedDatabase(path=data_dir, rows=rows), summary, NEXT_STEPS)
     return ExitStatus.OK

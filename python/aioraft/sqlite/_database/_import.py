@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import pathlib
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from .._connections import ROWID_MAX
+from .._integrity import ABOUT_VALUE, complaints
 from .._statements import quoted, why_refused
 from .._tables import module_of, shadow_tables
 from .._transactions import OWN_TABLES
@@ -28,7 +29,7 @@ _USER_OBJECTS: Final = r"""
 """
 
 
-def prepare_state(source: pathlib.Path, state: pathlib.Path) -> dict[str, int]:
+def prepare_state(source: pathlib.Path, state: pathlib.Path, warn: Callable[[str], None]) -> dict[str, int]:
     """Write the file `state`, and return the number of rows in each table.
 
     Raises `sqlite3.NotSupportedError` if the database cannot be replicated, and OSError or another `sqlite3.Error` if
@@ -44,10 +45,13 @@ def prepare_state(source: pathlib.Path, state: pathlib.Path) -> dict[str, int]:
         statistics = db.execute("SELECT name FROM sqlite_master WHERE name GLOB 'sqlite_stat[1-4]'").fetchall()
         for name in [*OWN_TABLES, *(name for (name,) in statistics)]:
             db.execute(f"DROP TABLE IF EXISTS {name}")
-        _check(db)
+        _check(db, warn)
         counts = count_rows(db)
         for statement in OWN_TABLES.values():
             db.execute(statement)
+        # Without a position, a node that loses this file before the first write would accept an empty one (rule D5).
+        # Entry 1 precedes every log.
+        db.execute("INSERT INTO aioraft_position (rowid, entry_index, entry_term) VALUES (0, 1, 1)")
         db.execute("INSERT INTO aioraft_schema VALUES (1, ?)", [SCHEMA])
         db.executescript(SCHEMA.replace("TABLE", "TABLE IF NOT EXISTS"))  # an exported file lists its migrations
     return counts
@@ -82,7 +86,7 @@ def _copy(source: pathlib.Path, target: sqlite3.Connection) -> None:
         raise sqlite3.OperationalError("it has changed during the import: stop the program that writes to it")
 
 
-def _check(db: sqlite3.Connection) -> None:
+def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
     for category, limit in SQLITE_LIMITS.items():
         db.setlimit(category, limit)
     db.execute("PRAGMA foreign_keys = ON")
@@ -91,8 +95,11 @@ def _check(db: sqlite3.Connection) -> None:
             problems[_PROBLEMS_SHOWN:] = [f"and {len(problems) - _PROBLEMS_SHOWN} more"]
         raise sqlite3.NotSupportedError("; ".join(problems))
     db.execute("PRAGMA ignore_check_constraints = ON")  # in an exported file, they may depend on the time of the write
-    if (found := db.execute("PRAGMA integrity_check(1)").fetchall()[0][0]) != "ok":
-        raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {found}")
+    with contextlib.closing(db.cursor()) as cursor:
+        for complaint in complaints(cursor, "integrity_check"):
+            if not ABOUT_VALUE.match(complaint):
+                raise sqlite3.DatabaseError(f"it fails PRAGMA integrity_check: {complaint}")
+            warn(f"PRAGMA integrity_check reports {complaint!r}, which can be a false alarm")
     if (orphan := db.execute("PRAGMA foreign_key_check").fetchone()) is not None:
         raise sqlite3.NotSupportedError(
             f"a row of {orphan[0]} has no parent in {orphan[2]}, and foreign keys are always enforced: fix the rows "

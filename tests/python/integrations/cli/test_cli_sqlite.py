@@ -14,7 +14,7 @@ from aioraft import _cli
 from aioraft._cli._command import ExitStatus
 from aioraft.sqlite import Database, MigrationError, connect
 from aioraft.testing import Cluster
-from databases import ACCOUNTS, Ledger, Statements, sql
+from databases import ACCOUNTS, Ledger, Statements, numbers, sql
 from moments import RETAINING, now, restored_node
 from typed import Typed
 
@@ -182,6 +182,25 @@ def test_a_damaged_file_is_rejected(tmp_path):
         assert tool("import-sqlite", source, tmp_path / "data") == ExitStatus.UNREADABLE
         assert tool("export-sqlite", source, tmp_path / "out.db") == ExitStatus.UNREADABLE
         assert list(tmp_path.iterdir()) == [source]
+
+
+def test_complaints_about_values_are_warnings_that_hide_no_damage(tmp_path, capsys):
+    create(
+        source := tmp_path / "source.db",
+        f"""
+        CREATE TABLE "t\x1b" (a, b);
+        CREATE INDEX "\nNULL value in t.b" ON "t\x1b" (b);
+        {numbers(200)} INSERT INTO "t\x1b" SELECT NULL, i FROM n;
+        INSERT INTO "t\x1b" VALUES (1, 'right');
+        PRAGMA writable_schema = ON;
+        UPDATE sqlite_master SET sql = replace(sql, '(a,', '(a NOT NULL,');
+        """,
+    )
+    assert tool("import-sqlite", source, tmp_path / "data") == ExitStatus.OK
+    assert capsys.readouterr().err.count(r"NULL value in t\x1b.a") == 1
+    source.write_bytes(source.read_bytes().replace(b"right", b"wrong", 1))
+    assert tool("import-sqlite", source, tmp_path / "other") == ExitStatus.UNREADABLE
+    assert "missing from index" in capsys.readouterr().err
 
 
 async def back_up_around(write, node, typed, folder):
