@@ -100,6 +100,9 @@ class EmbeddedDatabase(Protocol):
 
     def size_bytes(self) -> int: ...
 
+    def snapshot_trouble(self) -> str | None:
+        """Say how much disk space the last snapshot needed, while that is not free. Never waits for the database."""
+
     def needs_checkpoint(self) -> bool: ...
 
     def is_checkpoint_urgent(self) -> bool:

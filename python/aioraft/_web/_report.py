@@ -42,6 +42,7 @@ def report(node: Calls[Any]) -> dict[str, Any]:
         or (status.difference and f"the replicas have diverged: {status.difference}")
         or (troubles and f"node {status.id} is not connected to {troubles}")
         or status.memory_trouble
+        or (status.machine and status.machine.snapshot_trouble)
         or status.out_of_reach
         or status.certificates_trouble
     )

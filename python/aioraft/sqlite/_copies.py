@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import pathlib
-import re
 import shutil
 import sqlite3
 import tempfile
@@ -13,14 +12,18 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
 from ._connections import connect
+from ._integrity import ABOUT_VALUE, ABOUT_VIRTUAL_TABLE, complaints, is_corruption
 from ._readers import Readers
+from ._snapshot_space import SnapshotSpace
 from ._statements import quoted, sql_digest
 from ._tables import Tables
 
+SCRATCH_NAME: Final = "scratch"
+
 _CHUNK_BYTES: Final = 1 << 20
 
-_ABOUT_VIRTUAL_TABLE: Final = re.compile(r"In RTree |(malformed|unable to validate the) inverted index |fts5: ")
-"""Commands can make such an index inconsistent on all nodes, and the cluster must still be able to replace a node."""
+_COPY_STEP_BYTES: Final = 8 << 20
+"""The free space is checked after each step. Smaller steps would wait for the GIL more often."""
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -28,7 +31,8 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 class Copies:
     def __init__(self, path: pathlib.Path, readers: Readers) -> None:
         self._path, self._readers = path, readers
-        self._scratch = path.with_name("scratch")
+        self.space = SnapshotSpace(path)
+        self._scratch = path.with_name(SCRATCH_NAME)
         shutil.rmtree(self._scratch, ignore_errors=True)  # what a killed process has left
         self._scratch.mkdir(exist_ok=True)
 
@@ -39,36 +43,64 @@ class Copies:
         reader.execute("SELECT count(*) FROM sqlite_master").fetchall()  # a transaction begins with its first read
 
         def chunks() -> Iterator[bytes]:
-            with self._scratch_file() as copy:
-                with contextlib.closing(reader), contextlib.closing(sqlite3.connect(copy)) as target:
-                    target.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF")
-                    reader.backup(target)
+            with contextlib.ExitStack() as scratch:
+                with contextlib.closing(reader):
+                    copy = scratch.enter_context(self._copied(reader))
                 self._check(copy)
+                written_bytes = copy.stat().st_size
                 with copy.open("rb") as file:
                     while chunk := file.read(_CHUNK_BYTES):
+                        self.space.check(written_bytes)
                         yield chunk
+                        written_bytes += len(chunk)
 
         return chunks
+
+    @contextlib.contextmanager
+    def _copied(self, reader: sqlite3.Connection) -> Generator[pathlib.Path]:
+        """Copy the state that the transaction of `reader` has pinned. Raises `OSError` if a snapshot does not fit."""
+        [(page_bytes,)] = reader.execute("PRAGMA page_size").fetchall()
+        [(page_count,)] = reader.execute("PRAGMA page_count").fetchall()
+        self.space.begin(page_count * page_bytes)
+
+        def check_space(_status: int, remaining_pages: int, total_pages: int) -> None:
+            self.space.check((total_pages - remaining_pages) * page_bytes)
+
+        with self._scratch_file() as copy:
+            with contextlib.closing(sqlite3.connect(copy)) as target:
+                target.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF")
+                reader.backup(target, pages=_COPY_STEP_BYTES // page_bytes, progress=check_space)
+            yield copy
 
     def _check(self, copy: pathlib.Path) -> None:
         """Raise if SQLite reports corruption. It copies pages without looking at them."""
         try:
-            with self._readers.for_maintenance(copy) as cursor:
-                # A read-only connection skips CHECK constraints, which may depend on the date of their entry.
-                problems = [text for (text,) in cursor.execute("PRAGMA main.quick_check") if text != "ok"]
+            corruption = self._find_corruption(copy)
         except Exception as error:
-            if getattr(error, "sqlite_errorcode", None) not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            if not is_corruption(error):
                 _log.warning("a snapshot of %s is not checked for corruption: quick_check raised %r", self._path, error)
                 return
-            problems = [str(error)]
-        for problem in problems:
-            if not _ABOUT_VIRTUAL_TABLE.match(problem):
-                raise sqlite3.DatabaseError(
-                    "the database is corrupt: stop this node, move its directory state-machine away, and run "
-                    f"`aioraft replay DATA_DIR --from NODE`. quick_check of {self._path}: "
-                    f"{' '.join(problem.split())[:200]}"
-                )
-            _log.warning("a virtual table in %s is inconsistent, and should be rebuilt: %r", self._path, problem)
+            corruption = str(error)
+        if corruption is not None:
+            raise sqlite3.DatabaseError(
+                "the database is corrupt: stop this node, move its directory state-machine away, and run "
+                f"`aioraft replay DATA_DIR --from NODE`. quick_check of {self._path}: "
+                f"{' '.join(corruption.split())[:200]}"
+            )
+
+    def _find_corruption(self, copy: pathlib.Path) -> str | None:
+        # A read-only connection skips CHECK constraints, which may depend on the date of their entry.
+        with self._readers.for_maintenance(copy) as cursor:
+            for complaint in complaints(cursor, "quick_check"):
+                if ABOUT_VALUE.match(complaint):
+                    _log.warning("quick_check of %s reports %r, which can be a false alarm", self._path, complaint)
+                elif ABOUT_VIRTUAL_TABLE.match(complaint):
+                    _log.warning(
+                        "a virtual table in %s is inconsistent, and should be rebuilt: %r", self._path, complaint
+                    )
+                else:
+                    return complaint
+        return None
 
     @contextlib.contextmanager
     def received(self, chunks: Iterable[bytes]) -> Generator[pathlib.Path]:

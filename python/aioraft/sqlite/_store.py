@@ -245,6 +245,9 @@ class Store:
         with self._writer_lock:
             return int(self._writer.pragma("page_count") * self._writer.pragma("page_size"))
 
+    def snapshot_trouble(self) -> str | None:
+        return self.copies.space.trouble()
+
     def content(self) -> bytes:
         writer = self._writer
         with self._writer_lock:

@@ -54,6 +54,9 @@ pub struct GroupReport {
     /// The release of SQLite in which the sender keeps its state.
     #[prost(string, optional, tag = "14")]
     pub sqlite_release: Option<String>,
+    /// Set while the sender lacks the disk space for a snapshot of its database.
+    #[prost(string, optional, tag = "15")]
+    pub snapshot_trouble: Option<String>,
 }
 
 /// One run of a member.

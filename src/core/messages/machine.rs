@@ -30,4 +30,7 @@ pub struct MachineReport {
     /// The SQLite release of this node, and of each connected member that reports one.
     #[prost(btree_map = "uint64, string", tag = "7")]
     pub sqlite_releases: BTreeMap<NodeId, String>,
+    /// Which member lacks the disk space for a snapshot of its database.
+    #[prost(string, optional, tag = "8")]
+    pub snapshot_trouble: Option<String>,
 }

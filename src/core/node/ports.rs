@@ -187,6 +187,7 @@ impl PortService<'_> {
                 }
                 Request::ReportMachine(mut report) => {
                     self.node.groups.survey.set_schedule_trouble(report.schedule_trouble.take());
+                    self.node.groups.survey.set_snapshot_trouble(report.snapshot_trouble.take());
                     self.node.groups.survey.set_sqlite_release(report.sqlite_releases.remove(&self.node.id));
                     self.ports.reported.machine = Some(*report);
                 }

@@ -58,7 +58,8 @@ as_dict!(MachineReport {
     has_recent_exception,
     schedule_trouble,
     readiness_trouble,
-    sqlite_releases
+    sqlite_releases,
+    snapshot_trouble
 });
 as_dict!(SessionStatus { origin, boot, floor, applied_ahead });
 as_dict!(EntryCounts { application, no_op, membership, coordination, unknown });
@@ -126,5 +127,6 @@ pub fn read_machine(machine: &Bound<'_, PyAny>) -> PyResult<MachineReport> {
         schedule_trouble: machine.getattr("schedule_trouble")?.extract()?,
         readiness_trouble: machine.getattr("readiness_trouble")?.extract()?,
         sqlite_releases: machine.getattr("sqlite_releases")?.extract()?,
+        snapshot_trouble: machine.getattr("snapshot_trouble")?.extract()?,
     })
 }

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from ..._core import Core
+from .._database import EmbeddedDatabase
 from .._runtime import runtime
 from .._state_machine import StateMachine, declared_classes
 from .._wire._status import MachineStatus
@@ -31,8 +32,10 @@ class MachineHealth:
 
     def __init__(self, folder: pathlib.Path | None) -> None:
         self.readiness: Readiness | None = None
-        self.sqlite_releases: dict[int, str] = {}
+        self._sqlite_releases: dict[int, str] = {}
         """Only this node's. The core adds those of its peers."""
+        self._database: EmbeddedDatabase | None = None
+        self._node_id = 0
         self._has_machine = False
         self._folder = None if folder is None else _FolderSize(folder)
         self._exceptions = 0
@@ -45,6 +48,11 @@ class MachineHealth:
         """Return the `Replica.on_exception` for a state machine of the application."""
         self._has_machine = True
         return functools.partial(self._count_exception, tuple(declared_classes(type(machine), "__raises__")), group)
+
+    def add_database(self, database: EmbeddedDatabase, node_id: int) -> None:
+        self._database = database
+        self._node_id = node_id
+        self._sqlite_releases = {node_id: database.release}
 
     def _count_exception(
         self, declared: tuple[type, ...], group: str | None, error: BaseException, index: int, wall_ns: int
@@ -75,7 +83,8 @@ class MachineHealth:
             has_recent_exception=self._has_recent_exception(),
             schedule_trouble=self._describe_schedules(),
             readiness_trouble=None if self.readiness is None else self.readiness.review(core),
-            sqlite_releases=self.sqlite_releases,
+            sqlite_releases=self._sqlite_releases,
+            snapshot_trouble=self._describe_snapshots(),
         )
         if status != self._reported:
             self._reported = status
@@ -83,6 +92,11 @@ class MachineHealth:
 
     def _has_recent_exception(self) -> bool:
         return self._last_exception is not None and runtime.wall_ns() - self._last_exception_ns < _RECENT_NS
+
+    def _describe_snapshots(self) -> str | None:
+        if self._database is None or (reason := self._database.snapshot_trouble()) is None:
+            return None
+        return f"node {self._node_id} cannot send snapshots or backups, because {reason}"
 
     def _describe_schedules(self) -> str | None:
         first = next(iter(self._schedule_troubles.values()), None)

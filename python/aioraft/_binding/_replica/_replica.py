@@ -173,7 +173,7 @@ class Replica(Route):
         if isinstance(applier, DatabaseMachine):
             applier.connect(core)
             database = machine.__embedded_database__()
-            node.health.sqlite_releases = {node.id: database.release}
+            node.health.add_database(database, node.id)
             self.database_queries = DatabaseQueries(self, applier, database)
         if self.machine_guard is not None:
             self.machine_guard.connect(core)

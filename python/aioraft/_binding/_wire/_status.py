@@ -158,6 +158,9 @@ class MachineStatus:
     sqlite_releases: dict[int, str] = dataclasses.field(default_factory=dict[int, str], hash=False)
     """For a state in SQLite: the release on this node and on each connected member, by member ID. A member that runs
     aioraft 0.3.0 is missing."""
+    snapshot_trouble: str | None = None
+    """Names this node or a connected member if it lacked the disk space to copy its SQLite database for a peer or a
+    backup, and says how much it needs. None again once that space is free."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)

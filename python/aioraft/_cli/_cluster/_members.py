@@ -319,6 +319,7 @@ class NodeMachine(TypedDict):
     schedule_trouble: str | None
     readiness_trouble: str | None
     sqlite_releases: dict[int, str]
+    snapshot_trouble: str | None
 
 
 class NodeStatus(TypedDict):
@@ -334,8 +335,8 @@ class NodeStatus(TypedDict):
     term: int
     leader: int | None
     trouble: str | None
-    """Says whose disk hangs or application is stalled, why there is no leader, which nodes cannot be reached, and
-    which groups have failed or have no leader."""
+    """Says whose disk hangs or application is stalled, why there is no leader, which nodes cannot be reached,
+    which groups have failed or have no leader, and which node lacks the disk space for a snapshot."""
     impairment: str | None
     stall: str | None
     machine: NodeMachine | None

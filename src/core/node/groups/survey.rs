@@ -69,6 +69,8 @@ pub(in crate::node) struct Survey {
     builds: BTreeMap<String, Build>,
     /// See [`GroupReport::schedule_trouble`].
     schedule_trouble: Option<String>,
+    /// See [`GroupReport::snapshot_trouble`].
+    snapshot_trouble: Option<String>,
     /// See [`GroupReport::sqlite_release`].
     sqlite_release: Option<String>,
     /// The other releases that were logged, by peer.
@@ -136,6 +138,20 @@ impl Survey {
     pub fn schedule_trouble(&self) -> Option<String> {
         let of_peers = self.peers.values().filter_map(|report| report.schedule_trouble.as_ref());
         self.schedule_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
+    }
+
+    /// See [`GroupReport::snapshot_trouble`].
+    pub fn set_snapshot_trouble(&mut self, trouble: Option<String>) {
+        if trouble != self.snapshot_trouble {
+            self.snapshot_trouble = trouble;
+            self.request();
+        }
+    }
+
+    /// Why snapshots fail on this node, or else on a peer. The symptom shows on another node, which cannot catch up.
+    pub fn snapshot_trouble(&self) -> Option<String> {
+        let of_peers = self.peers.values().filter_map(|report| report.snapshot_trouble.as_ref());
+        self.snapshot_trouble.iter().chain(of_peers).next().map(|trouble| printable(trouble))
     }
 
     /// See [`GroupReport::sqlite_release`].
@@ -344,12 +360,14 @@ impl Node {
             || survey.own.failed_jobs != survey.led_failed_jobs
             || survey.own.builds != survey.builds
             || survey.own.schedule_trouble != survey.schedule_trouble
+            || survey.own.snapshot_trouble != survey.snapshot_trouble
             || survey.own.sqlite_release != survey.sqlite_release
             || (&survey.own.admitted, &survey.own.twins) != (&admitted, &self.twins)
             || survey.own.number == 0 && !table.is_empty();
         (survey.own.health, survey.own.inquiry, survey.own.log_ends) = (own, survey.inquiry, log_ends);
         survey.own.failed_jobs = survey.led_failed_jobs;
         survey.own.schedule_trouble.clone_from(&survey.schedule_trouble);
+        survey.own.snapshot_trouble.clone_from(&survey.snapshot_trouble);
         survey.own.sqlite_release.clone_from(&survey.sqlite_release);
         survey.warn_of_other_releases(me);
         survey.own.builds.clone_from(&survey.builds);

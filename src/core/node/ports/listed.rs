@@ -17,7 +17,9 @@ impl PortService<'_> {
         let of_groups = status.group_health.as_ref().and_then(|health| health.trouble.clone());
         let (obstacle, of_disks) = (self.node.obstacle(self.network.routes()), self.node.describe_hung_disks());
         let of_stalls = self.node.describe_stalls();
-        let troubles = [of_disks, of_stalls, obstacle, of_groups, status.out_of_reach, status.certificates_trouble];
+        let of_snapshots = self.node.groups.survey.snapshot_trouble();
+        let troubles =
+            [of_disks, of_stalls, obstacle, of_groups, of_snapshots, status.out_of_reach, status.certificates_trouble];
         let trouble = troubles.into_iter().flatten().collect::<Vec<_>>();
         Status {
             cluster: self.node.settings.cluster.clone(),

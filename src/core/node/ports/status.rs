@@ -118,7 +118,12 @@ impl PortService<'_> {
             machine: self.ports.reported.machine.clone().map(|report| {
                 let survey = &self.node.groups.survey;
                 let sqlite_releases = survey.sqlite_releases(self.node.id);
-                Box::new(MachineReport { schedule_trouble: survey.schedule_trouble(), sqlite_releases, ..report })
+                Box::new(MachineReport {
+                    schedule_trouble: survey.schedule_trouble(),
+                    snapshot_trouble: survey.snapshot_trouble(),
+                    sqlite_releases,
+                    ..report
+                })
             }),
             ..self.members_status(self.node.first(), &engine)
         };
