@@ -19,6 +19,8 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_statements` | reads the text of SQL |
 # | `_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
 # | `_copies` | copies a database for a snapshot, for a restore, and for a comparison |
+# | `_snapshot_space`, `_integrity` | whether a snapshot fits on the disk; whether a file is corrupt |
+# | `_inspection` | checks the database of a stopped node |
 
 from .._importing import publish_errors as _publish_errors
 from ._connect import connect

@@ -112,6 +112,7 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
         timestamp_ns: replicated.map(|replicated| replicated.timestamp_ns),
         snapshots: report.snapshots.iter().map(|file| file_to_dict(py, file)).collect::<PyResult<Vec<_>>>()?,
         bookmark: report.bookmark.filter(|_| shown.is_none()),
+        sqlite: report.replays.get(&FIRST_GROUP).is_some_and(|record| record.first_sql != 0),
         replays: replays.collect::<PyResult<Vec<_>>>()?,
         guard: report.guard.as_ref().map(|guard| guard_to_dict(py, guard)).transpose()?,
     }))

@@ -6,13 +6,16 @@ With `inspect --json`, later versions may print more keys; existing ones keep th
 from __future__ import annotations
 
 import argparse
+import importlib.util
 import json
+import os
 import sys
 import time
 from collections.abc import Iterator
 from typing import Final, Literal, TypedDict, cast
 
 from aioraft import _core
+from aioraft._binding._cluster._state_folder import FOLDER_NAME
 from aioraft._binding._errors import RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
@@ -43,8 +46,29 @@ def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
 
 def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
     report = read_report(arguments.data_dir, arguments.group)
+    if (damage := _database_damage(report, has_peers=True)) is not None:
+        report["damage"].append(damage)
     write_result(arguments, report, *sections(_report_sections(report)), indent=2)
     return ExitStatus.PROBLEM_FOUND if report["damage"] else ExitStatus.OK
+
+
+def _database_damage(report: Report, *, has_peers: bool) -> str | None:
+    """Check the SQLite database of a stopped node. `read_report` does not, because `replay --from` is the remedy."""
+    data_dir = report["data_dir"]
+    may_have_database = report["sqlite"] or os.path.isdir(os.path.join(data_dir, FOLDER_NAME))
+    if report["locked"] or not may_have_database or importlib.util.find_spec("_sqlite3") is None:
+        return None
+    from ._database_damage import describe_damage  # Python can be built without SQLite
+
+    if report["group"] is not None:
+        report = read_report(data_dir, None)
+    required_index = report["bookmark"] or 0
+    if has_peers and any(replay["group"] is None and replay["source"] for replay in report["replays"]):
+        required_index = 0
+    damage = describe_damage(data_dir, is_sqlite=report["sqlite"], required_index=required_index)
+    if damage is not None and read_report(data_dir, None)["locked"]:
+        return None  # a node has started, and may have changed the file during the check
+    return damage
 
 
 _INSPECT = Subcommand(
@@ -53,12 +77,13 @@ _INSPECT = Subcommand(
     description="""\
 Shows the contents of a data directory: node identity, hard state, log, members, sessions, snapshots, tail guard, and
 any damage. Every byte of the log and of complete snapshots is read and verified, as at node startup. A torn,
-unacknowledged log tail, as after a crash, does not count as damage.
+unacknowledged log tail, as after a crash, does not count as damage. If the node is stopped, its SQLite database is
+checked too: it must not be corrupt, nor lack entries that the log no longer has.
 
 More entries may be committed than the directory records. The output also does not show whether the other nodes still
 accept this node.
 
-The command changes nothing and takes no lock, so a node may run or start at the same time. For a running node, it shows
+The command changes nothing, and a node may run or start at the same time. For a running node, it shows
 a recent state, or gives up if the files change too quickly to be read.
 
 The hard state, log, members, sessions and snapshots refer to the main log, or with --group to a group. If there are
@@ -258,7 +283,7 @@ def _snapshot_lines(report: Report) -> Iterator[str]:
         rows.append((it["index"], it["term"], format_bytes(it["bytes"]), state, it["file"]))
     yield from columns(rows) if rows[1:] else ()
     if report["bookmark"] is not None:
-        yield f"the state is not in this directory: the state machine must have it up to entry {report['bookmark']}"
+        yield f"the state is not in the snapshot: the state machine must have it up to entry {report['bookmark']}"
     if of_groups:
         yield f"{format_bytes(sum(of_groups))} in {plural(len(of_groups), 'file')} of groups"
 
@@ -477,7 +502,7 @@ class Report(TypedDict):
     locked: bool
     """Whether a running node has the directory open. Then the report shows some moment of the recent past."""
     damage: list[str]
-    """The errors that would keep a node from starting with this directory. The node would report the first one."""
+    """The errors that would keep a node from starting with this directory, and damage to its SQLite database."""
     node: StoredNode | None
     group: StoredGroup | None
     """The group that `--group` names. Then `hard_state` and everything after it, except for `guard`, are this group's;
@@ -495,6 +520,8 @@ class Report(TypedDict):
     bookmark: int | None
     """If the snapshot in use lacks the state (`StateMachine.make_durable`): the index up to which the state machine
     must have it."""
+    sqlite: bool
+    """Whether the node last ran with a `SQLiteStateMachine` or a `Database`. Release 0.3.0 does not record that."""
     replays: list[Replay]
     """The logs, of all groups, that have stopped or have an order of `aioraft replay`."""
     guard: Guard | None
@@ -532,6 +559,8 @@ def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.json and not arguments.yes:
         raise CommandError("--json does not prompt: add --yes to confirm", ExitStatus.USAGE)
     preview = _recover(arguments.data_dir, foresee=True)
+    if (damage := _database_damage(read_report(arguments.data_dir, None), has_peers=False)) is not None:
+        raise CommandError(damage, ExitStatus.UNREADABLE)
     if not arguments.yes:
         sys.stdout.write(_recovery_warning(preview))
         sys.stdout.flush()
