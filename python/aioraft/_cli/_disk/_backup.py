@@ -17,6 +17,7 @@ from aioraft import _core
 from aioraft._binding._cluster._restored import marked_early
 from aioraft._binding._errors import ConfigError, RaftError, format_bytes
 from aioraft._binding._wire._admin import AdminError
+from aioraft._binding._wire._status import is_only_doubt
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_node_arguments, call_cluster, parse_cluster
@@ -137,10 +138,17 @@ def _download(arguments: argparse.Namespace, path: str) -> Backup:
     def back_up(client: _core.AdminClient, timeout: float) -> tuple[int, int, int, int, list[tuple[str, str]]]:
         """A stalled application cannot take a snapshot, so prefer the next node."""
         is_last_node = next(attempts) >= len(arguments.nodes)
-        if (stall := client.status(timeout)["stall"]) is not None:
+        status = client.status(timeout)
+        if (stall := status["stall"]) is not None:
             if not is_last_node:
                 raise AdminError(f"its application is stalled in {stall}", "turned-away")
             write_notice("aioraft backup", f"waiting for the node's application, which is stalled in {stall}")
+        if (difference := status["difference"]) is not None and not is_only_doubt(difference):
+            write_notice(
+                "aioraft backup",
+                f"warning: the replicas have diverged, and this backup has the state of node {status['id']}, which may "
+                f"be the wrong one. Keep your earlier backups. The node reports: {difference}",
+            )
         return client.backup(path, stale, True, timeout)
 
     try:

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple, TypedDict
 from aioraft import _core
 from aioraft._binding._errors import RaftError
 
-from .._cluster._members import StatusAnswer, fetch_status, resolve_member_ids
+from .._cluster._members import StatusAnswer, fetch_members, fetch_status, resolve_member_ids
+from .._cluster._others import ask_others
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, call_cluster
 from .._output import plural, printable, write_lines, write_notice, write_result
@@ -23,6 +24,9 @@ from ._owner import keeping_owner
 _REPAIRS_AT_ONCE: Final = 16
 
 _PROGRESS_INTERVAL_S: Final = 5
+
+_STATUS_TIMEOUT_S: Final = 2
+"""A repair needs only the node at --node, so it does not wait long for a member that this machine cannot reach."""
 
 _RELEASES_THAT_ANSWER_EARLY: Final = ("0.1.", "0.2.", "0.3.")
 
@@ -71,6 +75,7 @@ def _run_repair(arguments: argparse.Namespace) -> ExitStatus:
     nodes = _order_of_repair({copy.node for copy in copies}, status)
     if status["id"] == source and status["machine"] and (trouble := status["machine"]["readiness_trouble"]):
         write_notice("aioraft repair", f"warning: the source may be missing acknowledged writes: {trouble}")
+    _warn_of_lost_history(arguments, nodes, status)
     for done, node in enumerate(nodes):
         _show_progress(arguments, f"node {node} ({done + 1} of {len(nodes)}) is taking the state of node {source}")
         try:
@@ -124,6 +129,21 @@ def _order_of_repair(nodes: set[int], status: StatusAnswer) -> list[int]:
             ExitStatus.REFUSED,
         )
     return sorted(nodes - down) + sorted(down)
+
+
+def _warn_of_lost_history(arguments: argparse.Namespace, nodes: list[int], status: StatusAnswer) -> None:
+    """A node that installs a snapshot discards its retained log (rule A1)."""
+    briefly = argparse.Namespace(**vars(arguments))
+    briefly.timeout = min(arguments.timeout, _STATUS_TIMEOUT_S)
+    others, _ = ask_others(briefly, fetch_members(arguments), status["id"], fetch_status, "does not answer")
+    # A member that does not answer probably has the same setting as the node at --node.
+    retaining = [f"node {node}" for node in nodes if others.get(node, status)["retention_ns"] is not None]
+    if retaining:
+        write_notice(
+            "aioraft repair",
+            f"warning: this discards the history for point-in-time recovery on {', '.join(retaining)}. Only the source "
+            "keeps its retained log, so take a new backup after the repair",
+        )
 
 
 def _repair_node(arguments: argparse.Namespace, copies: list[_Copy], source: int) -> bool:
@@ -309,7 +329,7 @@ COMMANDS = (
 Repairs a cluster whose replicas have diverged, for example after a deployment in which old and new code produced
 different results. All other nodes permanently replace their state with the source node's state. This includes the
 groups that have a replica on the source. Run it once all nodes have the same code. To keep another node's state, take
-`aioraft backup --stale` from it.
+`aioraft backup --stale` from it. The repaired replicas also lose their retained log, so take a new backup afterwards.
 
 The cluster keeps serving, because the nodes are repaired one at a time. Each applies no entries until it has received
 and restored the state, which may take up to --timeout. The command shows its progress, stops at the first failure, and

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import json
 import threading
 
 import pytest
@@ -16,6 +17,7 @@ from aioraft.testing import Cluster
 from databases import Statements, overwrite, sql, tamper
 from leaders import STEADY
 from machines import Kept
+from moments import RETAINING
 from processes import DEADLINE_S
 from test_objects_versions import builds
 from typed import Typed
@@ -146,3 +148,23 @@ async def test_a_source_that_is_unready_because_it_has_diverged_causes_a_warning
         assert "/readyz fails: node 1 has diverged" in capsys.readouterr().out
         assert await asyncio.to_thread(_cli.main, ["repair", "--from", "1", *at]) == ExitStatus.OK
         assert "may be missing acknowledged writes" in capsys.readouterr().err
+
+
+async def test_a_backup_from_a_node_with_a_divergence_causes_a_warning(capsys, tmp_path):
+    async with Cluster(3, builds(type("Broken", (Kept,), {"apply": lambda *_: 1 / 0}), Kept)) as cluster:
+        await cluster.nodes[1].propose(b"1")
+        await until(lambda: cluster.nodes[0].status().difference, "the comparison")
+        at = "--node", cluster.nodes[0].address, "--cluster", "aioraft.testing"
+        assert await asyncio.to_thread(_cli.main, ["backup", str(tmp_path / "backup"), *at]) == ExitStatus.OK
+        assert "warning: the replicas have diverged" in capsys.readouterr().err
+        assert await asyncio.to_thread(_cli.main, ["repair", "--from", "2", *at]) == ExitStatus.OK
+
+
+async def test_a_repair_names_the_nodes_that_lose_their_retained_log(capsys, tmp_path):
+    async with Cluster(3, Kept, data_dir=tmp_path, config=RETAINING) as cluster:
+        await cluster.nodes[0].propose(b"1")
+        at = "--node", cluster.nodes[0].address, "--cluster", "aioraft.testing"
+        assert await asyncio.to_thread(_cli.main, ["repair", "--from", "2", "--json", *at]) == ExitStatus.OK
+        output, errors = capsys.readouterr()
+        assert json.loads(output)["nodes"] == [1, 3]
+        assert "point-in-time recovery on node 1, node 3." in errors
