@@ -15,7 +15,6 @@ from collections.abc import Iterator
 from typing import Final, Literal, TypedDict, cast
 
 from aioraft import _core
-from aioraft._binding._cluster._state_folder import FOLDER_NAME
 from aioraft._binding._errors import RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
@@ -55,10 +54,10 @@ def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
 def _database_damage(report: Report, *, has_peers: bool) -> str | None:
     """Check the SQLite database of a stopped node. `read_report` does not, because `replay --from` is the remedy."""
     data_dir = report["data_dir"]
-    may_have_database = report["sqlite"] or os.path.isdir(os.path.join(data_dir, FOLDER_NAME))
+    may_have_database = report["sqlite"] or os.path.isdir(os.path.join(data_dir, "state-machine"))
     if report["locked"] or not may_have_database or importlib.util.find_spec("_sqlite3") is None:
         return None
-    from ._database_damage import describe_damage  # Python can be built without SQLite
+    from ._database_damage import describe_damage  # it loads asyncio and sqlite3
 
     if report["group"] is not None:
         report = read_report(data_dir, None)
