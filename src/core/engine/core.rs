@@ -25,6 +25,7 @@ mod status;
 mod tests;
 mod timekeeping;
 mod upgrade_attempts;
+mod upgrade_snapshots;
 mod upgrades;
 mod waiting;
 
@@ -424,6 +425,9 @@ impl Engine {
                     self.apply_engine_command(index, entry.term, entry.data)?;
                 }
                 Some(EntryType::EntryNormal) => {
+                    if self.snapshots.takes_bookmarks {
+                        self.save_state_before_upgrade(&entry);
+                    }
                     let calls = &mut self.calls;
                     let (header, verdict) = self.applier.apply(entry, |header| {
                         let (token, deadline_ns) = calls.proposals.take_applied(header)?;

@@ -57,7 +57,7 @@ pub struct LogView {
     /// Whether a new member gets the snapshot even if the log still has all entries. The member may run a newer version
     /// of the application, which can no longer apply the commands from before the snapshot.
     pub new_members_get_snapshot: bool,
-    /// The index of the last upgrade that has failed. A member that lacks it counts as new: see [`Self::sent_after`].
+    /// The index of a failed upgrade, usually the last. A member that lacks it counts as new: see [`Self::sent_after`].
     pub failed_upgrade: u64,
     /// A follower needs a newer snapshot.
     pub needs_newer_snapshot: Cell<bool>,

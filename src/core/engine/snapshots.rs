@@ -66,6 +66,8 @@ pub struct Snapshots {
     is_discarded: bool,
     /// The snapshot that is being taken is a checkpoint: the log is not compacted after it (`core/replays.rs`).
     pub is_checkpoint: bool,
+    /// The snapshot that is being taken is a bookmark.
+    is_taking_bookmark: bool,
     /// A checkpoint is wanted, with this index or a higher one.
     checkpoint_from: Option<u64>,
     /// Once this index is applied, a snapshot is taken without a trail.
@@ -164,8 +166,13 @@ impl Snapshots {
 
     /// Whether a checkpoint is wanted, or a snapshot is being taken or recorded.
     pub fn is_busy(&self) -> bool {
+        self.wanted_checkpoint().is_some() || self.is_writing()
+    }
+
+    /// Whether a snapshot is being taken or recorded.
+    pub fn is_writing(&self) -> bool {
         let is_taking = self.in_progress.is_some() && self.policy.is_supported;
-        is_taking || self.wanted_checkpoint().is_some() || !self.being_recorded.is_empty()
+        is_taking || !self.being_recorded.is_empty()
     }
 
     pub fn in_use(&self) -> Vec<SnapshotName> {
@@ -312,11 +319,19 @@ impl Snapshots {
         self.last_position = (applied, bytes);
         (self.is_wanted, self.is_checkpoint) = (false, false);
         self.in_progress = Some((applied, conf_state));
+        self.is_taking_bookmark = self.takes_bookmarks;
     }
 
     /// A checkpoint begins at index `applied`. It does not postpone the next snapshot.
     pub fn begin_checkpoint(&mut self, applied: u64, conf_state: ConfState) {
         (self.in_progress, self.is_checkpoint) = (Some((applied, conf_state)), true);
+        self.is_taking_bookmark = self.takes_bookmarks;
+    }
+
+    /// A checkpoint with the application's state begins at `index`, although this node takes bookmarks.
+    pub fn begin_whole_checkpoint(&mut self, index: u64, conf_state: ConfState) {
+        self.begin_checkpoint(index, conf_state);
+        self.is_taking_bookmark = false;
     }
 
     /// The snapshot is complete. Returns false if it will not be used, because it was discarded or there is a newer
@@ -327,9 +342,9 @@ impl Snapshots {
         (self.attempts.failures, self.is_wanted, self.attempts.outstanding_ticks) = (0, false, 0);
         self.attempts.retry_tick = 0;
         let is_newer = self.newest.as_ref().is_none_or(|(newest, _)| newest.index < name.index)
-            || name.index == self.newest_index() && self.is_of_other_kind();
+            || name.index == self.newest_index() && self.is_bookmark != self.is_taking_bookmark;
         if is_newer {
-            self.is_bookmark = self.takes_bookmarks;
+            self.is_bookmark = self.is_taking_bookmark;
             self.being_recorded.push_back(name);
             self.newest = Some((name, conf_state));
         }

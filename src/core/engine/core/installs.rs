@@ -261,7 +261,11 @@ impl Engine {
 
     /// If a snapshot is due, marks the point in the application's queue at which the application must take it.
     pub(super) fn request_snapshot_if_due(&mut self) {
-        self.snapshots.is_wanted |= self.raw.store().needs_newer_snapshot.take() && !self.want_export();
+        let blocking_upgrade = if self.snapshots.takes_bookmarks { self.undecided_upgrade() } else { None };
+        // A follower that still needs a snapshot after the upgrade asks again.
+        if self.raw.store().needs_newer_snapshot.take() && blocking_upgrade.is_none() {
+            self.snapshots.is_wanted |= !self.want_export();
+        }
         let (applied, bytes) = (self.applier.state.index, self.applier.applied_bytes);
         self.snapshots.note_position(applied, bytes);
         let log = &self.raw.raft.raft_log;
@@ -294,6 +298,10 @@ impl Engine {
         let compacts = is_requested || self.snapshots.is_due(applied, bytes);
         if !is_possible || self.exports.as_ref().is_some_and(|exports| exports.is_busy()) {
             return;
+        }
+        if let Some(index) = blocking_upgrade {
+            // A later snapshot would wait for the decision, and block the one that the decision may need (rule E27).
+            return self.request_snapshot_before_upgrade(index);
         }
         if self.begin_export_if_due(compacts) {
             let state = ReplicatedState { conf_state: self.conf_state(), ..self.applier.state.clone() };

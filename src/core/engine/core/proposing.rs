@@ -255,7 +255,7 @@ impl Engine {
     }
 
     /// The followers that need a snapshot, because they lack entries that are no longer in the log.
-    pub(super) fn followers_needing_snapshot(&self) -> Vec<NodeId> {
+    fn followers_needing_snapshot(&self) -> Vec<NodeId> {
         let (members, begin) = (self.raw.raft.prs(), self.raw.store().sent_after());
         let needs_snapshot = |id: &NodeId, progress: &Progress| {
             // A new leader does not know yet which entries the voters have. They probably have all.

@@ -88,6 +88,11 @@ impl Attempts {
         self.current.as_ref().map(|attempt| attempt.index)
     }
 
+    /// Whether `upgrade` may have changed the state for the entry at `index`.
+    pub fn has_begun(&self, index: u64) -> bool {
+        !matches!(self.stage(index), Stage::Behind | Stage::Ready)
+    }
+
     /// The application continues after `index`.
     pub fn end_through(&mut self, index: u64) {
         self.current.take_if(|attempt| attempt.index <= index);
@@ -194,6 +199,7 @@ impl Engine {
     fn attempt_upgrade(&mut self, index: u64) -> Result<Option<UpgradeStep>, Fault> {
         let decides_alone = self.decides_upgrade_alone();
         let next = match self.upgrades.attempts.stage(index) {
+            Stage::Behind if self.awaits_snapshot_before_upgrade(index) => return Ok(None),
             Stage::Behind if self.replay.skips.contains(&index) => Stage::Failed,
             Stage::Behind => Stage::Ready,
             Stage::Ready if self.should_attempt_upgrade() => Stage::Running,

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 use raft::eraftpb::{Message, MessageType};
+use raft::{ProgressState, StateRole};
 
 use super::upgrade_attempts::Attempts;
+use super::upgrade_snapshots::UpgradeSnapshots;
 use super::Engine;
 use crate::engine::command::{Command, CommandKind};
 use crate::engine::leader_state::LeaderState;
@@ -49,6 +51,7 @@ pub(super) struct Upgrades {
     /// See [`Engine::set_founding_version`].
     founding_version: Version,
     pub attempts: Attempts,
+    pub snapshots: UpgradeSnapshots,
 }
 
 /// An entry that asks for the next version, and has no decision yet.
@@ -105,6 +108,7 @@ impl Upgrades {
             }
         }
         let next = self.undecided.front().map(|(index, _)| *index);
+        self.snapshots.drop_decided(next);
         if self.pending.as_ref().map(|pending| pending.index) != next {
             self.pending = next.map(|index| Box::new(Pending { index, ..Pending::default() }));
         }
@@ -172,6 +176,16 @@ impl Engine {
             true => self.upgrades.former_peers.remove(&peer),
             false => self.upgrades.former_peers.insert(peer),
         };
+        self.withhold_failed_upgrade();
+    }
+
+    pub(super) fn joins_ballots(&self, peer: NodeId) -> bool {
+        !self.upgrades.former_peers.contains(&peer)
+    }
+
+    /// Whether the pending entry has waited for this many election timeouts while there was a leader.
+    pub(super) fn has_upgrade_waited(&self, timeouts: usize) -> bool {
+        self.upgrades.pending.as_ref().is_some_and(|pending| pending.ticks > timeouts * self.settings.election_ticks)
     }
 
     /// The application has applied these upgrades from the tail of a restored backup (rule A3).
@@ -222,14 +236,35 @@ impl Engine {
             self.replay.versions.clone_from(&self.upgrades.history);
             self.store_replay_record();
         }
-        // An application that waits for a decision takes no snapshot, and the decision may need the lagging voter.
-        let failed_at = if self.upgrades.is_idle() { self.versions().failed_at() } else { 0 };
-        self.raw.mut_store().failed_upgrade = failed_at;
+        self.withhold_failed_upgrade();
         self.raise_catch_up_floor(self.versions().failed_at());
+    }
+
+    /// Makes the members that have missed the last failed upgrade get a snapshot instead of that entry (rule E22).
+    fn withhold_failed_upgrade(&mut self) {
+        let failed_at = self.versions().failed_at();
+        if !self.upgrades.is_idle() {
+            // An application that waits for a decision takes no later snapshot, and the decision may need such a member.
+            self.raw.mut_store().failed_upgrade = 0;
+        } else if failed_at != self.raw.store().failed_upgrade && !self.must_send_failed_upgrade(failed_at) {
+            self.raw.mut_store().failed_upgrade = failed_at;
+        }
+    }
+
+    /// Whether a follower that is catching up needs the failed entry at `index`. Without it, each retry of the upgrade
+    /// would outdate that follower's snapshot. Only release 0.3.0 must not get the entry, because it would decide it again.
+    fn must_send_failed_upgrade(&self, index: u64) -> bool {
+        let raft = &self.raw.raft;
+        let lacks_entry = |id: &NodeId| raft.prs().get(*id).is_some_and(|progress| progress.matched < index);
+        raft.state == StateRole::Leader
+            && self.peers.connected.iter().any(lacks_entry)
+            && !self.upgrades.former_peers.iter().any(lacks_entry)
     }
 
     /// Repeats this replica's reports, which also ask for those of its peers.
     pub(super) fn tick_upgrades(&mut self) {
+        // A skipped duplicate of an upgrade entry has a plan too, and is never settled.
+        self.upgrades.snapshots.drop_decided(self.undecided_upgrade());
         let has_leader = self.leader().0.is_some();
         if let Some(pending) = &mut self.upgrades.pending {
             pending.ticks = if has_leader { pending.ticks + 1 } else { 0 };
@@ -244,6 +279,7 @@ impl Engine {
         let encoded = message.context.strip_prefix(REPORT_PREFIX);
         let Some(report) = encoded.and_then(|encoded| Report::decode(encoded).ok()) else { return };
         let index = report.index;
+        self.upgrades.snapshots.handle_report(from, &report);
         if report.wants_reply && (index <= self.versions().decided_through() || self.has_applied_earlier_terms()) {
             self.send_upgrade_report(from, &self.upgrade_report(index, report.version));
         }
@@ -290,11 +326,11 @@ impl Engine {
     }
 
     fn reporting_peers(&self) -> Vec<NodeId> {
-        self.connected_members().filter(|id| !self.upgrades.former_peers.contains(id)).collect()
+        self.connected_members().filter(|id| self.joins_ballots(*id)).collect()
     }
 
     fn is_beside_former_release(&self) -> bool {
-        self.connected_members().any(|id| self.upgrades.former_peers.contains(&id))
+        self.connected_members().any(|id| !self.joins_ballots(id))
     }
 
     /// Whether this replica has applied an entry of the present leader, and so the decisions of all earlier ones.
@@ -309,7 +345,7 @@ impl Engine {
             conf: self.conf_state(),
             connected: self.connected_members().chain([self.id]).collect(),
             reports: &pending.reports,
-            is_overdue: pending.ticks > PATIENCE_TIMEOUTS * self.settings.election_ticks,
+            is_overdue: self.has_upgrade_waited(PATIENCE_TIMEOUTS),
         })
     }
 
@@ -353,9 +389,10 @@ impl Engine {
     /// As the leader: lets only one of the callers' requests become an attempt (rule E22). The others are changed to ask
     /// for version 0, which has no effect in any release. Their callers then look at the version, and may ask again.
     pub(super) fn merge_upgrade_requests(&self, leading: &mut LeaderState, commands: &mut [Command]) {
-        // The decision may need that voter, and no snapshot can be taken for it until the decision.
-        let is_needed = |id: &NodeId| self.has_vote(*id) && self.peers.connected.contains(id);
-        let has_voter_without_state = self.followers_needing_snapshot().iter().any(is_needed);
+        // Otherwise all commands would wait until a snapshot is written for that voter (rule E27). A replica of release
+        // 0.4.0 writes none, and could not serve after this leader's loss.
+        let has_voter_without_state =
+            self.connected_members().any(|id| self.has_vote(id) && self.may_need_snapshot(id));
         for (index, command) in (self.raw.raft.raft_log.last_index() + 1..).zip(commands) {
             if !CommandKind::Upgrade.is_kind_of(command.as_bytes()) {
                 continue;
@@ -368,6 +405,14 @@ impl Engine {
                 leading.broadcast.record_forwarded(index..=index); // all applications wait for its commit
             }
         }
+    }
+
+    /// As the leader: whether this follower is not known to have the entries that the log can no longer supply.
+    fn may_need_snapshot(&self, id: NodeId) -> bool {
+        let Some(progress) = self.raw.raft.prs().get(id) else { return false };
+        let log = self.raw.store();
+        // `matched` is 0 until the follower has accepted an entry from this leader.
+        progress.state == ProgressState::Snapshot || progress.matched.max(log.origin) < log.sent_after()
     }
 
     /// As the leader of a log without any command: appends the upgrades to the initial members' version.

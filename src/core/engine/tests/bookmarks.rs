@@ -4,7 +4,7 @@ use super::bookmark::Bookmark;
 use super::*;
 
 /// Node 3 is cut off, and lacks three commands that the others have compacted.
-fn compacted() -> TestCluster {
+pub(super) fn compacted() -> TestCluster {
     let mut world = TestCluster::with(3, SnapshotPolicy { entries: 1, ..ON_DEMAND });
     world.machines.values_mut().for_each(|it| it.engine.admit_application(true).unwrap());
     world.elect(1);
@@ -15,7 +15,7 @@ fn compacted() -> TestCluster {
     world
 }
 
-fn whole_files(machine: &Machine) -> Vec<SnapshotName> {
+pub(super) fn whole_files(machine: &Machine) -> Vec<SnapshotName> {
     machine.files.iter().filter(|(_, (meta, _))| !Bookmark::is_in(meta)).map(|(name, _)| *name).collect()
 }
 

@@ -129,3 +129,155 @@ fn e18_the_first_leader_sends_the_founding_upgrades_together_with_its_first_entr
     // With the term's first entry alone, that would be committed first, and a read would see version 1.
     assert_eq!(first_append.entries.len(), 3);
 }
+
+/// Nodes 1 and 2 have only bookmarks. Node 3 is disconnected, and lacks the entries that they have compacted.
+fn with_absent_voter() -> TestCluster {
+    let mut world = super::bookmarks::compacted();
+    disconnect(&mut world, 3);
+    world
+}
+
+fn disconnect(world: &mut TestCluster, id: NodeId) {
+    world.isolate(id);
+    for peer in (1..=3).filter(|peer| *peer != id) {
+        world.machine(peer).engine.handle_disconnected(id);
+        world.machine(id).engine.handle_disconnected(peer);
+    }
+}
+
+fn has_attempted(world: &TestCluster, id: NodeId) -> bool {
+    world.machines[&id].upgrade_steps.iter().any(|step| matches!(step, UpgradeStep::Attempt { .. }))
+}
+
+/// Requests version 2 on node 1, and returns the index of the entry, which may have no attempt yet.
+fn begin_upgrade(world: &mut TestCluster, token: Token) -> u64 {
+    request_upgrade(world, token);
+    world.machine(1).engine.undecided_upgrade().unwrap()
+}
+
+fn lose_leader_as_voter_returns(world: &mut TestCluster) {
+    world.heal();
+    disconnect(world, 1);
+    world.tick(10 * ELECTION_TICKS);
+}
+
+fn store_outcomes(world: &mut TestCluster) {
+    for machine in world.machines.values_mut() {
+        let index = machine.engine.versions().decided_through();
+        machine.engine.handle_upgrades_stored(index);
+    }
+}
+
+#[test]
+fn e22_a_new_leader_begins_no_upgrade_until_it_knows_that_no_voter_needs_a_snapshot() {
+    let mut world = with_absent_voter();
+    for (from, to) in [(1, 2), (2, 1)] {
+        world.machine(from).engine.handle_transfer(50, Some(to), u64::MAX);
+        world.tick(5);
+        assert_eq!(world.machine(to).leadership.leader, Some(to));
+    }
+    world.machine(1).engine.handle_connected(3);
+    request_upgrade(&mut world, 9);
+    assert_eq!(world.machine(1).engine.undecided_upgrade(), None);
+}
+
+#[test]
+fn e27_a_survivor_that_has_upgraded_can_still_send_a_snapshot() {
+    for restarts in [false, true] {
+        let mut world = with_absent_voter();
+        let index = begin_upgrade(&mut world, 9);
+        world.propose(1, 10, b"after");
+        assert!(!has_attempted(&world, 2));
+        world.tick(3 * ELECTION_TICKS);
+        end_attempts(&mut world, index, &[(2, Stage::Succeeded)]);
+        if restarts {
+            let term = world.machine(2).leadership.term;
+            world.start_again(2, Some((index, term)));
+            world.machine(2).engine.admit_application(true).unwrap();
+        }
+        assert_eq!(world.machine(2).engine.unconfirmed_upgrade(), Some(index));
+
+        lose_leader_as_voter_returns(&mut world);
+        assert_eq!(world.machine(3).restored, [index - 1]);
+        end_attempts(&mut world, index, &[(3, Stage::Succeeded)]);
+        store_outcomes(&mut world);
+        world.tick(5);
+        for id in [2, 3] {
+            let machine = world.machine(id);
+            assert_eq!(machine.engine.versions().newest(), 2);
+            assert!(machine.applied.iter().any(|(_, payload, _)| payload == b"after"));
+            assert_eq!(machine.engine.backup_file(0), None, "a bookmark has replaced the snapshot");
+        }
+    }
+}
+
+#[test]
+fn e27_a_new_leader_without_a_quorum_retries_a_failed_snapshot() {
+    let mut world = with_absent_voter();
+    let index = begin_upgrade(&mut world, 9);
+    world.machine(2).captures_stalled = true;
+    lose_leader_as_voter_returns(&mut world);
+    let failed = world.machine(2).captured.pop().unwrap();
+    world.machine(2).engine.handle_captured(failed.index, Err("no space".into()));
+    world.machine(2).captures_stalled = false;
+    world.tick(ELECTION_TICKS);
+    assert!(world.machine(3).restored.is_empty(), "it backs off");
+    world.tick(5 * ELECTION_TICKS);
+    assert_eq!(world.machine(3).restored, [index - 1]);
+}
+
+#[test]
+fn e27_an_attempt_waits_for_the_snapshot_unless_that_fails() {
+    let mut world = with_absent_voter();
+    begin_upgrade(&mut world, 9);
+    world.machine(2).captures_stalled = true;
+    world.tick(5 * ELECTION_TICKS);
+    assert!(!has_attempted(&world, 2));
+    let failed = world.machine(2).captured.pop().unwrap();
+    world.machine(2).engine.handle_captured(failed.index, Err("no space".into()));
+    world.tick(10 * ELECTION_TICKS);
+    assert!(has_attempted(&world, 2));
+    assert!(world.machine(2).captured.is_empty(), "the state may have changed, so there is no retry");
+}
+
+#[test]
+fn e27_no_snapshot_is_written_for_a_voter_that_has_received_the_entry() {
+    let mut world = with_absent_voter();
+    world.heal();
+    world.tick(3 * ELECTION_TICKS);
+    world.machine(2).application_stalled = true;
+    begin_upgrade(&mut world, 9);
+    assert!(has_attempted(&world, 1));
+    disconnect(&mut world, 3);
+    world.tick(5 * ELECTION_TICKS);
+    world.machine(2).application_stalled = false;
+    world.tick(2);
+    assert!(has_attempted(&world, 2));
+    assert_eq!(super::bookmarks::whole_files(world.machine(2)), []);
+}
+
+#[test]
+fn e22_a_failure_outdates_a_snapshot_in_flight_only_for_release_0_3() {
+    for (joins_ballots, snapshots) in [(true, 1), (false, 2)] {
+        let mut world = TestCluster::led_by(1, 1);
+        world.propose(1, 1, b"command");
+        world.settle();
+        world.machine(1).engine.handle_snapshot_call(2, u64::MAX);
+        world.tick(2);
+        world.join(2);
+        world.machine(1).engine.set_peer_joins_ballots(2, joins_ballots);
+        world.machine(1).engine.handle_change(3, &[super::members::add(2)], false, u64::MAX);
+        let mut in_flight = Vec::new();
+        (0..ELECTION_TICKS).for_each(|_| world.tick_holding_snapshots(2, &mut in_flight));
+        assert_eq!(in_flight.len(), 1);
+
+        let index = begin_upgrade(&mut world, 4);
+        end_attempts(&mut world, index, &[(1, Stage::Failed)]);
+        store_outcomes(&mut world);
+        world.tick(5);
+        world.network.extend(in_flight);
+        world.tick(ELECTION_TICKS);
+        assert_eq!(world.machine(2).restored.len(), snapshots);
+        assert_eq!(world.machines[&2].engine.applied(), world.machines[&1].engine.applied());
+    }
+}
