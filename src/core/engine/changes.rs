@@ -23,7 +23,7 @@ pub struct HeldChange {
     lost_majority: Option<UnreachableMajority>,
 }
 
-/// The leader does not reach a majority of the voters that there would be after a change.
+/// The leader does not reach a majority of the voters that there would be after a change, or too few of them work.
 #[derive(Clone, Debug)]
 pub struct UnreachableMajority {
     /// The number of current voters that the leader reaches.

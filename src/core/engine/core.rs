@@ -28,6 +28,7 @@ mod upgrade_attempts;
 mod upgrade_snapshots;
 mod upgrades;
 mod waiting;
+mod working_majority;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,6 +46,7 @@ use self::repairs::{is_of_repair, Repairs};
 use self::rest::Rest;
 use self::retained::RetainedSince;
 use self::upgrades::{is_upgrade_report, Upgrades};
+pub use self::working_majority::{ImpairedMember, Recovery};
 use super::admission::{self, DropReason};
 use super::application_queue::ApplicationStep;
 use super::applier::{Applier, Origin};
@@ -113,6 +115,8 @@ struct Peers {
     pub hung: Vec<NodeId>,
     /// Those of them that are stalled (rule H4).
     pub stalled: Vec<NodeId>,
+    /// The members that run, but do not work (rule H3).
+    pub impaired: BTreeMap<NodeId, ImpairedMember>,
     /// The nodes whose disk hangs, which may include this one (rule H1).
     pub hung_disks: Vec<NodeId>,
     /// While a disk hangs: the nodes that store, and to which a peer is connected.

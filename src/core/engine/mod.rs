@@ -81,8 +81,8 @@ pub use self::applier::Origin;
 pub use self::calls::Waiter as Reader;
 pub use self::coordination::LOCK_LOST_REASON;
 pub use self::core::{
-    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, InitialState, LogRoom, PeerProgress,
-    ReplicaUsage, UpgradeStep, HUNG_WRITE_ELECTION_TIMEOUTS, SEEKING_ELECTION_TIMEOUTS,
+    lets_leader_rest, preferred_leader, Engine, EngineSettings, EngineStatus, ImpairedMember, InitialState, LogRoom,
+    PeerProgress, Recovery, ReplicaUsage, UpgradeStep, HUNG_WRITE_ELECTION_TIMEOUTS, SEEKING_ELECTION_TIMEOUTS,
 };
 #[cfg(feature = "sim")]
 pub use self::core::{EngineProgress, EngineSizes, FollowerIndexes};

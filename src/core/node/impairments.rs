@@ -6,14 +6,14 @@
 //! Each node reports on its own disk, links and application, and each leader on the voters that lag in its groups
 //! (`groups::survey`). What an older release does not report counts as working.
 //!
-//! Changes of the members do not ask here. They are the cure for an impaired member, so they must stay possible.
+//! The leader also uses the result to check the removal of a working voter. That of an impaired one stays possible.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::cut_links::CutLinks;
 use super::{Node, Routes};
-use crate::engine::NodeId;
+use crate::engine::{Engine, ImpairedMember, NodeId, Recovery};
 use crate::messages::wire::printable;
 use crate::messages::ReplicaHealth;
 use crate::mutants::{self, Mutant};
@@ -161,6 +161,22 @@ impl Impairments {
         let has_changed = (&found, &stalled) != (&self.found, &self.stalled);
         (self.found, self.stalled) = (found, stalled);
         has_changed
+    }
+
+    /// Passes the result to the main log's engine, which checks membership changes against it.
+    pub fn inform(&self, engine: &mut Engine) {
+        let mut members = BTreeMap::new();
+        for (&id, &impairment) in &self.found {
+            let recovery = match impairment {
+                Impairment::CutOff => Recovery::WithoutVoters(self.cut_links.unreached_by(id).collect()),
+                _ if impairment.is_passing() => Recovery::Automatic,
+                _ => Recovery::Manual,
+            };
+            members.insert(id, ImpairedMember { description: impairment.describe(id, &self.cut_links), recovery });
+        }
+        engine.set_impaired_members(members);
+        // The next tick does this for all groups, but the status already shows the stall.
+        engine.set_stalled_nodes(&self.stalled.keys().copied().collect::<Vec<_>>());
     }
 
     /// Whether a node that runs was found to be impaired.

@@ -106,8 +106,8 @@ impl Node {
     /// Requests a change of the members. If it adds one, the known addresses of the present members are written to the
     /// log first: the new member needs them, and the log may not contain the founders' addresses yet.
     ///
-    /// If `is_guarded`, the leader refuses the changes unless it can reach a majority of the new voters. Python's
-    /// `force=True` turns that off.
+    /// For `is_guarded`, see [`Engine::handle_change`](crate::engine::Engine::handle_change). Python's `force=True` turns
+    /// it off.
     pub(super) fn change_members(
         &mut self,
         token: Token,

@@ -140,7 +140,9 @@ class ChangesMembers(abc.ABC):
     but not the change.
 
     The leader rejects a change after which it would not be connected to a majority of the voters, because the cluster
-    could then commit nothing. `force` overrides this check.
+    could then commit nothing. It also rejects the removal or demotion of a working voter (one without an `impairment`)
+    if no majority of working voters would remain, but waits for voters that are only starting or catching up. `force`
+    overrides both checks.
 
     They raise:
     - `ConfigError`: an argument is invalid. Nothing has changed.
@@ -193,9 +195,9 @@ class ChangesMembers(abc.ABC):
         """Promote a learner to voter. This waits until the learner has caught up, or the deadline has passed.
 
         The learner catches up in rounds. In each, it must receive all entries that the log had when the round began. It
-        has caught up once a round takes less than an election timeout. If it is down, is unreachable or is too slow, it
-        stays a learner, and the `MembershipTimeoutError` reports the reason. See `ChangesMembers` for common behavior
-        and errors.
+        has caught up once a round takes less than an election timeout. If it is down, unreachable, stalled or too slow,
+        it stays a learner, even with `force`, and the `MembershipTimeoutError` reports the reason. See `ChangesMembers`
+        for common behavior and errors.
         """
         return await self.change_members([Promote(id)], timeout=timeout, force=force)
 

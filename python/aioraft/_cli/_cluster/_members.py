@@ -489,7 +489,7 @@ def _find_existing_member(arguments: argparse.Namespace) -> Member | None:
 def _ids_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("ids", metavar="ID", nargs="+", type=member, help="node IDs or names, changed together")
     parser.add_argument(
-        "--force", action="store_true", help="proceed even if no quorum of voters would remain reachable"
+        "--force", action="store_true", help="proceed even if no quorum of reachable, working voters would remain"
     )
     add_node_arguments(parser, timeout=30)
 
@@ -637,7 +637,8 @@ with its ID, its address, and the existing members. The IDs of removed nodes are
         name="promote",
         summary="promote learners to voters",
         description="""\
-Promotes learners to voters once they have caught up. A node that does not catch up in time remains a learner.
+Promotes learners to voters once they have caught up. A node that is stalled, or does not catch up in time, remains a
+learner.
 """,
         add_arguments=_ids_arguments,
         run=lambda arguments: _change_each(arguments, "promote", "votes now"),
@@ -657,7 +658,8 @@ Demotes voters to learners, which replicate the log but do not vote. A leader fi
         description="""\
 Permanently removes members from a running cluster, whether or not they are running. Their IDs are never reused, and a
 removed node stops. A leader first transfers leadership. A removal that would leave the leader without a connected
-quorum is rejected, because the cluster could commit nothing afterwards.
+quorum is rejected, because the cluster could commit nothing afterwards. So is the removal of a working voter if no
+majority of working voters would remain.
 """,
         add_arguments=_ids_arguments,
         run=lambda arguments: _change_each(arguments, "remove", "is no longer a member, and its ID is never reused"),

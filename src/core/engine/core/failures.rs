@@ -74,6 +74,11 @@ impl Engine {
         self.peers.stalled = nodes.to_vec();
     }
 
+    /// Whether the application of this node is stalled.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        self.peers.stalled.contains(&node)
+    }
+
     /// Whether the application of this node hangs.
     pub fn hangs(&self, node: NodeId) -> bool {
         self.peers.hung.contains(&node)

@@ -36,7 +36,7 @@ pub(super) fn conf_change_context(entry: &Entry) -> Option<Vec<u8>> {
 
 impl Engine {
     /// The application requests these changes of the members, in one step. If `is_guarded`, the leader refuses them
-    /// unless it reaches a majority of the new voters.
+    /// unless it reaches a majority of the new voters, and no working voter is taken from a cluster that needs it.
     pub fn handle_change(&mut self, token: Token, changes: &[Change], is_guarded: bool, deadline_ns: u64) {
         let changes = &changes.iter().map(|change| self.with_current_metadata(change)).collect::<Vec<_>>();
         let command = Command::of(CommandKind::Membership, &encode_changes(changes, is_guarded));
@@ -181,6 +181,7 @@ impl Engine {
         let conf = self.conf_state();
         leading.changes.held().iter().find_map(|held| {
             let changes = decode_changes(held.command.payload())?;
+            self.check_working_majority(&conf, &changes, held.command.payload()).ok()?;
             let removes = changes.iter().any(|change| matches!(change, Change::Remove(id) if stays(*id)));
             // An invalid change is appended as it is, and refused by all replicas.
             let is_valid = removes && state.membership.plan(&conf, &changes).is_ok();
@@ -226,7 +227,14 @@ impl Engine {
                 let reason = format!("node {id} has closed, or is about to: promote it when it runs again");
                 return self.refuse_change(&mut leading.changes, at, &reason);
             }
-            let lost_majority = self.lost_majority(&conf, &changes, command.payload());
+            let mut lost_majority = self.lost_majority(&conf, &changes, command.payload());
+            let mut wait_reason = None;
+            match self.check_working_majority(&conf, &changes, command.payload()) {
+                Ok(()) => {}
+                Err(lack) if lack.is_temporary => wait_reason = Some(lack.reason),
+                // This reason names all voters that do not work, so it outranks one that counts the reached voters.
+                Err(lack) => lost_majority = Some(UnreachableMajority::new(conf.voters.len(), lack.reason)),
+            }
             if let Some((reason, is_lasting)) = leading.changes.record_lost_majority(at, lost_majority) {
                 self.calls.wait_reasons.change = Some(reason.clone());
                 // A running node may seem unreachable for a moment, so the leader refuses the change only if the
@@ -234,6 +242,10 @@ impl Engine {
                 if is_lasting {
                     return self.refuse_change(&mut leading.changes, at, &reason);
                 }
+                continue;
+            }
+            if wait_reason.is_some() {
+                self.calls.wait_reasons.change = wait_reason;
                 continue;
             }
             match self.plan_if_ready(leading, &conf, &changes) {
@@ -305,6 +317,9 @@ impl Engine {
         let raft = &self.raw.raft;
         let last_index = raft.raft_log.last_index();
         for learner in &plan.promoted {
+            if self.is_stalled(*learner) {
+                return Err(format!("node {learner} has not caught up: its application is stalled"));
+            }
             if !mutants::on(Mutant::PromoteStaleLearner) {
                 leading.changes.check_caught_up(raft.prs(), *learner, last_index)?;
             }

@@ -664,3 +664,72 @@ fn a_guarded_change_waits_for_a_learner_as_any_other_does() {
     world.tick(4 * ELECTION_TICKS);
     assert_eq!(world.machine(1).failed, []);
 }
+
+fn impair(world: &mut TestCluster, members: impl IntoIterator<Item = (NodeId, Recovery)>) {
+    let describe = |(id, recovery)| (id, ImpairedMember { description: format!("node {id} is impaired"), recovery });
+    world.machine(1).engine.set_impaired_members(members.into_iter().map(describe).collect());
+}
+
+#[test]
+fn h3_a_working_voter_keeps_its_vote_if_no_working_majority_would_remain() {
+    let mut world = TestCluster::led_by(1, 3);
+    impair(&mut world, [(3, Recovery::Manual)]);
+    for (token, change) in (1..).zip([Change::Remove(1), Change::Remove(2), Change::Demote(2)]) {
+        let reason = world.guarded_change(2, token, &[change]).unwrap_err();
+        assert!(reason.contains("node 3 is impaired") && reason.contains("; force makes"), "{reason}");
+    }
+    world.change_and_wait(1, 9, &[Change::Remove(2)]);
+}
+
+#[test]
+fn h3_an_impaired_voter_is_removed_even_if_no_working_majority_remains() {
+    let mut world = TestCluster::led_by(1, 3);
+    impair(&mut world, [(2, Recovery::Manual), (3, Recovery::Manual)]);
+    assert_eq!(world.guarded_change(1, 1, &[Change::Remove(3)]), Ok(vec![3]));
+}
+
+#[test]
+fn h3_either_end_of_a_broken_link_can_be_removed() {
+    let mut world = TestCluster::led_by(1, 3);
+    impair(&mut world, [(3, Recovery::WithoutVoters([2].into()))]);
+    assert!(world.guarded_change(1, 1, &[Change::Remove(1)]).is_err());
+    assert_eq!(world.guarded_change(1, 2, &[Change::Remove(2)]), Ok(vec![2]));
+}
+
+#[test]
+fn h3_a_removal_waits_for_a_voter_that_starts_or_catches_up() {
+    let mut world = TestCluster::led_by(1, 3);
+    impair(&mut world, [(3, Recovery::Automatic)]);
+    world.machine(1).engine.handle_change(1, &[Change::Remove(2)], true, u64::MAX);
+    world.tick(5 * ELECTION_TICKS);
+    assert!(world.machine(1).changed.is_empty() && world.machine(1).failed.is_empty());
+    impair(&mut world, []);
+    world.tick(ELECTION_TICKS);
+    assert_eq!(world.machine(1).changed, [(1, vec![2])]);
+}
+
+#[test]
+fn v1_a_closing_voter_is_demoted_even_if_no_working_majority_remains() {
+    let mut world = TestCluster::led_by(1, 3);
+    let metadata = Some([(policy::DEPARTURE_KEY.into(), "leaves".into())].into());
+    world.change_and_wait(1, 1, &[Change::Update { id: 2, identity: 0, address: String::new(), metadata }]);
+    impair(&mut world, [(3, Recovery::Manual)]);
+    assert!(world.guarded_change(1, 2, &[Change::Remove(2)]).is_err());
+    assert_eq!(world.guarded_change(1, 3, &[Change::Demote(2)]), Ok(vec![2]));
+}
+
+#[test]
+fn h4_even_an_unguarded_promotion_waits_for_a_stalled_learner() {
+    let mut world = TestCluster::led_by(1, 1);
+    world.join(2);
+    world.change_and_wait(1, 1, &[add(2)]);
+    world.machine(1).engine.set_stalled_nodes(&[2]);
+    world.tick(ELECTION_TICKS);
+    // As a node does that has joined by name, or has lent its vote.
+    world.change(2, 2, &[Change::Promote(2)]);
+    world.tick(5 * ELECTION_TICKS);
+    assert!(!world.machine(1).engine.has_vote(2));
+    world.machine(1).engine.set_stalled_nodes(&[]);
+    world.tick(5 * ELECTION_TICKS);
+    assert_eq!(world.machine(2).changed, [(2, vec![2])]);
+}

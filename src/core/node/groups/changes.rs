@@ -15,7 +15,7 @@ pub(super) fn next_changes(
     group: GroupId,
     (members, group_conf): (&Membership, &ConfState),
     (cluster, conf): (&Membership, &ConfState),
-    is_connected: impl Fn(NodeId) -> bool,
+    can_catch_up: impl Fn(NodeId) -> bool,
 ) -> Vec<Change> {
     // Every group that was created before a member began to leave must record that member's id as removed. (A group's
     // id and `leaving_since` are both indexes of the cluster's log, so they can be compared.) A group that never had
@@ -45,10 +45,10 @@ pub(super) fn next_changes(
     // A leader that loses its vote needs a successor that is a voter already.
     let has_successor = group_conf.voters.iter().any(|id| conf.voters.contains(id) && !is_gone(id));
     let removed = members.members.keys().filter(|id| has_successor && is_gone(id)).map(|id| Change::Remove(*id));
-    // Only connected learners are promoted: a promotion waits until the learner has caught up, and would delay all
-    // other changes.
+    // A disconnected or stalled learner is not promoted: a promotion waits until the learner has caught up, and would
+    // delay all other changes.
     let promoted =
-        conf.voters.iter().filter(|id| group_conf.learners.contains(id) && !is_gone(id) && is_connected(**id));
+        conf.voters.iter().filter(|id| group_conf.learners.contains(id) && !is_gone(id) && can_catch_up(**id));
     let demoted = conf.learners.iter().filter(|id| has_successor && group_conf.voters.contains(id) && !is_gone(id));
     let changed = promoted.map(|id| Change::Promote(*id)).chain(demoted.map(|id| Change::Demote(*id)));
     changed.chain(removed).take(CHANGES_MAX).collect()

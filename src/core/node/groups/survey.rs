@@ -343,6 +343,7 @@ impl Node {
         let links_due_at = self.impairments.cut_links.note(&running, self.now.uptime, election_timeout);
         let lag_due_at = self.impairments.note_lag(&running, self.now.uptime, election_timeout);
         self.reporting.is_status_changed |= self.impairments.update(&running);
+        self.impairments.inform(&mut self.replica.engine);
         own.failures_tolerated = self.spare_voters_of_led_groups(|id| runs(id) && !self.impairments.has_found(id));
         let inquiries = self.groups.survey.peers.values().filter_map(|report| report.inquiry);
         let log_ends = inquiries.map(|it| LogEnd { inquiry: Some(it), ..self.log_end(it.group) }).collect::<Vec<_>>();

@@ -106,7 +106,10 @@ impl Node {
             let has_time = local.waits_for_calls(placement, now, self.settings.tuning.election_timeout);
             let engine = &mut local.replica.engine;
             let changes = match placement {
-                None => next_changes(*group, (engine.membership(), &group_conf), (cluster, &conf), is_connected),
+                None => {
+                    let can_catch_up = |id| is_connected(id) && !engine.is_stalled(id);
+                    next_changes(*group, (engine.membership(), &group_conf), (cluster, &conf), can_catch_up)
+                }
                 Some(placement) => {
                     let by_itself =
                         |id| withdraws_by_itself(&self.replica.engine, engine, id, has_time && is_connected(id));

@@ -187,6 +187,9 @@ async def test_of_two_voters_that_cannot_talk_only_one_counts_and_a_drain_fails(
             assert why in await typed("status", *asked)
             assert why in await typed("drain", *asked, status=ExitStatus.REFUSED)
             await typed("drain", *asked, "--cancel")
+            refusal = await typed("remove", "1", *asked, status=ExitStatus.REFUSED)
+            assert "node 3" in refusal
+            assert "--force" in refusal
             await start(3)
             await until(lambda: nodes[1].status().failures_tolerated == 1, "all voters to count again")
         finally:
