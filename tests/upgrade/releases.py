@@ -23,3 +23,5 @@ IS_TOO_OLD = FORMER_FORMAT < 7
 """Whether `FORMER` names a release whose nodes this one refuses. Only `test_older_releases.py` is for those."""
 HAS_VERSIONS = FORMER_VERSION not in ("0.1.0", "0.2.0")
 """Whether `FORMER` has what 0.3.0 has added: state machine versions, SQLite, and the outcomes of retried keys."""
+HAS_HEALTH_CHECKS = HAS_VERSIONS and FORMER_VERSION != "0.3.0"
+"""Whether `FORMER` has what 0.4.0 has added: stall reports, row checks, and the readiness of diverged nodes."""

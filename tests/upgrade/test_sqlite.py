@@ -3,7 +3,7 @@
 import pytest
 
 from databases import tamper
-from releases import FORMER, HAS_VERSIONS, THIS
+from releases import FORMER, HAS_HEALTH_CHECKS, HAS_VERSIONS, THIS
 from scripted import NODES
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_VERSIONS, reason="needs 0.3.0")]
@@ -84,14 +84,17 @@ async def test_rows_are_compared_beside_the_previous_release_and_a_repair_there_
     for number in 2, 3:
         difference = await run(number, DIFFERENT)
         assert "table 'term'" in difference
-        assert "node 1" not in difference
-    assert await run(1, STATE) == [3, 1, None]
+        assert HAS_HEALTH_CHECKS or "node 1" not in difference
+    if HAS_HEALTH_CHECKS:
+        assert "node 3" in await run(1, DIFFERENT)
+    else:
+        assert await run(1, STATE) == [3, 1, None]
 
     await run.start([3], FORMER, "database")
     said = await run.tool("repair", "--from", "1", node=2)
-    assert ("node 2 has restored" in said, "node 3 has restored" in said) == (True, False)
+    assert ("node 2 has restored" in said, "node 3 has restored" in said) == (True, HAS_HEALTH_CHECKS)
     await run.start([3], THIS, "database")
-    for number in 2, 3:
+    for number in NODES:
         await run(number, EQUAL)
     await run.roll(FORMER, "database")
     assert [await run(number, STATE) for number in NODES] == [[3, 1, None]] * 3
@@ -103,7 +106,10 @@ async def test_a_bad_build_is_unready_beside_a_majority_of_the_previous_release(
     await run(2, "await calls.propose(b'3')")
     await run(1, DIFFERENT)
     await run.start([1], THIS, "database broken")
-    assert await run(1, "await readiness(calls)") is None, "that entry was applied by the previous release"
+    if HAS_HEALTH_CHECKS:
+        await run(1, "await until(lambda: calls.status().machine.readiness_trouble)")
+    else:
+        assert await run(1, "await readiness(calls)") is None, "that entry was applied by release 0.3.0"
 
     await run(2, "await calls.propose(b'4')")
     assert "OperationalError" in await run(1, "await until(lambda: calls.status().machine.readiness_trouble)")

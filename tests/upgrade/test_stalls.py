@@ -2,7 +2,7 @@
 
 import pytest
 
-from releases import FORMER, HAS_VERSIONS, THIS
+from releases import FORMER, HAS_HEALTH_CHECKS, HAS_VERSIONS, THIS
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_VERSIONS, reason="needs 0.3.0")]
 
@@ -14,7 +14,9 @@ async def test_a_stalled_leader_hands_over_to_the_member_that_reports_its_pace(r
     leader = await run(1, "(await calls.wait_for_leader()).leader")
     await run(leader, "await calls.transfer_leader(1)")
 
-    assert await run(1, "stall_until_replaced(calls)") == ["stalled", 2]
+    impairment, successor = await run(1, "stall_until_replaced(calls)")
+    assert impairment == "stalled"
+    assert successor in ((2, 3) if HAS_HEALTH_CHECKS else (2,))
 
     await run.start([1, 2], FORMER, "state machine")
     assert [await run(number, "await calls.propose(b'1')") for number in (1, 2, 3)] == [2, 3, 4]
