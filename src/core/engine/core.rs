@@ -115,6 +115,8 @@ struct Peers {
     pub hung: Vec<NodeId>,
     /// Those of them that are stalled (rule H4).
     pub stalled: Vec<NodeId>,
+    /// The nodes that lack the state machine which this one has (rule D7).
+    pub without_machine: BTreeSet<NodeId>,
     /// The members that run, but do not work (rule H3).
     pub impaired: BTreeMap<NodeId, ImpairedMember>,
     /// The nodes whose disk hangs, which may include this one (rule H1).

@@ -39,7 +39,7 @@ impl Node {
                 });
                 self.note_connected(peer);
                 self.warn_of_other_schema(peer, hello.upgrades);
-                self.warn_of_missing_machine(peer, hello.upgrades);
+                self.check_peer_machine(peer, hello.upgrades);
                 self.learn_advertised_address(peer, &hello.advertise, routes);
                 self.remember_dialled_address(peer, routes);
                 self.handle_report(peer, &hello.formation);

@@ -56,11 +56,13 @@ impl Node {
         }
     }
 
-    /// Warns before this node's first command stops a peer (rule D7).
-    pub(super) fn warn_of_missing_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
+    /// Warns of a peer that would stop at this node's commands, and keeps it from being promoted (rule D7).
+    pub(super) fn check_peer_machine(&mut self, peer: NodeId, stated: UpgradeFacts) {
         let own = self.members.borrow().upgrades.presence;
         let has_machine = matches!(own, MachinePresence::Alone | MachinePresence::WithObjects);
-        if has_machine && stated.presence == MachinePresence::Absent && self.may_log(("no machine", peer)) {
+        let lacks_machine = has_machine && stated.presence == MachinePresence::Absent;
+        self.replica.engine.set_peer_lacks_machine(peer, lacks_machine);
+        if lacks_machine && self.may_log(("no machine", peer)) {
             tracing::warn!(
                 node = self.id,
                 peer,

@@ -74,6 +74,15 @@ impl Engine {
         self.peers.stalled = nodes.to_vec();
     }
 
+    /// Records whether `peer` lacks this node's state machine. It would stop at the first command, so it is not promoted.
+    pub fn set_peer_lacks_machine(&mut self, peer: NodeId, lacks_machine: bool) {
+        if lacks_machine {
+            self.peers.without_machine.insert(peer);
+        } else {
+            self.peers.without_machine.remove(&peer);
+        }
+    }
+
     /// Whether the application of this node is stalled.
     pub fn is_stalled(&self, node: NodeId) -> bool {
         self.peers.stalled.contains(&node)

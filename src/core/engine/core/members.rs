@@ -320,6 +320,9 @@ impl Engine {
             if self.is_stalled(*learner) {
                 return Err(format!("node {learner} has not caught up: its application is stalled"));
             }
+            if self.peers.without_machine.contains(learner) {
+                return Err(format!("node {learner} has not caught up: it runs without the state machine"));
+            }
             if !mutants::on(Mutant::PromoteStaleLearner) {
                 leading.changes.check_caught_up(raft.prs(), *learner, last_index)?;
             }

@@ -73,8 +73,8 @@ async def stop(programs):
     await asyncio.gather(*(program.process.stop() for program in programs))
 
 
-def play(size, script):
-    world = World(1, processes=size, main=lambda: asyncio.sleep(1e6))
+def play(size, script, **options):
+    world = World(1, processes=size, **options, main=lambda: asyncio.sleep(1e6))
     world.play(lambda: script(world.machines))
 
 
@@ -169,6 +169,36 @@ def test_a_script_on_a_replaced_disk_becomes_a_client_of_another_member():
         assert (await early(MEMORY.count), early.hosts) == (1, False)
         await start(machines[:1], MEMORY)
         assert await machines[0].call(MEMORY.count) == 1
+
+    play(3, script)
+
+
+@pytest.mark.parametrize("environment", [{}, {"AIORAFT_VOTERS": "3"}], ids=["all vote", "voters"])
+def test_a_script_on_a_new_machine_gets_no_vote_that_the_quorum_would_miss(environment):
+    async def script(machines):
+        [service] = await start(machines[:1], MEMORY)
+        await start(machines[1:], BARE)
+        await asyncio.sleep(LONG_S)
+        for _ in range(2):
+            await service(MEMORY.add)
+            await asyncio.sleep(LONG_S)
+        await start(machines[1:], MEMORY)
+        await asyncio.sleep(LONG_S)
+        assert [member.votes for member in machines[0].node.members().values()] == [True] * 3
+
+    play(1, script, spares=2, environment=environment)
+
+
+def test_a_script_whose_event_loop_is_blocked_releases_the_node():
+    async def script(machines):
+        early = Program(machines[0], BARE)
+        other, _ = await start(machines[1:], MEMORY)
+        await early(lock)
+        early.process.block(60)
+        await other(MEMORY.add)
+        await asyncio.sleep(1)
+        [service] = await start(machines[:1], MEMORY)
+        assert service.hosts
 
     play(3, script)
 

@@ -177,12 +177,12 @@ class Keeper:
                 await self._host(self._hosting)
             except Exception as error:
                 if isinstance(error.__cause__, MachineMissing) and not self._seat.card.has_machine:
-                    self._is_client_only = True
-                    return
-                self._on_failure(error, self._loop.time() - began)
-                if isinstance(error, FatalError) and self._blocks_log(error):
-                    await self._end_process(error)
-                self._report(error)
+                    self._withdraw()
+                else:
+                    self._on_failure(error, self._loop.time() - began)
+                    if isinstance(error, FatalError) and self._blocks_log(error):
+                        await self._end_process(error)
+                    self._report(error)
             self._hosting = None
             self._session.forget_log_here()
             self._bell.close()
@@ -226,7 +226,7 @@ class Keeper:
                 others = self._seat.others()
                 eligibility = eligibility_of(self._seat.card, others, self._settings["data_dir"])
                 if eligibility is Eligibility.CLIENT_ONLY:
-                    self._is_client_only = True
+                    self._withdraw()
                     return False
                 self._seat.publish(has_failed=has_failed or eligibility is Eligibility.LAST_RESORT)
                 own = self._seat.card
@@ -242,6 +242,11 @@ class Keeper:
                 taken_at = self._loop.time()
             else:
                 await asyncio.sleep(_POLL_S)
+
+    def _withdraw(self) -> None:
+        """Continue only as a client. The card stays until the application's loop ends the task, which may take long."""
+        self._is_client_only = True
+        self._seat.publish(has_failed=True)
 
     def _review(self, holder: Card | None, fit: list[Card]) -> None:
         """Ask for the node if it runs in the wrong process."""
