@@ -53,11 +53,13 @@ def start_soon(method: weakref.WeakMethod[Callable[[], None]], data_dir: str | N
 
 
 def explain_first_timeout(worker: Worker, error: RaftError) -> None:
-    """Add to the timeout of a first call that the cluster may wait for processes which have made none."""
+    """Add to the timeout of a first call why the node is down, or that it may wait for processes that made no call."""
     with contextlib.suppress(RaftError):  # it has not connected
         if worker.status().leader is not None:
             return
     hint = "If another machine's process only imports its node, call node.start() there, so that it joins the cluster"
+    if worker._keeper is not None and (reason := worker._keeper.why_down()) is not None:
+        hint = f"This machine's node is down: {reason}"
     error.args = (f"{error}. {hint}", *error.args[1:])
 
 

@@ -557,9 +557,9 @@ def _recover_arguments(parser: argparse.ArgumentParser) -> None:
 def _run_recover(arguments: argparse.Namespace) -> ExitStatus:
     if arguments.json and not arguments.yes:
         raise CommandError("--json does not prompt: add --yes to confirm", ExitStatus.USAGE)
-    preview = _recover(arguments.data_dir, foresee=True)
     if (damage := _database_damage(read_report(arguments.data_dir, None), has_peers=False)) is not None:
         raise CommandError(damage, ExitStatus.UNREADABLE)
+    preview = _recover(arguments.data_dir, foresee=True)
     if not arguments.yes:
         sys.stdout.write(_recovery_warning(preview))
         sys.stdout.flush()

@@ -6,6 +6,7 @@ import contextlib
 import pytest
 
 import aioraft
+import aioraft.sync
 from counting_services import SERVICES, WITHOUT_MACHINE, Service, single_node
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.usefixtures("no_timed_checkpoints")]
@@ -112,6 +113,19 @@ async def test_a_server_rolls_back_an_added_state_machine_until_its_first_comman
         else:
             await worker.ready()
             assert worker._node is not None
+
+
+@pytest.mark.slow
+async def test_the_timeout_of_a_blocking_script_names_what_it_waits_for(folder):
+    def script():
+        config = aioraft.Config(close_timeout=0)
+        worker = aioraft.sync.Node.from_env(id=1, members={1: "127.0.0.1:0"}, data_dir=folder, config=config)
+        with contextlib.closing(worker):
+            worker.propose(b"1", timeout=6)
+
+    await run(MEMORY, folder)
+    with pytest.raises(aioraft.ProposalTimeoutError, match="start the service"):
+        await asyncio.to_thread(script)
 
 
 @pytest.mark.parametrize("content", [b"none\n", "None \r\n".encode("utf-16"), "NONE".encode("utf-8-sig")])

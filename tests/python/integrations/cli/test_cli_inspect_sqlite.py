@@ -104,7 +104,7 @@ def test_the_wal_of_a_killed_node_counts(originals, data_dir):
 
 
 @pytest.mark.asyncio
-async def test_an_imported_database_can_be_rebuilt_only_until_its_snapshot_is_replaced(tmp_path):
+async def test_an_imported_database_can_be_rebuilt_only_until_its_snapshot_is_replaced(tmp_path, capsys):
     with contextlib.closing(sqlite3.connect(tmp_path / "source")) as db:
         db.executescript("CREATE TABLE t AS SELECT 1 AS n")
     data_dir = tmp_path / "data"
@@ -120,6 +120,8 @@ async def test_an_imported_database_can_be_rebuilt_only_until_its_snapshot_is_re
         async with restored_node(data_dir, state_machine=Database):
             pass
     assert inspect(data_dir) == ExitStatus.PROBLEM_FOUND
+    assert tool("recover", data_dir, "--yes") == ExitStatus.UNREADABLE
+    assert "cannot rebuild" in capsys.readouterr().err, "a single node is not told to just start"
 
 
 @pytest.mark.asyncio
