@@ -324,7 +324,7 @@ def test_a_refused_deployment_of_a_database_leaves_the_objects_in_service():
         await services[0](hit)
         await asyncio.sleep(LONG_S)
         with pytest.raises(aioraft.FatalError, match="cannot share its log with objects"):
-            await start(machines[:1], DATABASE)
+            await start(machines[:1], DATABASE, serves=True)
         await asyncio.sleep(LONG_S)
         assert [await service(hit) for service in services] == [2, 3, 4]
         assert services[0].hosts

@@ -316,8 +316,6 @@ class Keeper:
     def _can_rely_on_others(self) -> bool:
         """A script need not have all the code, nor need a server that uses only a part of another process's."""
         own, others = self._seat.card, [it for it in self._seat.others() if not it.has_failed]
-        if own.has_machine:  # it is the service itself, if the others are only scripts without one
-            others = [it for it in others if it.has_machine or it.serves]
         return any(not own.serves or it.code.items() > own.code.items() for it in others)
 
     def _blocks_log(self, error: FatalError) -> bool:
