@@ -26,8 +26,8 @@ class MachineCheck:
         if not self._has_machine and await self._needs_machine():
             reason = (
                 f"the data directory {self._data_dir} belongs to a state machine, and this node was started without "
-                f"one: pass the same state_machine= as before. To remove it, the file {FILE_NAME} must contain only "
-                f"the word 'none' ({MANUAL_PAGE})"
+                f"one: pass the same state_machine= as before. To remove it and discard its commands, the file "
+                f"{FILE_NAME} must contain only the word 'none' ({MANUAL_PAGE})"
             )
             raise FatalError(reason, False) from MachineMissing(reason)
 

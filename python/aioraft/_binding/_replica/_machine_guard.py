@@ -48,7 +48,7 @@ class MachineGuard:
         self._first_rejected: int | None = None
         """The index of the first command that this run has rejected without that knowledge."""
         self._reported: dict[int, bool] = {}
-        """Whether each node's last digest report came from a state machine. Releases before 0.5.0 show it only so."""
+        """Whether each node's last digest report came from a state machine. Needed for releases before 0.5.0."""
 
     def connect(self, core: Core) -> None:
         """Call this before the core starts."""
@@ -60,7 +60,8 @@ class MachineGuard:
         if self._is_confirmed or self._first_rejected is not None:
             return
         self._first_rejected = entry.index
-        if self._try_to_confirm():
+        doubtful = self._try_to_confirm()
+        if doubtful:
             asyncio.get_running_loop().call_soon(self._request_reports)
 
     def receive_note(self, node: int, report: bytes | None) -> None:
