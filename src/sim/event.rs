@@ -261,6 +261,8 @@ pub struct FinalClusterState {
     pub groups: Vec<(MachineId, GroupFinalStates)>,
     /// How many replicas each group should have.
     pub replicas: usize,
+    /// Groups that are moving to a dead voter, which no other can replace. Their previous hosts keep their replicas.
+    pub blocked_moves: BTreeSet<GroupId>,
     /// Groups whose members have lost their majority, although the cluster has not.
     pub lost_groups: BTreeSet<GroupId>,
     /// Members with a replica of a lost group. They cannot leave it, so their removal waits (rule G2).
@@ -290,3 +292,31 @@ pub struct FinalLog {
 
 /// The applied index of each group, and a hash of its state.
 pub type GroupFinalStates = BTreeMap<GroupId, (u64, u64)>;
+
+impl FinalClusterState {
+    /// The replicas on healthy machines of each group that has a majority.
+    pub fn replicas_by_group(&self) -> BTreeMap<GroupId, GroupReplicas> {
+        let mut by_group = BTreeMap::<GroupId, GroupReplicas>::new();
+        for (machine, groups) in &self.groups {
+            for (group, state) in groups {
+                by_group.entry(*group).or_default().0.push((*machine, *state));
+            }
+        }
+        by_group.retain(|group, _| !self.lost_groups.contains(group));
+        by_group
+    }
+}
+
+/// The machines with a replica of one group, each with its applied index and a hash of its state.
+#[derive(Debug, Default)]
+pub struct GroupReplicas(Vec<(MachineId, (u64, u64))>);
+
+impl GroupReplicas {
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn agree(&self) -> bool {
+        self.0.windows(2).all(|pair| pair[0].1 == pair[1].1)
+    }
+}

@@ -11,7 +11,7 @@ use raft::eraftpb::{ConfState, Message};
 use super::checkers::{Checkers, Violation};
 use super::clock::{Clock, Time, MS, SECOND};
 use super::disk::Disk;
-use super::event::{FinalClusterState, FinalState, MachineEvent, StopReason};
+use super::event::{FinalClusterState, FinalState, GroupReplicas, MachineEvent, StopReason};
 use super::event_queue::EventQueue;
 use super::groups::GroupClients;
 use super::guest::Guest;
@@ -31,11 +31,16 @@ use super::transfers::TransferCalls;
 use super::workload::Workload;
 use crate::driver::options::JoinOptions;
 use crate::engine::command::Command;
+use crate::engine::group_table::Placement;
 use crate::engine::{GroupId, NodeId};
 use crate::messages::{self, Hello};
 use crate::node::impairments::Impairment;
 use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
+
+/// How long a run may continue after [`END`] for the replicas of its groups to agree, and how often they are compared.
+const SETTLING_MAX: Time = SECOND;
+const SETTLING_STEP: Time = 100 * MS;
 
 /// An event that happens at its scheduled time.
 #[derive(Debug)]
@@ -300,12 +305,27 @@ impl World {
             }
         }
         self.now = END;
-        let ending = self.final_cluster_state();
+        let ending = self.settled_cluster_state();
         self.give_up_locks_in(&ending.lost_groups);
-        self.checkers.on_end(END, &ending);
+        self.checkers.on_end(self.now, &ending);
         let judged = self.checkers.history_counts();
         (self.figures.histories, self.figures.undecided) = (judged.histories, judged.undecided);
         self.checkers.violation().map_or(Ok(()), Err)
+    }
+
+    /// The state at the end of the run. A group can move to its preferred leader at any time, even without calls. The
+    /// run then continues until the new leader's first entry has reached all replicas.
+    fn settled_cluster_state(&mut self) -> FinalClusterState {
+        loop {
+            let ending = self.final_cluster_state();
+            let is_settled = !ending.must_recover || ending.replicas_by_group().values().all(GroupReplicas::agree);
+            if is_settled || self.now >= END + SETTLING_MAX {
+                return ending;
+            }
+            let until = self.now + SETTLING_STEP;
+            while self.step(until) {}
+            self.now = until;
+        }
     }
 
     /// Runs the next event, unless it comes after `until`. Returns whether it has run one.
@@ -557,9 +577,25 @@ impl World {
             unmet_policy: self.unmet_policy(),
             groups,
             replicas,
+            blocked_moves: self.blocked_moves(),
             lost_groups,
             in_lost_groups,
         }
+    }
+
+    /// The groups that are moving to a voter which is down for good, according to the table of the cluster's leader.
+    fn blocked_moves(&self) -> BTreeSet<GroupId> {
+        let leader = self.resolve(Target::LeaderOr(0));
+        let Some(process) = &self.machines[leader].process else { return BTreeSet::new() };
+        let engine = &process.node.first().engine;
+        let is_dead_voter = |id: &NodeId| engine.has_vote(*id) && !self.is_healthy(*id);
+        let voters = engine.conf_state().voters.len() as u64;
+        let is_blocked = |placement: &Placement| {
+            let has_spare_voter = voters > placement.replicas;
+            !has_spare_voter && !placement.leaving.is_empty() && placement.hosts.iter().any(is_dead_voter)
+        };
+        let blocked = engine.groups().iter().filter(|(_, row)| row.placement.as_ref().is_some_and(is_blocked));
+        blocked.map(|(group, _)| group).collect()
     }
 
     /// The members that have a replica of one of these groups, according to the group table of any running node.

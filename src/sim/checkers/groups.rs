@@ -156,19 +156,11 @@ impl Checker for GroupsChecker {
         if let Some((group, (calls, _))) = unresponsive {
             return Err(format!("none of {calls} late calls to group {group} was answered"));
         }
-        let mut final_states = BTreeMap::<_, Vec<_>>::new();
-        for (machine, groups) in &ending.groups {
-            groups
-                .iter()
-                .for_each(|(group, final_state)| final_states.entry(group).or_default().push((machine, final_state)));
-        }
-        for (group, final_states) in final_states.into_iter().filter(|(group, _)| !ending.lost_groups.contains(group)) {
-            let are_equal = final_states.windows(2).all(|pair| pair[0].1 == pair[1].1);
-            if !are_equal || final_states.len() != ending.replicas {
-                let replicas = ending.replicas;
-                return Err(format!(
-                    "group {group} ends with {final_states:?}, but should have {replicas} equal replicas"
-                ));
+        let expected = ending.replicas;
+        for (group, replicas) in ending.replicas_by_group() {
+            let has_surplus = replicas.count() > expected && !ending.blocked_moves.contains(&group);
+            if !replicas.agree() || replicas.count() < expected || has_surplus {
+                return Err(format!("group {group} ends with {replicas:?}, but should have {expected} equal replicas"));
             }
         }
         Ok(())
