@@ -29,11 +29,11 @@ pub trait Environment {
     /// Passes to the node which writes and snapshots have become durable.
     fn pass_disk_results(&mut self) -> Result<(), Self::Stop>;
 
-    /// Passes to the node what has arrived from the network.
-    fn pass_network_events(&mut self);
-
     /// Passes to the node the calls and the applied index of each application.
     fn pass_calls(&mut self) -> Result<(), Self::Stop>;
+
+    /// Passes to the node what has arrived from the network.
+    fn pass_network_events(&mut self);
 
     /// The node's clock has ticked.
     fn on_tick(&mut self);
@@ -71,9 +71,11 @@ pub fn round<E: Environment>(environment: &mut E) -> Result<ControlFlow<()>, E::
     environment.node().begin_round(now);
     environment.pass_disk_results()?;
     environment.between_steps()?;
-    environment.pass_network_events();
-    environment.between_steps()?;
+    // Calls come first, because a message may depend on one: an application declares a kind of groups, and then lets a
+    // client open a group. No message arrives during a round, so every call that preceded one is handled before it.
     environment.pass_calls()?;
+    environment.between_steps()?;
+    environment.pass_network_events();
     environment.between_steps()?;
 
     let now = environment.now();

@@ -634,7 +634,9 @@ class Node(ReplicaCalls[R], ChangesMembers):
             self._log.replace(replica)
         self._event_loop = asyncio.get_running_loop()
         try:
-            self._address = await core.start()
+            started = core.start()
+            self._groups.offer_kinds(core)
+            self._address = await started
             if self._data_dir is not None and is_restored:
                 await self._admit_restored_directory(core, self._data_dir)
                 self._log.replace(replica)  # only now do the application's calls reach the core

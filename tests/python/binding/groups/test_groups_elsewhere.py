@@ -397,7 +397,6 @@ async def test_a_cancelled_aclose_still_closes_the_node_or_client(raft_cluster: 
         user: Any = client if who == "client" else cluster.nodes[0]
         groups = [node.groups("rooms", Room, replicas=1) for node in cluster.nodes]
         rooms = client.groups("rooms", Room) if who == "client" else groups[0]
-        await cluster.wait_agreement()  # by then the drivers know the kind
         for name in NAMES:
             await rooms.open(name)
         closing = asyncio.create_task(user.aclose())
@@ -449,3 +448,12 @@ async def test_groups_without_a_majority_do_not_prolong_the_closing(raft_cluster
         assert time.monotonic() - began < 1.7 * config.close_timeout
         for error in await asyncio.gather(*calls, return_exceptions=True):
             assert isinstance(error, aioraft.NodeClosedError)
+
+
+async def test_a_client_opens_a_group_right_after_the_node_has_declared_its_kind(raft_cluster: RaftCluster) -> None:
+    async with raft_cluster(1, Adder) as cluster, cluster.connect() as client:
+        # For some of these, the declaration and the request reach the node in the same round.
+        for kind in map(str, range(30)):
+            on_node = cluster.nodes[0].groups(kind, Room)
+            await client.groups(kind, Room).open("lobby")
+            await until(functools.partial(has_copy, on_node, "lobby"))

@@ -146,6 +146,10 @@ class Kind(Generic[S]):
         self.failed: dict[str, Exception] = {}
         self._has_stated_version = False
 
+    @property
+    def can_have_groups(self) -> bool:
+        return self._states.known_obstacle is None
+
     def allow_clients(self) -> None:
         """Let clients create groups of this kind, if it can have any. A client checks only the class that it was given.
 
@@ -306,6 +310,12 @@ class NodeGroups:
         self._arrival = Arrival()
         self.before_start: Callable[[object], None] | None = None
         """Gets the state machine of each copy. Set by `aioraft.testing`."""
+
+    def offer_kinds(self, core: _core.Core) -> None:
+        """Pass the declared kinds to a starting driver. If the loop is busy, it serves clients before `attach` runs."""
+        for of_kind in self.kinds.values():
+            if of_kind.can_have_groups:
+                _core.Groups(core).offer(of_kind.name, of_kind.replicas)
 
     def attach(self, first: Replica) -> None:
         """Called by the node once it runs."""
