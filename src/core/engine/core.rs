@@ -95,6 +95,8 @@ struct Writes {
     pub room: LogRoom,
     /// Number of the last Ready with a new term or vote.
     pub term_ready: Option<u64>,
+    /// While `term_ready` is set: the term that was on the disk before.
+    pub previous_term: u64,
     /// Number of the last Ready that has changed the members.
     pub members_ready: Option<u64>,
     /// Number of the Ready that installs a snapshot. Until it is durable, raft-rs must not count the snapshot as
@@ -301,6 +303,9 @@ impl Engine {
         if let Some(hard_state) = ready.hs() {
             let before = &log.hard_state;
             if hard_state.term != before.term || hard_state.vote != before.vote {
+                if self.writes.term_ready.is_none() {
+                    self.writes.previous_term = before.term;
+                }
                 self.writes.term_ready = Some(number);
             }
             log.hard_state = hard_state.clone();
@@ -545,6 +550,16 @@ impl Engine {
     pub fn durable_index(&self) -> u64 {
         let log = &self.raw.raft.raft_log;
         log.persisted.min(log.committed)
+    }
+
+    /// A message that the engine sends by itself, outside of a Ready.
+    ///
+    /// It does not wait for the disk, so it carries the last term that is known to be durable (rule P1). A peer that has
+    /// seen a later term would refuse this node after a power loss, as if its directory had been rolled back (rule S2).
+    fn direct_message(&self, to: NodeId, kind: MessageType, context: &[u8]) -> Message {
+        let is_storing_term = self.writes.term_ready.is_some();
+        let term = if is_storing_term { self.writes.previous_term } else { self.raw.store().hard_state.term };
+        Message { msg_type: kind as i32, from: self.id, to, term, context: context.to_vec(), ..Default::default() }
     }
 
     /// Whether the last poll left work. If so, poll again after handling new events.

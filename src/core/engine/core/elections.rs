@@ -286,8 +286,7 @@ impl Engine {
         let successor = voters.iter().filter(|voter| *voter != self.id).filter_map(rank).max();
         self.raw.raft.become_follower(term, raft::INVALID_ID);
         if let Some((.., to)) = successor {
-            let mut message = Message { from: self.id, to, term, ..Default::default() };
-            message.set_msg_type(MessageType::MsgTimeoutNow);
+            let message = self.direct_message(to, MessageType::MsgTimeoutNow, &[]);
             self.effects.push(Effect::Send(Box::new(message)));
         }
     }

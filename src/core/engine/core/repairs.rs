@@ -190,20 +190,20 @@ impl Engine {
     }
 
     fn send_order(&mut self, node: NodeId, order: SentOrder) {
-        let message = self.repair_message(node, MessageType::MsgHeartbeatResponse, ORDER_CONTEXT);
+        let message = self.direct_message(node, MessageType::MsgHeartbeatResponse, ORDER_CONTEXT);
         self.send_repair_message(Message { index: order.source, reject_hint: order.id, ..message });
     }
 
     fn answer_order(&mut self, reply_to: Option<ReplyTo>, context: &[u8], index: u64) {
         let Some(ReplyTo { node, order_id }) = reply_to else { return };
-        let message = self.repair_message(node, MessageType::MsgHeartbeatResponse, context);
+        let message = self.direct_message(node, MessageType::MsgHeartbeatResponse, context);
         let answer = Message { index, reject_hint: order_id, ..message };
         self.repairs.last_answer = (order_id != 0).then(|| Box::new(answer.clone()));
         self.send_repair_message(answer);
     }
 
     fn send_for_repair(&mut self, to: NodeId, context: &[u8], index: u64) {
-        let message = Message { index, ..self.repair_message(to, MessageType::MsgHeartbeatResponse, context) };
+        let message = Message { index, ..self.direct_message(to, MessageType::MsgHeartbeatResponse, context) };
         self.send_repair_message(message);
     }
 
@@ -212,13 +212,6 @@ impl Engine {
             true => self.handle_repair_message(self.id, &message),
             false => self.effects.push(send_effect(message)),
         }
-    }
-
-    fn repair_message(&self, to: NodeId, kind: MessageType, context: &[u8]) -> Message {
-        let (term, context) = (self.raw.raft.term, context.to_vec());
-        let mut message = Message { from: self.id, to, term, context, ..Default::default() };
-        message.set_msg_type(kind);
-        message
     }
 
     /// Handles a message for which [`is_of_repair`] holds.
@@ -374,6 +367,10 @@ impl Engine {
     }
 
     fn send_states(&mut self) {
+        // A snapshot that is being installed may be of a later term than a direct message can carry.
+        if self.writes.snapshot_ready.is_some() {
+            return;
+        }
         for (peer, state) in self.repairs.outgoing.clone() {
             let OutgoingState::Requested(index) = state else { continue };
             let Some((name, conf_state)) = self.whole_snapshot().filter(|(name, _)| name.index >= index) else {
@@ -384,7 +381,7 @@ impl Engine {
                 }
                 continue;
             };
-            let mut message = self.repair_message(peer, MessageType::MsgSnapshot, STATE_CONTEXT);
+            let mut message = self.direct_message(peer, MessageType::MsgSnapshot, STATE_CONTEXT);
             let snapshot = message.mut_snapshot();
             snapshot.data = name.encode_to_vec();
             let metadata = snapshot.mut_metadata();

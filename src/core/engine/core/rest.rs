@@ -265,10 +265,7 @@ impl Engine {
     }
 
     pub(super) fn send_to(&mut self, to: NodeId, kind: MessageType, context: &[u8]) {
-        let raft = &self.raw.raft;
-        let (term, commit, context) = (raft.term, raft.raft_log.committed, context.to_vec());
-        let mut message = Message { from: self.id, to, term, commit, context, ..Default::default() };
-        message.set_msg_type(kind);
+        let message = Message { commit: self.raw.raft.raft_log.committed, ..self.direct_message(to, kind, context) };
         self.effects.push(send_effect(message));
     }
 }

@@ -144,3 +144,30 @@ fn h2_slow_disks_elect_a_leader_at_any_speed_at_which_they_commit() {
         }
     }
 }
+
+#[test]
+fn p1_no_message_carries_a_term_before_it_is_durable() {
+    let mut world = TestCluster::led_by(1, 3);
+    let stored_term = world.machine(3).leadership.term;
+    let sent_terms = |world: &mut TestCluster, has_failed| {
+        world.machine(3).engine.set_application_failed(has_failed);
+        world.poll(3);
+        let terms = world.network.drain(..).filter_map(|(.., packet)| match packet {
+            Packet::Raft(message) => Some(message.term),
+            _ => None,
+        });
+        terms.collect::<BTreeSet<_>>()
+    };
+    for term in [stored_term + 1, stored_term + 2] {
+        let msg_type = raft::eraftpb::MessageType::MsgHeartbeat as i32;
+        let heartbeat = Message { msg_type, from: 2, to: 3, term, ..Default::default() };
+        world.machine(3).engine.handle_message(2, heartbeat).unwrap();
+        assert_eq!(sent_terms(&mut world, true), [stored_term].into(), "before the write has begun");
+        assert_eq!(sent_terms(&mut world, true), [stored_term].into(), "during the write");
+        assert_eq!(sent_terms(&mut world, false), [stored_term].into());
+    }
+    world.sync(3);
+    world.poll(3);
+    world.network.clear();
+    assert_eq!(sent_terms(&mut world, true), [stored_term + 2].into());
+}
