@@ -201,10 +201,15 @@ pub fn admit<S: Storage>(raw: &RawNode<S>, from: NodeId, message: &Message) -> R
             }
         }
         MessageType::MsgReadIndexResp if read_origin(message) != Some(raft.id) => return Err(DropReason::Field),
-        // Only the leader transfers leadership.
-        MessageType::MsgTimeoutNow if from != raft.leader_id => return Err(DropReason::Field),
-        MessageType::MsgTimeoutNow
-        | MessageType::MsgReadIndexResp
+        MessageType::MsgTimeoutNow => {
+            // Only the leader transfers leadership. But this node may not know the leader of that term, as after a
+            // restart. raft-rs ignores a request of an earlier term.
+            let knows_leader = term == raft.term && raft.leader_id != raft::INVALID_ID;
+            if knows_leader && from != raft.leader_id {
+                return Err(DropReason::Field);
+            }
+        }
+        MessageType::MsgReadIndexResp
         | MessageType::MsgHeartbeat
         | MessageType::MsgHeartbeatResponse
         | MessageType::MsgRequestVote

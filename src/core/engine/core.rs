@@ -223,6 +223,7 @@ impl Engine {
         }
         self.release_cached_entries();
         self.finish_replay();
+        self.resume_takeover();
         self.continue_repairs(now.boottime_ns);
         self.continue_upgrades();
         self.request_snapshot_if_due();
@@ -488,6 +489,10 @@ impl Engine {
         }
         if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.cannot_campaign() {
             return Err(DropReason::CannotCampaign);
+        }
+        if message.msg_type == MessageType::MsgTimeoutNow as i32 && self.has_unapplied_entries() {
+            self.defer_takeover(message);
+            return Ok(());
         }
         // An election is under way. The answer would leave only after this node's vote, and depose the winner (rule H2).
         if message.msg_type == MessageType::MsgRequestPreVote as i32 && self.is_storing_vote_slowly() {

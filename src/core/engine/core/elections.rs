@@ -15,6 +15,13 @@ use crate::mutants::{self, Mutant};
 /// While the pre-vote of a cluster's first election is undecided, it is repeated after this many ticks.
 const FIRST_ELECTION_RETRY_TICKS: usize = 8;
 
+/// A leader's request to take over its leadership (`MsgTimeoutNow`), which waits for entries to be applied.
+struct DeferredTakeover {
+    request: Box<Message>,
+    /// After these ticks, the leader has given up the transfer.
+    remaining_ticks: usize,
+}
+
 /// When this node campaigns, and the current leader.
 pub(super) struct Elections {
     pub timeout: ElectionTimeout,
@@ -25,6 +32,7 @@ pub(super) struct Elections {
     /// The last request for a pre-vote that this node refused because it had a leader. The candidate may have detected
     /// the end of that leader's process earlier. Once this node detects the end too, it handles the request again.
     pub refused_pre_vote: Option<Box<Message>>,
+    deferred_takeover: Option<DeferredTakeover>,
     /// The term and the leader, as last reported to the application.
     pub leadership: Leadership,
 }
@@ -39,6 +47,7 @@ impl Elections {
             slow_votes: SlowVotes::new(settings.election_ticks),
             first_election_ticks,
             refused_pre_vote: None,
+            deferred_takeover: None,
             leadership: Leadership::default(),
         }
     }
@@ -64,6 +73,7 @@ impl Engine {
         self.transfers.tick(self.raw.raft.raft_log.committed);
         self.tick_leader();
         self.tick_candidacy();
+        self.tick_takeover();
         self.tick_rest();
         self.tick_repairs();
         self.tick_upgrades();
@@ -111,6 +121,39 @@ impl Engine {
         self.elections.slow_votes.tick(is_candidate.then_some(raft.term));
         if is_candidate && self.is_storing_vote_slowly() {
             self.elections.slow_votes.note_slow_own_vote();
+        }
+    }
+
+    /// Whether the engine has yet to apply committed entries, as after a restart or a catch-up.
+    pub(super) fn has_unapplied_entries(&self) -> bool {
+        let log = &self.raw.raft.raft_log;
+        log.applied < log.committed
+    }
+
+    /// Keeps a leader's request to take over until the committed entries are applied. raft-rs would ignore it while these
+    /// may change the voters, and the leader would take no proposals for an election timeout (raft-rs #144).
+    pub(super) fn defer_takeover(&mut self, request: Message) {
+        let remaining_ticks = self.settings.election_ticks;
+        self.elections.deferred_takeover = Some(DeferredTakeover { request: Box::new(request), remaining_ticks });
+    }
+
+    fn tick_takeover(&mut self) {
+        let Some(takeover) = &mut self.elections.deferred_takeover else { return };
+        takeover.remaining_ticks = takeover.remaining_ticks.saturating_sub(1);
+        if takeover.remaining_ticks == 0 {
+            self.elections.deferred_takeover = None;
+        }
+    }
+
+    /// Handles a deferred request to take over, if the committed entries are applied.
+    pub(super) fn resume_takeover(&mut self) {
+        if self.has_unapplied_entries() {
+            return;
+        }
+        if let Some(DeferredTakeover { request, .. }) = self.elections.deferred_takeover.take() {
+            // If the request is dropped, the leader gives up the transfer.
+            let _ = self.handle_message(request.from, *request);
+            self.has_more = true;
         }
     }
 
