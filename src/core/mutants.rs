@@ -300,6 +300,10 @@ pub enum Mutant {
     HungLeaderStays,
     /// A leader whose application is stalled goes on leading (rule H4).
     StalledLeaderStays,
+    /// A node whose application hangs gives work to a peer as soon as that one resumes (rule H4).
+    YieldToFirstResumed,
+    /// A leader repeats its probe, with the entries, at each heartbeat response (rule P7).
+    RepeatProbes,
     /// The election timeout runs while votes are being written (rule H2).
     ImpatientElections,
     /// Every connected voter counts towards the failures that the cluster tolerates (rule H3).
@@ -317,7 +321,7 @@ pub enum Mutant {
 #[cfg(feature = "mutants")]
 impl Mutant {
     /// All bugs.
-    pub const ALL: [Self; 143] = [
+    pub const ALL: [Self; 145] = [
         Self::AcknowledgeBeforeFsync,
         Self::AnswerEmptyReadyAtOnce,
         Self::PersistOutOfOrder,
@@ -455,6 +459,8 @@ impl Mutant {
         Self::CompactOnlyFirstGroup,
         Self::HungLeaderStays,
         Self::StalledLeaderStays,
+        Self::YieldToFirstResumed,
+        Self::RepeatProbes,
         Self::ImpatientElections,
         Self::CountEveryConnection,
         Self::RetainWithoutSkipped,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft::eraftpb::{ConfState, Entry};
+use raft::eraftpb::{ConfState, Entry, Message};
 
 use super::clock::Time;
 use super::network::MachineId;
@@ -110,6 +110,10 @@ pub enum MachineEvent<'a> {
     AskedForRead { round: &'a [u8] },
     /// A node answers a heartbeat of the leader of this term.
     AnsweredHeartbeat { term: u64, from: NodeId },
+    /// A leader sends an append to a connected follower.
+    SentAppend { group: GroupId, append: &'a Message },
+    /// Messages between these nodes may be lost, reordered or forged.
+    LinkDisturbed { one: NodeId, other: NodeId },
     /// A leader gives another node a read index.
     AnsweredRead { round: &'a [u8], term: u64, to: NodeId, index: u64 },
     /// The node has a replica of this Raft group. Not reported for the first group, which is the cluster's own log.

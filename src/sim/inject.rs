@@ -354,6 +354,7 @@ impl World {
         if forgery == Forgery::OldCommand {
             return self.send_old_command(from, to);
         }
+        self.report(to, &MachineEvent::LinkDisturbed { one: sender, other: self.machines[to].node });
         let Some(process) = self.machines[to].process.as_mut() else { return };
         // Without a route, `from` has not completed its handshake with the receiver.
         if process.network.peers.get(&sender).is_none_or(|peer| peer.route().is_none()) {

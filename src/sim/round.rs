@@ -17,7 +17,7 @@ use crate::driver::persister::batch_tasks;
 use crate::engine::bookmark::Bookmark;
 use crate::engine::membership::Change;
 use crate::engine::{Fault, GroupId, Leadership, NodeId, PersistRequest, BOOTSTRAP, FIRST_GROUP};
-use crate::messages;
+use crate::messages::NetworkEvent;
 use crate::node::admin::ToTool;
 use crate::node::round::{round, Environment};
 use crate::node::{ClockReading, Node, Output, Routes, WriteTask};
@@ -121,13 +121,16 @@ impl Environment for RunningProcess<'_> {
     }
 
     fn pass_network_events(&mut self) {
-        let Self { world, process, .. } = self;
+        let Self { world, machine, process } = self;
         world.filter_events(process);
         for event in std::mem::take(&mut process.network.events) {
-            if let messages::NetworkEvent::ToolRequest { request, .. } = &event {
+            if let NetworkEvent::ToolRequest { request, .. } = &event {
                 world.report_tool_request(request.number);
             }
-            let is_end = matches!(event, messages::NetworkEvent::ProcessEnded { .. });
+            if let NetworkEvent::Up { peer, .. } | NetworkEvent::Rerouted { peer, .. } = event {
+                world.report(*machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
+            }
+            let is_end = matches!(event, NetworkEvent::ProcessEnded { .. });
             let before = process.node.first().engine.raft_leader_id();
             let (node, routes) = process.node_and_routes();
             node.handle(event, &routes);

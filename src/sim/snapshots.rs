@@ -6,6 +6,7 @@ use std::sync::Arc;
 use raft::eraftpb::Message;
 
 use super::clock::{MS, SECOND};
+use super::event::MachineEvent;
 use super::machine::Process;
 use super::network::{MachineId, ProcessId};
 use super::world::{ScheduledEvent, World};
@@ -20,6 +21,8 @@ impl World {
         let (pid, peer) = (process.pid, message.to);
         let file = self.machines[pid.machine].storage.snapshots.open(name);
         let target = self.snapshot_receiver(process, peer);
+        // It has its own connection, so it can overtake appends.
+        self.report(pid.machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
         let duration_max = [20 * MS, 300 * MS, 3000 * MS][self.rng.usize(0..3)];
         let at = self.now + self.rng.u64(MS..duration_max) + self.plan.link_bandwidth.time_for(|| name.bytes as usize);
         let at = at + self.move_time(name.group);

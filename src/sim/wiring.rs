@@ -7,8 +7,11 @@
 
 use std::rc::Rc;
 
+use raft::eraftpb::MessageType;
+
 use super::clock::{Time, MS, SECOND};
 use super::costs::packet_bytes;
+use super::event::MachineEvent;
 use super::machine::Process;
 use super::network::{event_of_packet, ConnectionId, MachineId, Packet, ProcessId, ACCEPTOR, DIALLER};
 use super::round::fingerprint;
@@ -345,6 +348,11 @@ impl World {
             let Some(id) = process.network.peers.get(&peer).and_then(super::network::PeerConnections::route) else {
                 continue;
             };
+            if let Packet::Raft(group, message) = &packet {
+                if message.get_msg_type() == MessageType::MsgAppend {
+                    self.report(process.pid.machine, &MachineEvent::SentAppend { group: *group, append: message });
+                }
+            }
             self.send(process.pid, id, packet);
         }
     }
@@ -381,6 +389,7 @@ impl World {
         // Nodes rely on TCP for these reports, and repeat them only on a new connection.
         if is_lost && !matches!(packet, Packet::Groups(_)) {
             self.figures.lost += 1;
+            self.report(from, &MachineEvent::LinkDisturbed { one: peer, other: recipient });
             return;
         }
         let newest = self.network.newest.entry((from, to.machine)).or_default();

@@ -58,6 +58,7 @@ use super::level::{self, KnownLevels, Level};
 use super::log_view::LogView;
 use super::persist::{PersistQueue, PersistRequest};
 use super::replay::ReplayRecord;
+use super::route_changes::RouteChanges;
 use super::session::Verdict;
 use super::snapshots::Snapshots;
 use super::time::Now;
@@ -113,6 +114,7 @@ struct Writes {
 struct Peers {
     /// The connected peers.
     pub connected: BTreeSet<NodeId>,
+    pub route_changes: RouteChanges,
     /// The nodes whose application hangs, which may include this one (rule G11).
     pub hung: Vec<NodeId>,
     /// Those of them that are stalled (rule H4).
@@ -192,6 +194,7 @@ impl Engine {
         self.save_time_if_closing(now);
         self.poll_at_rest();
         self.campaign_early_if_due(now);
+        self.peers.route_changes.resume_followers(&mut self.raw);
         self.has_more = true;
         let applied_bytes_limit = self.applier.applied_bytes + self.applied_bytes_per_poll;
         for _ in 0..READIES_PER_POLL {
@@ -386,7 +389,7 @@ impl Engine {
     /// they would make the leader step down. The election would wait for the same disks, while commands pile up for the
     /// next long write.
     ///
-    /// Such an answer claims only the term, which must be durable (rule P1). It also makes the leader send more
+    /// Such an answer claims only the term, which must be durable (rule P1). It makes a leader of 0.4.0 send more
     /// entries, so the answers end when too many wait for the disk, or when the disk hangs (rule H1). The node decides
     /// that: this group's write may have to wait for another group's, so its own wait says little about the disk.
     fn answer_heartbeats_despite_write(&self, held: &mut Vec<Message>, immediate: &mut Vec<Message>) {
@@ -523,6 +526,11 @@ impl Engine {
     pub fn handle_connected(&mut self, peer: NodeId) {
         self.handle_disconnected(peer);
         self.peers.connected.insert(peer);
+    }
+
+    /// Messages to this peer take another connection from now on. None is lost, but they may overtake earlier ones.
+    pub fn handle_rerouted(&mut self, peer: NodeId) {
+        self.peers.route_changes.begin(&mut self.raw, peer);
     }
 
     /// The connection to this peer has ended. Messages may be lost.

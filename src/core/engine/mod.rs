@@ -18,6 +18,7 @@
 //! | [`tokens`] | fencing tokens that only grow, also after a restore |
 //! | `proposals`, `reads`, `calls`, `watches` | pending commands, ReadIndex rounds, and other calls that wait |
 //! | [`send_budget`] | how many bytes of commands may be in flight |
+//! | `flow_control`, `route_changes` | what a leader sends while it waits for a follower's response |
 //! | `leader_state`, `appended`, `changes`, `commit_broadcast`, `snapshot_catch_up`, `lag` | the state of a leader |
 //! | `election_timeout`, `succession`, `slow_votes`, `transfer`, `quorum` | when to campaign, leadership transfers, majorities |
 //! | `snapshots`, `snapshot_phase` | when a snapshot is taken, and which one the node uses |
@@ -42,6 +43,7 @@ pub mod coordination;
 mod core;
 mod election_timeout;
 pub mod epoch;
+mod flow_control;
 pub mod formation;
 pub mod group_table;
 pub mod keys;
@@ -57,6 +59,7 @@ mod quorum;
 mod reads;
 pub mod replay;
 mod replicated;
+mod route_changes;
 pub mod send_budget;
 mod session;
 mod slow_votes;

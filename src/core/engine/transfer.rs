@@ -12,7 +12,7 @@ use raft::{ProgressState, RawNode, StateRole};
 
 use super::calls::{Waiter, WaitingCalls};
 use super::log_view::LogView;
-use super::{CallEnd, Effect, Failure, NodeId, Token};
+use super::{flow_control, CallEnd, Effect, Failure, NodeId, Token};
 use crate::mutants::{self, Mutant};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -192,15 +192,26 @@ impl Transfers {
         if should_start && self.check_any_target(raw, connected).is_ok() {
             self.stage = TransferStage::Waiting { term: raw.raft.term };
         }
-        if let TransferStage::Waiting { term } = self.stage {
-            if let Some(to) = self.best_target(raw, connected).filter(|_| is_leader_in(raw, term)) {
-                raw.transfer_leader(to);
-                if !self.step_down_targets.is_empty() {
-                    self.step_down_pause_ticks = self.election_ticks;
-                }
-                self.stage = TransferStage::Started { term, to };
-            }
+        self.start_if_ready(raw, connected);
+    }
+
+    /// Lets raft-rs begin a waiting transfer, if a target is ready.
+    fn start_if_ready(&mut self, raw: &mut RawNode<LogView>, connected: &BTreeSet<NodeId>) {
+        let TransferStage::Waiting { term } = self.stage else { return };
+        if !is_leader_in(raw, term) {
+            return;
         }
+        let Some(to) = self.best_target(raw, connected) else {
+            for peer in connected {
+                flow_control::probe_if_idle(raw, *peer);
+            }
+            return;
+        };
+        raw.transfer_leader(to);
+        if !self.step_down_targets.is_empty() {
+            self.step_down_pause_ticks = self.election_ticks;
+        }
+        self.stage = TransferStage::Started { term, to };
     }
 
     /// The new leader, or why the transfer has failed; `None` if there is no transfer, or it has not ended.
@@ -262,12 +273,8 @@ impl Transfers {
         let ready =
             others.filter(|voter| self.required_target().is_none_or(|named| named == *voter)).filter_map(|voter| {
                 let progress = prs.get(voter).filter(|_| connected.contains(&voter))?;
-                let is_caught_up = match progress.state {
-                    ProgressState::Replicate => progress.matched >= self.committed,
-                    // After a reconnect raft-rs stays in this state until there is something to send.
-                    ProgressState::Probe => progress.matched == raft.raft_log.last_index(),
-                    ProgressState::Snapshot => false,
-                };
+                // A voter that has reconnected must first answer a probe. Until then it may not know its leader.
+                let is_caught_up = progress.state == ProgressState::Replicate && progress.matched >= self.committed;
                 (is_caught_up && progress.recent_active).then_some((progress.matched, voter))
             });
         ready.max().map(|(_, voter)| voter)

@@ -57,6 +57,10 @@ impl Node {
                     });
                     self.note_connected(peer);
                     self.send_reports(peer);
+                } else {
+                    for replica in self.groups.iter_mut().chain([&mut self.replica]) {
+                        replica.engine.handle_rerouted(peer);
+                    }
                 }
             }
             NetworkEvent::Down { peer, reason, clean } => {

@@ -16,7 +16,7 @@
 //! | `locks`, `fences`, `groups` | locks and timers, commands under them, and the Raft groups besides the cluster's own log |
 //! | `shards` | every process is present, and runs its part of the shards |
 //! | `backups` | a backup has everything that was applied before its request |
-//! | `entries`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, of an overload, of idle groups, and of the log |
+//! | `entries`, `catch_up`, `drain`, `idle`, `log_bytes`, `log_budget` | costs: of a command, a catch-up, an overload, idle groups and the log |
 //! | `progress` | commands commit beside machines that half work, and the status says truly how many may stop |
 //! | `stalls` | leadership leaves a stalled application, if another one runs |
 //! | `twins` | members that have admitted different copies of one node say so |
@@ -29,6 +29,7 @@ mod append_only;
 mod awaits;
 mod backups;
 mod bounds;
+mod catch_up;
 mod commits;
 mod completeness;
 mod deposed;
@@ -241,6 +242,7 @@ impl Checkers {
             ("groups are isolated", Box::<groups::GroupsChecker>::default()),
             ("backups are not stale", Box::<backups::Backups>::default()),
             ("one entry for a command", Box::new(entries::Entries::new(plan))),
+            ("a catch-up sends few bytes twice", Box::<catch_up::CatchUp>::default()),
             ("an overload drains", Box::new(drain::Drain::new(plan))),
             ("idle groups rest", Box::new(idle::Idle::new(plan))),
             ("bounded logs", Box::new(log_bytes::LogBytes::new(plan))),

@@ -62,6 +62,7 @@ impl Engine {
         self.calls.proposals.tick();
         self.calls.reads.tick();
         self.writes.queue.tick();
+        self.peers.route_changes.tick();
         self.snapshots.tick();
         self.tick_exports();
         let has_export_failed = self.exports.as_ref().is_some_and(|exports| exports.has_failed());

@@ -5,6 +5,7 @@ use raft::{StateRole, Storage};
 
 use super::Engine;
 use crate::engine::carried_time::{leaders_time, LogId};
+use crate::engine::flow_control;
 use crate::engine::log_view::LogView;
 use crate::engine::time::Now;
 use crate::engine::Effect;
@@ -27,7 +28,7 @@ impl Engine {
         }
         let (term, stamp_ns) = (message.term, leaders_time(&message));
         // `step` returns an error for responses of nodes that are no longer members: they are ignored.
-        let _ = self.raw.step(message);
+        let _ = flow_control::step(&mut self.raw, &self.peers.route_changes, message);
         let raft = &self.raw.raft;
         // Only a log that ends with an entry of this leader is known to be a prefix of the leader's log.
         if let Some(stamp_ns) = stamp_ns.filter(|_| raft.term == term && raft.raft_log.last_term() == term) {

@@ -411,3 +411,60 @@ fn the_target_of_a_call_that_has_ended_blocks_no_other_transfer() {
     world.tick(2);
     assert_eq!(world.machine(1).transferred, [(8, 2)]);
 }
+
+/// Node 1 leads, and node 3 has started again with these commands in its log. It has had no message yet.
+fn with_restarted_follower(commands: Token) -> TestCluster {
+    let mut world = TestCluster::led_by(1, 3);
+    for token in 0..commands {
+        world.propose(1, 100 + token, &vec![7; 600_000]);
+        world.settle();
+    }
+    world.tick(2);
+    world.start_again(3, None);
+    world
+}
+
+fn timeout_now(term: u64) -> Message {
+    Message { msg_type: MessageType::MsgTimeoutNow as i32, from: 1, to: 3, term, ..Default::default() }
+}
+
+/// A follower of release 0.4.0 drops the request unless it knows its leader, and so does any pre-candidate.
+#[test]
+fn a_follower_that_has_just_restarted_learns_its_leader_before_it_is_asked_to_take_over() {
+    let mut world = with_restarted_follower(0);
+    world.poll(3);
+    world.machine(3).engine.raw.raft.become_pre_candidate();
+    transfer(&mut world, 1, 7, Some(3));
+    world.settle();
+    assert_eq!(world.machine(1).transferred, [(7, 3)]);
+    assert_eq!(world.machine(3).refused, []);
+}
+
+/// A leader of release 0.4.0 sends no probe first, nor does one that steps down.
+#[test]
+fn a_follower_takes_over_from_a_leader_that_it_does_not_know_and_ignores_a_late_request() {
+    let mut world = with_restarted_follower(0);
+    world.poll(3);
+    let term = world.machine(1).leadership.term;
+    for _ in 0..2 {
+        assert_eq!(world.machine(3).engine.handle_message(1, timeout_now(term)), Ok(()));
+        world.settle();
+        assert_eq!(world.machine(1).engine.leader(), (Some(3), term + 1));
+    }
+}
+
+#[test]
+fn a_follower_that_replays_a_long_log_takes_over_afterwards_unless_the_leader_has_given_up() {
+    for (ticks, leader) in [(0, 3), (ELECTION_TICKS, 1)] {
+        let mut world = with_restarted_follower(10);
+        let term = world.machine(1).leadership.term;
+        let engine = &mut world.machine(3).engine;
+        engine.handle_message(1, timeout_now(term)).unwrap();
+        (0..ticks).for_each(|_| engine.handle_tick());
+        world.settle();
+        while world.machine(3).engine.has_more() {
+            world.settle();
+        }
+        assert_eq!(world.machine(2).leadership.leader, Some(leader));
+    }
+}
