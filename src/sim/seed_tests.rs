@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
-use super::clock::SECOND;
+use super::clock::{Time, MS, SECOND};
 use super::groups::BUSY_PAUSE;
-use super::plan::{Fault, Plan, Target};
+use super::health::{FAULTS_BEGIN, STALL_LASTS};
+use super::plan::{scheduled, Fault, Plan, Target};
 use super::run;
 use super::shrink::shrink;
 use super::world::{RunFigures, World};
@@ -131,6 +132,7 @@ fn packets_are_lost_late_and_repeated_and_so_are_clients_commands() {
 fn deliberate_bugs_are_found() {
     let expected = [
         (Mutant::SkipSessionTable, "exactly once"),
+        (Mutant::RepeatProbes, "a catch-up sends few bytes twice"),
         (Mutant::TimedOutMeansNotCommitted, "reported outcomes are correct"),
         (Mutant::BarrierIgnoresCursor, "linearizability"),
         (Mutant::StampFromApplied, "time never runs back"),
@@ -183,7 +185,7 @@ fn deliberate_bugs_are_found() {
         (Mutant::NumberClaimsAnew, "one holder at a time"),
     ];
     let missed = parking_lot::Mutex::new(Vec::new());
-    on_all_processors(expected.into_iter().take(rounds(5, usize::MAX)), |(mutant, checker)| {
+    on_all_processors(expected.into_iter().take(rounds(6, usize::MAX)), |(mutant, checker)| {
         if find_mutant(mutant, Some(checker), SEEDS_PER_MUTANT).is_none() {
             missed.lock().push((mutant, checker));
         }
@@ -296,6 +298,41 @@ fn h4_a_stalled_leader_hands_over_if_another_application_runs() {
         with_stalls().take_while(|plan| plan.seed <= SEEDS_PER_MUTANT).find_map(|plan| run(&plan, false).violation);
     set_mutant(None);
     assert_eq!(found.map(|violation| violation.checker), Some("a stalled leader hands over"));
+}
+
+/// Runs in which all applications stall together, and the leader's resumes `delay` after the others.
+fn common_stalls(delay: Time) -> impl Iterator<Item = Plan> {
+    let stalls_all = |plan: &Plan| plan.stalled_applications().contains(&Target::Machine(0));
+    (1..).map(Plan::new).filter(stalls_all).map(move |mut plan| {
+        let longer = Fault::BlockApplication { target: Target::LeaderOr(0), lasts: STALL_LASTS + delay };
+        plan.faults.push(scheduled(FAULTS_BEGIN, longer));
+        plan
+    })
+}
+
+#[test]
+fn h4_leadership_stays_when_all_applications_resume_at_about_the_same_time() {
+    let plans = [0, 50 * MS, 2 * SECOND].into_iter().flat_map(|delay| common_stalls(delay).take(rounds(2, 20)));
+    on_all_processors(plans, |plan| {
+        let violation = run(&plan, false).violation;
+        assert!(violation.is_none(), "seed {}: {violation:?}", plan.seed);
+    });
+    set_mutant(Some(Mutant::YieldToFirstResumed));
+    let found = common_stalls(SECOND).take(1).find_map(|plan| run(&plan, false).violation);
+    set_mutant(None);
+    assert_eq!(found.map(|violation| violation.checker), Some("a stalled leader hands over"));
+}
+
+#[test]
+fn h4_a_leader_that_stays_stalled_after_the_others_have_resumed_hands_over() {
+    let plan = common_stalls(10 * SECOND).next().unwrap();
+    let mut world = World::new(&plan, false);
+    let mut leader_at = |time| {
+        while world.step(time) {}
+        world.resolve(Target::LeaderOr(0))
+    };
+    let others_resume = FAULTS_BEGIN + STALL_LASTS;
+    assert_ne!(leader_at(others_resume), leader_at(others_resume + 5 * SECOND));
 }
 
 #[test]

@@ -2,10 +2,12 @@
 //! node waits for it, and it gets no new vote, group, leadership or client (rule G11). If the hang lasts, and the
 //! application makes no progress, it becomes a stall (`stalls`).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Node;
 use crate::engine::NodeId;
+use crate::mutants::{self, Mutant};
 
 /// An application hangs after this time without a heartbeat. It sends one at least every second.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -13,11 +15,19 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// A longer time between two ticks means that the whole process was suspended, which says nothing about the application.
 const TICK_GAP_MAX: Duration = Duration::from_millis(500);
 
+/// While this node's application hangs, a peer that has resumed still counts as hung for this time. Applications that
+/// have paused together, as at a breakpoint or in one slow entry, resume at slightly different times. Leadership should
+/// not move to the one that happens to be first (rule H4).
+const RESUME_GRACE: Duration = Duration::from_secs(3);
+
 #[derive(Default)]
 pub(super) struct Hangs {
     /// The time since the last heartbeat; `None` before the first.
     silence: Option<Duration>,
     ticked_at: Duration,
+    /// The peers that count as hung, each with the last time at which its report said so.
+    peers: BTreeMap<NodeId, Duration>,
+    /// These peers, and this node if it hangs.
     nodes: Vec<NodeId>,
 }
 
@@ -39,7 +49,10 @@ impl Node {
         hangs.silence = hangs.silence.map(|silence| silence + passed).filter(|_| !self.closing.has_begun());
         // An application can stall in its replay, before its first heartbeat.
         let is_hung = hangs.silence >= Some(SILENCE_MAX) || self.stalls.of(me).is_some();
-        let nodes = self.groups.survey.hung_peers().chain(is_hung.then_some(me)).collect::<Vec<_>>();
+        let has_grace = is_hung && !mutants::on(Mutant::YieldToFirstResumed);
+        hangs.peers.retain(|_, reported_at| has_grace && now < *reported_at + RESUME_GRACE);
+        hangs.peers.extend(self.groups.survey.hung_peers().map(|peer| (peer, now)));
+        let nodes = hangs.peers.keys().copied().chain(is_hung.then_some(me)).collect::<Vec<_>>();
         if nodes == hangs.nodes {
             return;
         }

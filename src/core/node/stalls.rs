@@ -39,7 +39,7 @@ pub(super) struct Stalls {
     pace: Pace,
     /// The stalled members, which may include this node, with a description of what each is running.
     members: BTreeMap<NodeId, String>,
-    /// While this node is stalled: the peers that report that they keep up.
+    /// While this node is stalled: the peers that report that they keep up, and do not count as hung.
     peers_keeping_up: Vec<NodeId>,
 }
 
@@ -215,7 +215,8 @@ impl Node {
     /// Wakes the idle groups that a stalled node leads once a peer can take them over. `groups::upkeep` transfers them.
     fn wake_groups_for_successors(&mut self) {
         let is_stalled = self.stalls.of(self.id).is_some();
-        let peers = if is_stalled { self.groups.survey.peers_whose_pace_is(true).collect() } else { Vec::new() };
+        let mut peers = if is_stalled { self.groups.survey.peers_whose_pace_is(true).collect() } else { Vec::new() };
+        peers.retain(|peer| !self.hung_nodes().contains(peer));
         if peers.iter().any(|peer| !self.stalls.peers_keeping_up.contains(peer)) {
             self.request_turns_for_leaders();
         }

@@ -1,5 +1,5 @@
-//! A stalled leader hands over to a machine whose application runs, and a stall causes no other election (rule H4).
-//! `health` has the faults.
+//! A stalled leader hands over to a machine whose application runs, and a stall causes no other election (rule H4),
+//! not even when it ends. `health` has the faults.
 
 use super::{Checker, EventContext, Verdict};
 use crate::clock::{Time, SECOND};
@@ -40,11 +40,14 @@ impl Stalls {
 
 impl Checker for Stalls {
     fn on_event(&mut self, &EventContext { now, machine, .. }: &EventContext, event: &MachineEvent) -> Verdict {
-        if self.targets.is_empty() || now >= FAULTS_BEGIN + STALL_LASTS {
+        if self.targets.is_empty() {
             return Ok(());
         }
         match event {
             MachineEvent::Leads { .. } if now < FAULTS_BEGIN => self.first_leader = Some(machine),
+            MachineEvent::Leads { .. } if now >= FAULTS_BEGIN + STALL_LASTS => {
+                return Err("it has become the leader when the stalled applications resumed".to_owned());
+            }
             MachineEvent::Leads { .. } if self.is_stalled(machine) => {
                 return Err("it has become the leader, although its application is stalled".to_owned());
             }
