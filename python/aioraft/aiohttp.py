@@ -292,9 +292,9 @@ def on_leader(
 
     The redirect (307) leads to the same path at the leader's HTTP address, which the leader sets with
     `Node(metadata={"http": "http://10.0.0.1:8080"})`. With `proxy` the node forwards the request, and streams the
-    bodies in both directions; websockets are always redirected. A forwarded request returns 502 if the leader exits or
-    hangs, in which case it may have processed the request. Without a leader, or without its address, the response is
-    503, with Retry-After.
+    bodies in both directions; websockets are always redirected. A request that may change state is forwarded at most
+    once. The response is 502 if the leader exits or hangs, in which case it may have processed the request. It is 503,
+    with Retry-After, if the request was never sent: there is no leader, or it has no address, or cannot be reached.
 
     A middleware may read the body with `request.read()`, `text()` or `json()`. If it has consumed the body as a stream,
     the request cannot be forwarded, and the response is 500. The handler may be a method, including a `web.View`

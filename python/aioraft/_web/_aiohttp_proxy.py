@@ -4,19 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from types import SimpleNamespace
 from typing import Final
 
 from aiohttp import (
     ClientConnectionError,
-    ClientConnectorError,
     ClientError,
     ClientSession,
     ClientTimeout,
     DummyCookieJar,
     StreamReader,
     TCPConnector,
+    TraceConfig,
     web,
 )
 from multidict import CIMultiDict, CIMultiDictProxy
@@ -41,6 +43,10 @@ _HOP_BY_HOP: Final = frozenset(
         "upgrade",
     }
 )
+_SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
+"""The methods that change no state (RFC 9110, 9.2.1)."""
+_IDLE_TIMEOUT_MAX_S: Final = 0.25
+"""Far below the default keep-alive timeouts of servers, such as gunicorn's two seconds."""
 _CONNECT_TIMEOUT_S: Final = 2.0
 _SILENCE_S: Final = 5.0
 """How long the forwarder waits for data from a former leader that this node is no longer connected to. If that process
@@ -74,8 +80,8 @@ class Forwarder:
 
         Gives up once `is_leader_alive` returns false and no data has arrived for `_SILENCE_S`.
 
-        The answer is 503 if the leader certainly did not get the request, and 502 if it may have carried it out.
-        The answer names no addresses: they are only in the log messages.
+        A request that may change state is sent at most once. If the leader does not respond, the answer is 503 if the
+        request was never sent, and otherwise 502. It names no addresses: they are only in the log messages.
         """
         if _FORWARDED_HEADER in request.headers:
             raise unavailable(
@@ -83,26 +89,25 @@ class Forwarder:
             )
         body = await _whole_body(request)
         if self._session is None:
-            self._session = ClientSession(
-                # By default aiohttp allows 100 connections, so that 100 streams would keep all other requests waiting.
-                connector=TCPConnector(limit=0),
-                auto_decompress=False,
-                cookie_jar=DummyCookieJar(),
-                timeout=ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S),
-                skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
-            )
+            self._session = _create_session(_idle_timeout_s(request.protocol.keepalive_timeout))
         headers = _end_to_end_headers(request.headers)
         if _is_decompressed(request):
             # The body is forwarded without compression, as a handler here would read it.
             headers.popall("Content-Encoding", None)
             headers.popall("Content-Length", None)
         headers[_FORWARDED_HEADER] = "1"
+        delivery = _Delivery(is_repeatable=request.method in _SAFE_METHODS and body is None)
         response: web.StreamResponse | None = None
         try:
             async with (
                 _timeout_if_leader_lost(is_leader_alive) as record_activity,
                 self._session.request(
-                    request.method, target, headers=headers, data=body, allow_redirects=False
+                    request.method,
+                    target,
+                    headers=headers,
+                    data=body,
+                    allow_redirects=False,
+                    trace_request_ctx={"delivery": delivery},
                 ) as upstream,
             ):
                 record_activity()
@@ -115,10 +120,10 @@ class Forwarder:
                     await response.write(part)
                 await response.write_eof()
                 return response
-        except ClientConnectorError as error:
-            _log.warning("a request could not be forwarded to the leader: %s", error)
-            raise unavailable("the leader cannot be reached: try again") from error
         except (ClientError, TimeoutError) as error:
+            if not delivery.is_sent:
+                _log.warning("a request could not be forwarded to the leader: %s", error)
+                raise unavailable("the leader cannot be reached: try again") from error
             if response is not None and response.prepared:
                 raise  # break the connection, so that the client does not treat a partial answer as complete
             _log.warning("the leader did not respond to a forwarded request: %r", error)
@@ -127,39 +132,66 @@ class Forwarder:
             ) from error
 
 
-class _Body(AsyncIterator[bytes]):
-    """A request body that is sent to the leader at most once.
+@dataclasses.dataclass
+class _Delivery:
+    """The state of one forwarded request, across aiohttp's attempts to send it."""
 
-    aiohttp retries a PUT whose connection breaks. The leader could then commit it twice, or with older releases of
-    aiohttp, commit only the unread rest of its body.
+    is_repeatable: bool
+    is_sent: bool = False
+
+
+def _idle_timeout_s(server_timeout_s: float | None) -> float:
+    """Return how long an idle connection may be reused. The leader probably has this server's keep-alive timeout.
+
+    If the leader closed a connection just as a request was sent, that request would fail, and could not be retried. But
+    a new connection for each request would use up the ports under load.
     """
-
-    def __init__(self, already_read: bytes, rest: StreamReader) -> None:
-        self._already_read, self._rest = already_read, rest
-        self._has_begun = False
-
-    def __aiter__(self) -> AsyncIterator[bytes]:
-        if self._has_begun:
-            raise ClientConnectionError("the connection broke, and the request body cannot be sent again")
-        return self
-
-    async def __anext__(self) -> bytes:
-        self._has_begun = True
-        part = self._already_read or await self._rest.readany()
-        self._already_read = b""
-        if not part:
-            raise StopAsyncIteration
-        return part
+    if server_timeout_s is None:
+        return _IDLE_TIMEOUT_MAX_S
+    return min(server_timeout_s / 4, _IDLE_TIMEOUT_MAX_S)
 
 
-async def _whole_body(request: web.Request) -> _Body | None:
+def _create_session(idle_timeout_s: float) -> ClientSession:
+    tracing = TraceConfig()
+    tracing.on_request_headers_sent.append(_before_sending)
+    return ClientSession(
+        # By default aiohttp allows 100 connections, so that 100 streams would keep all other requests waiting.
+        connector=TCPConnector(limit=0, keepalive_timeout=idle_timeout_s),
+        auto_decompress=False,
+        cookie_jar=DummyCookieJar(),
+        timeout=ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S),
+        skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+        trace_configs=[tracing],
+    )
+
+
+async def _before_sending(_session: ClientSession, context: SimpleNamespace, _parameters: object) -> None:
+    """Record that a request is sent, and prevent a second attempt unless that is harmless.
+
+    aiohttp retries a PUT or DELETE whose connection breaks, and has no public setting against that. The leader would
+    commit it twice. Despite its name, `on_request_headers_sent` runs before the first byte of each attempt is written.
+    """
+    delivery: _Delivery = context.trace_request_ctx["delivery"]
+    if delivery.is_sent and not delivery.is_repeatable:
+        raise ClientConnectionError("the connection broke, and the request must not be sent again")
+    delivery.is_sent = True
+
+
+async def _stream_body(already_read: bytes, rest: StreamReader) -> AsyncIterator[bytes]:
+    if already_read:
+        yield already_read
+    async for part in rest.iter_any():
+        yield part
+
+
+async def _whole_body(request: web.Request) -> AsyncIterator[bytes] | None:
     """Return the body to forward. Raises status 500 if any part of it has been consumed and is no longer available."""
     if not request.body_exists:
         return None
     content = request.content
     cached = await request.read() if content.at_eof() else b""  # aiohttp caches what `read`, `text` and `json` consume
     if len(cached) == content._cursor:  # it has no public count of the consumed bytes
-        return _Body(cached, content)
+        return _stream_body(cached, content)
     _log.error(
         "on_leader(proxy=True) cannot forward a request, because a middleware has consumed its body through "
         "request.content, multipart(), or post() of a multipart form: use request.read() there, or redirect instead"
