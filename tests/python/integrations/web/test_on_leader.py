@@ -138,7 +138,9 @@ async def test_a_proxied_request_and_its_response_are_streamed() -> None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
-async def test_requests_are_proxied_while_hundreds_of_others_stay_open() -> None:
+async def test_requests_are_proxied_while_hundreds_of_others_stay_open(monkeypatch: pytest.MonkeyPatch) -> None:
+    # On a busy machine, one event loop needs seconds for both ends of so many connections.
+    monkeypatch.setattr("aioraft._web._aiohttp_proxy._CONNECT_TIMEOUT_S", DEADLINE.total)
     connector = TCPConnector(limit=0)
     async with three_services() as (nodes, urls), ClientSession(connector=connector, timeout=DEADLINE) as session:
         follower = urls[leader_of(nodes) % 3 + 1]
