@@ -88,8 +88,8 @@ pub(super) struct SessionState {
 pub(super) struct DialFailures {
     /// A node has redirected this client, so the next failure needs no warning.
     pub is_redirected: bool,
-    /// The number of consecutive nodes that have refused this client because of its options.
-    pub consecutive_refusals: usize,
+    /// The addresses at which the last attempt was refused because of this client's options, before its first session.
+    pub refused_at: Vec<Address>,
     /// Why the last attempt to reach a node has failed.
     pub last_error: Option<String>,
     pub log_limiter: LogLimiter<Duration>,
@@ -520,7 +520,7 @@ impl<C: Connection> Client<C> {
                 self.check_recoveries(reached.recoveries, reached.lineage);
                 let mut link = Link::new(reached, connection, address, self.settings.silence_timeout, now);
                 self.greet(&mut link);
-                self.failures.consecutive_refusals = 0;
+                self.failures.refused_at.clear();
                 match &self.links.host {
                     None => {
                         self.links.host = Some(link);
@@ -534,14 +534,25 @@ impl<C: Connection> Client<C> {
                 self.handle_dial_failure(&address, &reason, now);
             }
             Err(DialError { reason, is_misconfiguration }) => {
-                self.failures.consecutive_refusals =
-                    if is_misconfiguration { self.failures.consecutive_refusals + 1 } else { 0 };
                 self.handle_dial_failure(&address, &reason, now);
-                if !self.session.has_started && self.failures.consecutive_refusals >= self.settings.addresses.len() {
-                    let message = format!("all nodes have refused this client; {address}: {reason}");
-                    self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
+                self.failures.refused_at.retain(|other| *other != address);
+                if is_misconfiguration {
+                    self.handle_misconfiguration(&address, &reason);
                 }
             }
+        }
+    }
+
+    /// Fails the client's start once all given nodes have refused it. A running client keeps trying, because its
+    /// certificate may be renewed. So does the client of a group, which is part of a running client.
+    fn handle_misconfiguration(&mut self, address: &Address, reason: &str) {
+        if self.session.has_started || self.settings.group.is_some() || self.links.host.is_some() {
+            return;
+        }
+        self.failures.refused_at.push(address.clone());
+        if self.settings.addresses.iter().all(|given| self.failures.refused_at.contains(given)) {
+            let message = format!("all nodes have refused this client; {address}: {reason}");
+            self.fatal = Some(Fatal { is_misconfigured: true, ..Fatal::new(message) });
         }
     }
 

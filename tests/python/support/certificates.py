@@ -21,8 +21,9 @@ DEFAULT_LIFETIME = 400 * DAY
 class Authority:
     """A CA that writes its own certificate, and those that it signs, to `folder`."""
 
-    def __init__(self, folder: pathlib.Path, name: str = "ca") -> None:
+    def __init__(self, folder: pathlib.Path, name: str = "ca", life: datetime.timedelta = DEFAULT_LIFETIME) -> None:
         self.folder = folder
+        self._life = life
         self.file = folder / f"{name}.pem"
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
@@ -42,6 +43,7 @@ class Authority:
         role: str | None = None,
         life: datetime.timedelta = DEFAULT_LIFETIME,
         key: ec.EllipticCurvePrivateKey | None = None,
+        usage: x509.ObjectIdentifier | None = None,
     ) -> aioraft.TLS:
         """Write a new certificate to `name`.pem, and its key (`key`, or a new one) to `name`.key."""
         names: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_address(host))]
@@ -50,6 +52,8 @@ class Authority:
         key = key or ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         certificate = self._certificate(subject, key, life).add_extension(x509.SubjectAlternativeName(names), False)
+        if usage is not None:
+            certificate = certificate.add_extension(x509.ExtendedKeyUsage([usage]), False)
         cert, key_file = self.folder / f"{name}.pem", self.folder / f"{name}.key"
         key_file.write_bytes(
             key.private_bytes(
@@ -60,7 +64,7 @@ class Authority:
         return aioraft.TLS(cert=cert, key=key_file, ca=self.file)
 
     def _signed_ca(self, other: Authority) -> bytes:
-        ca = self._certificate(other._name, other._key, DEFAULT_LIFETIME)
+        ca = self._certificate(other._name, other._key, other._life)
         return self._signed(ca.add_extension(x509.BasicConstraints(True, None), True))
 
     def _certificate(

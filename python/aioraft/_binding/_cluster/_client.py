@@ -129,8 +129,9 @@ class Client(Calls[Any]):
         """Connect to a node. `async with` does this.
 
         While no node is reachable, the client retries and logs a warning. It raises `ReadTimeoutError` after the
-        `timeout` passed to `connect`, and `ConfigError` if the nodes belong to another cluster or run an incompatible
-        version. If the call fails or is cancelled, it leaves nothing open; create a new client to retry.
+        `timeout` passed to `connect`, and `ConfigError` if all given nodes reject its certificate, belong to another
+        cluster or run an incompatible version. If the call fails or is cancelled, it leaves nothing open; create a new
+        client to retry.
         """
         if self._closing:
             raise NodeClosedError(f"{self._display_name} is closed: call connect() to create a new client")

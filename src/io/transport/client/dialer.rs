@@ -17,7 +17,7 @@ use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeEr
 use crate::transport::client::socket;
 use crate::transport::common::sockets::{configure, connect};
 use crate::transport::tls::certificate;
-use crate::transport::tls::secure::{self, TlsHandshakeError};
+use crate::transport::tls::secure;
 use crate::transport::tls::stream;
 use crate::transport::tls::{TlsError, TlsFiles};
 
@@ -53,9 +53,29 @@ pub enum ConnectError {
     /// This side's certificate files cannot be used.
     #[error("{0}")]
     Tls(#[from] TlsError),
+    /// The name stands for several nodes. One has refused the client, but another may accept it later.
+    #[error("{0}; another node of this name cannot be reached")]
+    PartlyRefused(Box<Self>),
 }
 
 impl ConnectError {
+    /// The error for a name whose IP addresses have all failed. A misconfiguration says more than other failures.
+    fn of_name(failures: Vec<(SocketAddr, Self)>) -> Self {
+        let (mut refused, mut unreached): (Vec<_>, Vec<_>) =
+            failures.into_iter().partition(|(_, error)| error.is_misconfiguration());
+        if let Some((endpoint, error)) = refused.pop() {
+            // An address of the other IP version is usually the same machine, as with "localhost".
+            if unreached.iter().any(|(other, _)| other.is_ipv4() == endpoint.is_ipv4()) {
+                return Self::PartlyRefused(Box::new(error));
+            }
+            return error;
+        }
+        match unreached.pop() {
+            Some((_, error)) => error,
+            None => Self::Io(io::Error::new(io::ErrorKind::NotFound, "the name has no address")),
+        }
+    }
+
     /// Whether the error probably comes from a wrong configuration of the client.
     pub fn is_misconfiguration(&self) -> bool {
         use ClientHandshakeError::{ByThem, ByUs};
@@ -96,7 +116,7 @@ impl ClientDialer {
             Address::Tcp(name) => name,
         };
         let endpoints = with_timeout("looking it up", self.connect_timeout, tokio::net::lookup_host(name)).await?;
-        let mut last_error = ConnectError::Io(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
+        let mut failures = Vec::new();
         for endpoint in endpoints {
             let reached = async {
                 let stream = with_timeout("connecting", self.connect_timeout, connect(endpoint)).await?;
@@ -108,12 +128,10 @@ impl ClientDialer {
             };
             match reached.await {
                 Ok(reached) => return Ok(reached),
-                // Keep the earlier error: a misconfiguration says more than a failure at another IP address.
-                Err(_) if last_error.is_misconfiguration() => {}
-                Err(error) => last_error = error,
+                Err(error) => failures.push((endpoint, error)),
             }
         }
-        Err(last_error)
+        Err(ConnectError::of_name(failures))
     }
 
     async fn encrypt(
@@ -128,11 +146,7 @@ impl ClientDialer {
         let stream = timeout(self.handshake_timeout, secure::dial_with(config, stream, name))
             .await
             .map_err(|_| ConnectError::TimedOut("the TLS handshake", self.handshake_timeout))?
-            .map_err(|error| match error {
-                TlsHandshakeError::ByUs(refusal) => ClientHandshakeError::ByUs(refusal).into(),
-                TlsHandshakeError::ByThem(refusal) => ClientHandshakeError::ByThem(refusal).into(),
-                TlsHandshakeError::Io(error) => ConnectError::Io(error),
-            })?;
+            .map_err(ClientHandshakeError::from)?;
         certificate::check_node(stream.certificate(), address).map_err(ClientHandshakeError::ByUs)?;
         Ok(stream)
     }
@@ -154,4 +168,23 @@ async fn with_timeout<T, E: Into<ConnectError>>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, ConnectError> {
     timeout(limit, work).await.map_err(|_| ConnectError::TimedOut(step, limit))?.map_err(E::into)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::Refusal;
+
+    #[test]
+    fn a_name_has_refused_a_client_only_if_all_its_nodes_have() {
+        for (unreached, is_misconfiguration) in [("[::1]:1", true), ("127.0.0.2:1", false)] {
+            let refusal = ClientHandshakeError::ByThem(Refusal::new(RefusalCode::Certificate, "unknown CA"));
+            let error = ConnectError::of_name(vec![
+                ("127.0.0.1:1".parse().unwrap(), refusal.into()),
+                (unreached.parse().unwrap(), ConnectError::Io(io::ErrorKind::ConnectionRefused.into())),
+            ]);
+            assert_eq!(error.is_misconfiguration(), is_misconfiguration, "{unreached}");
+            assert!(error.to_string().contains("unknown CA"), "{error}");
+        }
+    }
 }

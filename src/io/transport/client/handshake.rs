@@ -13,6 +13,7 @@ use crate::transport::common::process::OwnMark;
 use crate::transport::framing::frames::{read_handshake, FrameError};
 use crate::transport::handshake::io::Handshake;
 use crate::transport::tls::certificate::Rights;
+use crate::transport::tls::secure::TlsHandshakeError;
 use crate::transport::tls::stream::send;
 
 /// Why the handshake of a client failed.
@@ -20,7 +21,7 @@ use crate::transport::tls::stream::send;
 pub enum ClientHandshakeError {
     /// The connection broke.
     #[error("the connection broke during the handshake: {0}")]
-    Io(#[from] io::Error),
+    Io(#[source] io::Error),
     /// The other side does not follow this version's protocol.
     #[error("the answer does not follow the protocol of this version of aioraft: {0}")]
     Wire(#[from] WireError),
@@ -32,10 +33,28 @@ pub enum ClientHandshakeError {
     ByThem(Refusal),
 }
 
+impl From<TlsHandshakeError> for ClientHandshakeError {
+    fn from(error: TlsHandshakeError) -> Self {
+        match error {
+            TlsHandshakeError::ByUs(refusal) => Self::ByUs(refusal),
+            TlsHandshakeError::ByThem(refusal) => Self::ByThem(refusal),
+            TlsHandshakeError::Io(error) => Self::Io(error),
+        }
+    }
+}
+
+impl From<io::Error> for ClientHandshakeError {
+    /// In TLS 1.3, the client's TLS handshake ends before the node has checked its certificate. A rejection therefore
+    /// arrives as an error of the first read.
+    fn from(error: io::Error) -> Self {
+        TlsHandshakeError::from(error).into()
+    }
+}
+
 impl From<FrameError> for ClientHandshakeError {
     fn from(error: FrameError) -> Self {
         match error {
-            FrameError::Io(error) => Self::Io(error),
+            FrameError::Io(error) => error.into(),
             FrameError::Wire(error) => Self::Wire(error),
         }
     }

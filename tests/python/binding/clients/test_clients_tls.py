@@ -8,12 +8,14 @@ import dataclasses
 import pathlib
 
 import pytest
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
 import aioraft
 from aioraft.objects import Dict
-from certificates import Authority
-from processes import DEADLINE_S
+from certificates import DAY, Authority
+from processes import DEADLINE_S, reserved_addresses
 from test_tls import config, nodes
+from waiting import until
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.processes]
 
@@ -34,11 +36,60 @@ async def test_a_certificate_determines_whether_a_client_may_write(tmp_path: pat
                 break
             with pytest.raises(aioraft.NotCommittedError, match="limited to reading"):
                 await reader.propose(b"7")
-        for tls in (None, aioraft.TLS(ca=authority.file), Authority(tmp_path, "other").tls("stranger")):
-            with pytest.raises((aioraft.ConfigError, TimeoutError)):
-                async with asyncio.timeout(1):
-                    await aioraft.connect(addresses, config=config(tls)).start()
         assert await cluster[0].propose(b"0") == 5
+
+
+@pytest.mark.slow
+async def test_a_rejected_certificate_fails_the_start_with_the_cause(tmp_path: pathlib.Path) -> None:
+    replaced = Authority(tmp_path)
+    authority = Authority(tmp_path)
+    causes = {
+        None: "TLS only",
+        aioraft.TLS(ca=authority.file): "asks for a certificate",
+        replaced.tls("replaced"): "not from a CA that it trusts",
+        Authority(tmp_path, "other").tls("stranger"): "not from a CA that is trusted here",
+        authority.tls("expired", life=-DAY): "expired",
+        authority.tls("server", usage=ExtendedKeyUsageOID.SERVER_AUTH): "extendedKeyUsage",
+    }
+    async with nodes({1: authority.tls("node")}) as (node,):
+        for tls, cause in causes.items():
+            with pytest.raises(aioraft.ConfigError, match=cause):
+                await aioraft.connect(node.address, config=config(tls), timeout=DEADLINE_S).start()
+
+
+async def test_a_rejected_client_keeps_trying_while_another_node_is_down(
+    tmp_path: pathlib.Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    authority = Authority(tmp_path)
+    expired = authority.tls("client", life=-DAY)
+    with reserved_addresses(1) as down:
+        async with nodes({1: authority.tls("node")}) as (node,):
+            client = aioraft.connect([node.address, down[1]], config=config(expired), timeout=DEADLINE_S)
+            async with contextlib.aclosing(client):
+                starting = asyncio.create_task(client.start())
+                await until(lambda: down[1] in caplog.text, "both addresses to fail")
+                authority.tls("client", usage=ExtendedKeyUsageOID.CLIENT_AUTH)
+                await starting
+
+
+@pytest.mark.slow
+async def test_a_worker_boots_although_the_other_members_reject_its_certificate(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 1.0)
+    authority = Authority(tmp_path)
+    with reserved_addresses(2) as members:
+        node = aioraft.Node(id=1, members=members, data_dir=None, config=config(authority.tls("1")))
+        worker = aioraft.Node.from_env(
+            id=2, members=members, data_dir=tmp_path / "2", config=config(authority.tls("2"))
+        )
+        async with node:
+            async with worker:
+                await worker.ready(timeout=DEADLINE_S)
+            authority.tls("2", life=-DAY)
+            async with worker:
+                authority.tls("2")
+                await worker.ready(timeout=DEADLINE_S)
 
 
 async def test_a_read_only_client_reads_a_group_that_exists_and_changes_none(tmp_path: pathlib.Path) -> None:
