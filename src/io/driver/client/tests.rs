@@ -566,6 +566,34 @@ fn a_query_that_is_too_long_fails_without_affecting_other_calls() {
 }
 
 #[test]
+fn the_client_of_a_group_keeps_trying_when_all_refuse_it() {
+    run(async {
+        let cluster = Rc::new(Cluster::default());
+        cluster.is_too_old.set(true);
+        let host = Host::start(1, &cluster, NetworkOptions::default());
+        let log = TestLog::default();
+        let _app = App::new(ClientOptions {
+            group: Some(7),
+            dispatch: log.dispatch(),
+            ..options(vec![address_of_host(&host)])
+        });
+        with_deadline("a refusal", async {
+            while log.lines("still trying").is_empty() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+        cluster.is_too_old.set(false);
+        with_deadline("a connection", async {
+            while host.network.borrow().client_connections() == 0 {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+    });
+}
+
+#[test]
 fn a_client_refused_by_all_stops_with_the_reason() {
     run(async {
         let cluster = Rc::new(Cluster::default());
