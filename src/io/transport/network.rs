@@ -16,7 +16,7 @@ use super::options::NetworkOptions;
 use super::peer::batch::FrameBatch;
 use super::peer::peers::Peers;
 use super::peer::{dialer, idle};
-use super::tls::secure;
+use super::tls::{secure, untrusted_peers};
 use crate::engine::{GroupId, NodeId};
 use crate::messages::admin::{Answer, Response};
 use crate::messages::client::Reply;
@@ -78,6 +78,7 @@ impl Network {
         let listener = peers.tasks.spawn(listener::run(Rc::clone(&peers), listener));
         peers.tasks.spawn(idle::run(Rc::clone(&peers)));
         peers.tasks.spawn(secure::watch_certificates(Rc::clone(&peers)));
+        peers.tasks.spawn(untrusted_peers::run(Rc::clone(&peers)));
         Ok(Self { peers, address, listener, client_listener: None, unflushed: Vec::new() })
     }
 
@@ -147,7 +148,7 @@ impl Network {
         self.peers.options.tls.as_ref()?.expires_s()
     }
 
-    /// A warning in one sentence, if a certificate expires soon, has expired, or has an incomplete chain.
+    /// A warning, if a certificate expires soon or keeps this node and its peers from connecting again.
     pub fn certificates_trouble(&self) -> Option<String> {
         self.peers.certificates_trouble()
     }

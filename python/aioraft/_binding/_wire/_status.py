@@ -232,7 +232,8 @@ class Status:
     certificates_expire: int | None = None
     """When the first of this node's certificates expires, in seconds since 1970; None without TLS."""
     certificates_trouble: str | None = None
-    """What an operator must do about the certificates, in one sentence, from 30 days before one expires."""
+    """What an operator must do about the certificates: one expires within 30 days, peers would reject this node's, or
+    the CA of a connected peer is no longer trusted."""
     groups: GroupCounts | None = None
     """Group counts, excluding the main log; None for a client, and in the status of a group."""
     group_health: GroupHealth | None = None

@@ -23,6 +23,7 @@ use crate::transport::common::sockets::configure_for_files;
 use crate::transport::framing::frames::{read_frame, FrameError};
 use crate::transport::handshake::io::{linger, send_refusal, Handshake};
 use crate::transport::peer::peers::Peers;
+use crate::transport::tls::issuer::{wait_until_removed, Issuer};
 use crate::transport::tls::stream::{send, MaybeTlsStream};
 
 #[derive(Default)]
@@ -124,7 +125,7 @@ pub(in crate::transport) fn admit(
         closing: Cell::new(false),
     });
     // The new task cannot run until the current task yields, so it is in the list before it can end.
-    if let Some(task) = peers.tasks.spawn(Rc::clone(&tool).run(Rc::clone(peers), stream)) {
+    if let Some(task) = peers.tasks.spawn(Rc::clone(&tool).run(Rc::clone(peers), stream, from, handshake.issuer)) {
         peers.services.tools.connected.borrow_mut().push(Entry { tool, task });
     }
 }
@@ -176,9 +177,21 @@ impl Tools {
 }
 
 impl Tool {
-    async fn run(self: Rc<Self>, peers: Rc<Peers>, mut stream: MaybeTlsStream) {
+    async fn run(
+        self: Rc<Self>,
+        peers: Rc<Peers>,
+        mut stream: MaybeTlsStream,
+        from: SocketAddr,
+        issuer: Option<Issuer>,
+    ) {
         let (mut read, mut write) = split(&mut stream);
         let end = tokio::select! {
+            biased;
+            refusal = wait_until_removed(issuer) => {
+                // The refusal is not sent, because it might land in the middle of a partly written answer.
+                peers.log_tool_refusal(from, &refusal);
+                ToolEnd::Closed(refusal.reason)
+            }
             end = self.read(&peers, &mut read) => end,
             end = self.write(&mut write, peers.options.admin_idle_timeout) => end,
             end = self.watch_idle(peers.options.admin_idle_timeout) => end,
@@ -191,9 +204,7 @@ impl Tool {
         match end {
             ToolEnd::Closed(reason) => tracing::debug!(node = peers.me, %reason, "an admin client disconnected"),
             ToolEnd::Refused(refusal) => {
-                if let Ok(from) = stream.socket().peer_addr() {
-                    peers.log_tool_refusal(from, &refusal);
-                }
+                peers.log_tool_refusal(from, &refusal);
                 send_refusal(&mut stream, &refusal).await;
             }
         }

@@ -109,7 +109,7 @@ pub(in crate::transport) async fn handshake_with_local_client(
             return Err(ClientHandshakeError::ByUs(refusal));
         }
     };
-    let handshake = Handshake::new(offer.hello, version, Rights::CLIENT);
+    let handshake = Handshake::new(offer.hello, version, Rights::CLIENT, None);
     send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(ours))?).await?;
     match read_handshake(stream).await? {
         (FrameKind::Confirm, _) => Ok(handshake),

@@ -25,6 +25,7 @@ use crate::transport::common::process::LocalProcess;
 use crate::transport::common::sockets::configure;
 use crate::transport::handshake::io::Handshake;
 use crate::transport::peer::peers::Peers;
+use crate::transport::tls::issuer::{wait_until_removed, Issuer};
 
 /// Why a closing node refuses new connections and channels.
 const CLOSING_REASON: &str = "this node is closing: connect to another one";
@@ -153,7 +154,7 @@ pub(in crate::transport) fn serve(
             peers.services.clients.channels.borrow_mut().insert(number, (Rc::clone(&client), NO_CHANNEL));
         }
     }
-    peers.tasks.spawn(client.run(Rc::clone(peers)));
+    peers.tasks.spawn(client.run(Rc::clone(peers), handshake.issuer.clone()));
 }
 
 impl ServedClients {
@@ -339,10 +340,11 @@ impl ServedClient {
         self.ended.notify_one();
     }
 
-    async fn run(self: Rc<Self>, peers: Rc<Peers>) {
+    async fn run(self: Rc<Self>, peers: Rc<Peers>, issuer: Option<Issuer>) {
         let end = tokio::select! {
             biased;
             end = self.wait_for_end() => end,
+            refusal = wait_until_removed(issuer) => ClientEnd::Refused(refusal),
             end = self.read(&peers) => end,
             end = self.write() => end,
             end = self.watch_silence(&peers) => end,

@@ -17,6 +17,7 @@ use crate::transport::common::process::{LocalProcess, OwnMark};
 use crate::transport::framing::frames::{read_handshake, FrameError};
 use crate::transport::peer::peers::Peers;
 use crate::transport::tls::certificate::{check_name, Rights};
+use crate::transport::tls::issuer::Issuer;
 use crate::transport::tls::secure::{self, TlsHandshakeError};
 use crate::transport::tls::stream::{send, MaybeTlsStream};
 
@@ -32,6 +33,8 @@ pub(in crate::transport) struct Handshake {
     pub version: u8,
     /// The rights that the other side's certificate gives.
     pub rights: Rights,
+    /// The CA of that certificate.
+    pub issuer: Option<Issuer>,
     /// The other side's process, if it runs on this machine.
     pub process: Option<LocalProcess>,
 }
@@ -39,8 +42,8 @@ pub(in crate::transport) struct Handshake {
 impl Handshake {
     /// Looks for the other side's process on this machine. The other side keeps a file open by which its process can be
     /// found in `/proc` ([`OwnMark`]). Call this before answering `hello`: after the answer, it closes that file.
-    pub fn new(hello: Hello, version: u8, rights: Rights) -> Self {
-        Self { process: hello.process.and_then(LocalProcess::find), hello, version, rights }
+    pub fn new(hello: Hello, version: u8, rights: Rights, issuer: Option<Issuer>) -> Self {
+        Self { process: hello.process.and_then(LocalProcess::find), hello, version, rights, issuer }
     }
 }
 
@@ -122,7 +125,7 @@ async fn dial_on_stream(
     let offer = decode_answer(kind, &body)?.map_err(|refusal| HandshakeError::ByThem { peer, refusal })?;
     check_dialled_id(peer, &offer.hello).map_err(refused)?;
     let version = check_node(&ours, &offer, peers).await.map_err(refused)?;
-    let handshake = Handshake::new(offer.hello, version, rights);
+    let handshake = Handshake::new(offer.hello, version, rights, Issuer::of(stream, peers));
     send(stream, &encode_confirm()).await?;
     Ok(handshake)
 }
@@ -194,7 +197,8 @@ async fn accept_on_stream(
             return Err(refused(refusal));
         }
     };
-    let (handshake, own_process) = (Handshake::new(offer.hello, version, rights), create_own_mark(peers, role));
+    let handshake = Handshake::new(offer.hello, version, rights, Issuer::of(stream, peers));
+    let own_process = create_own_mark(peers, role);
     let welcome = Hello { process: own_process.as_ref().map(|own| own.mark), ..ours() };
     send(stream, &encode_offer(FrameKind::Welcome, &HandshakeOffer::new(welcome))?).await?;
     match read_handshake(stream).await? {

@@ -22,6 +22,7 @@ use crate::port::measures::Limit;
 use crate::transport::framing::read_buffer::{ReadBuffer, PEER_CAPACITY_MAX};
 use crate::transport::snapshots::frames::DIAL_REQUEST;
 use crate::transport::snapshots::receiver;
+use crate::transport::tls::issuer::Issuer;
 use crate::transport::tls::session::TlsSession;
 
 /// The initial and minimal size of the read buffer.
@@ -49,6 +50,8 @@ pub(in crate::transport) struct Connection {
     pub peer: NodeId,
     /// The peer's Hello.
     pub hello: Rc<Hello>,
+    /// The CA of the peer's certificate, if there is TLS.
+    pub issuer: Option<Issuer>,
     /// Whether this node dialled.
     pub dialled: bool,
     writer: SocketWriter,
@@ -67,8 +70,8 @@ pub(in crate::transport) struct Connection {
 impl Connection {
     pub fn new(
         number: u64,
-        peer: NodeId,
         hello: Hello,
+        issuer: Option<Issuer>,
         dialled: bool,
         write: OwnedWriteHalf,
         session: Option<TlsSession>,
@@ -76,7 +79,8 @@ impl Connection {
     ) -> Self {
         Self {
             number,
-            peer,
+            peer: hello.from,
+            issuer,
             idle: IdleTracker::new(hello.keepalive_interval_ms),
             hello: Rc::new(hello),
             dialled,

@@ -11,7 +11,7 @@
 //! | `traffic` | statistics of each peer's connections |
 
 pub mod batch;
-mod connection;
+pub(super) mod connection;
 pub(super) mod dialer;
 pub(super) mod ended;
 pub(super) mod idle;

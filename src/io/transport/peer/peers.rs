@@ -196,7 +196,7 @@ impl Peers {
 
     /// Adds a connection whose handshake is complete. Returns `false` if it is closed, or the peer has restarted since.
     pub fn admit(self: &Rc<Self>, handshake: Handshake, stream: MaybeTlsStream, dialled: bool) -> bool {
-        let Handshake { hello, version, process, .. } = handshake;
+        let Handshake { hello, version, process, issuer, .. } = handshake;
         let (id, boot) = (hello.from, hello.boot);
         let local = process.map(|it| (Origin { id, boot, nonce: hello.nonce }, it));
         if self.tasks.are_stopped() || configure(stream.socket(), self.options.silence_timeout).is_err() {
@@ -230,7 +230,7 @@ impl Peers {
             let peer = peers.entry(id).or_insert_with(|| Peer::new(self.options.frame_bytes_max));
             Rc::clone(&peer.traffic)
         };
-        let connection = Rc::new(Connection::new(number, id, hello, dialled, write, session, traffic));
+        let connection = Rc::new(Connection::new(number, hello, issuer, dialled, write, session, traffic));
         // Connections to an earlier start of the peer are closed now, so that the driver gets the events `Down` and
         // `Up`. Those to the same start are closed after the new one is in use, so that the peer stays connected.
         let (same_boot, other_boot): (Vec<_>, Vec<_>) =

@@ -3,11 +3,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
+use rustls::RootCertStore;
 use webpki::{EndEntityCert, KeyUsage};
 
 use crate::messages::handshake::{Refusal, RefusalCode, Role};
 use crate::messages::wire::printable;
+use crate::transport::tls::provider;
 
 /// A URI name with this prefix limits a certificate to the role that follows.
 pub const ROLE_URI_PREFIX: &str = "aioraft:role:";
@@ -122,25 +124,18 @@ pub fn validity_s(certificate: &CertificateDer<'_>) -> Option<Range<u64>> {
     }
 }
 
-/// Whether `chain`, a certificate followed by its issuers, leads to one of `trusted`. This compares names only.
-pub fn is_chain_complete(chain: &[CertificateDer<'_>], trusted: &[CertificateDer<'_>]) -> bool {
-    let names = |certificate| {
-        let certificate = EndEntityCert::try_from(certificate).ok()?;
-        Some((certificate.subject().to_vec(), certificate.issuer().to_vec()))
-    };
-    let (roots, intermediates) = (trusted.iter().filter_map(names), chain.iter().skip(1).filter_map(names));
-    let (roots, intermediates) = (roots.collect::<Vec<_>>(), intermediates.collect::<Vec<_>>());
-    let Some((_, mut issuer)) = chain.first().and_then(names) else { return true };
-    for _ in 0..chain.len() {
-        if roots.iter().any(|(subject, _)| *subject == issuer) {
-            return true;
-        }
-        match intermediates.iter().find(|(subject, _)| *subject == issuer) {
-            Some((_, next)) => issuer.clone_from(next),
-            None => return false,
-        }
-    }
-    false
+/// Verifies `chain`, a certificate followed by its issuers, and returns the CA in `roots` to which it leads.
+pub(super) fn verify_chain(
+    chain: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    usage: KeyUsage,
+    time: UnixTime,
+) -> Result<TrustAnchor<'static>, webpki::Error> {
+    let (certificate, intermediates) = chain.split_first().ok_or(webpki::Error::BadDer)?;
+    let certificate = EndEntityCert::try_from(certificate)?;
+    let algorithms = provider().signature_verification_algorithms.all;
+    let path = certificate.verify_for_usage(algorithms, &roots.roots, intermediates, time, usage, None, None)?;
+    Ok(path.anchor().to_owned())
 }
 
 /// Checks that a certificate is for the host of `address`, "host:port". `owner` describes the certificate in the error.

@@ -7,14 +7,19 @@
 //! |---|---|
 //! | `pem` | reads certificate and key files |
 //! | [`certificate`] | the names, roles and dates in a certificate |
+//! | `health` | checks a node's own certificate |
+//! | `issuer`, `untrusted_peers` | open connections whose CA was removed |
 //! | `secure` | TLS handshakes, and readable messages for their errors |
 //! | `session`, `stream` | encrypted connections |
 
 pub mod certificate;
+mod health;
+pub(super) mod issuer;
 pub(in crate::transport) mod pem;
 pub(super) mod secure;
 pub(super) mod session;
 pub(super) mod stream;
+pub(super) mod untrusted_peers;
 
 use std::cell::RefCell;
 use std::fs;
@@ -27,16 +32,14 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::transport::tls::certificate::{is_chain_complete, validity_s, Rights};
+use crate::transport::tls::certificate::Rights;
+use crate::transport::tls::health::Health;
 
 /// The files are read at most once in this interval.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Warnings start this long before a certificate expires, but not before the last 30% of its lifetime.
-const WARN_BEFORE_EXPIRY_S: u64 = 30 * DAY_S;
-const DAY_S: u64 = 24 * 60 * 60;
 
 /// The certificate files, all in PEM form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +81,8 @@ struct PemContents {
 impl TlsFiles {
     fn read(&self) -> Result<PemContents, TlsError> {
         let read = |field, path: &PathBuf| {
-            fs::read(path).map_err(|error| self.file_error(field, format!("the file cannot be read: {error}")))
+            fs::read(path)
+                .map_err(|error| self.file_error(field, format!("the file cannot be read: {error}")))
         };
         let cert_and_key = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => Some((read("cert", cert)?, read("key", key)?)),
@@ -175,23 +179,6 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// When a certificate expires, in seconds since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Expiry {
-    at_s: u64,
-    warn_from_s: u64,
-    /// The argument of `aioraft.TLS` that names its file.
-    field: &'static str,
-}
-
-impl Expiry {
-    fn new(certificate: &CertificateDer<'_>, field: &'static str) -> Option<Self> {
-        let validity = validity_s(certificate)?;
-        let warn_s = WARN_BEFORE_EXPIRY_S.min(validity.end.saturating_sub(validity.start) / 10 * 3);
-        Some(Self { at_s: validity.end, warn_from_s: validity.end.saturating_sub(warn_s), field })
-    }
-}
-
 /// The TLS configurations for new connections.
 #[derive(Clone)]
 pub struct Configs {
@@ -199,22 +186,23 @@ pub struct Configs {
     pub server: Arc<ServerConfig>,
     /// For connections that this node dials.
     pub client: Arc<ClientConfig>,
-    /// Of the certificates that every connection needs, the one that expires first.
-    first_expiry: Option<Expiry>,
-    /// Whether `cert=` contains the whole chain from this node's certificate to one in `ca=`.
-    has_complete_chain: bool,
 }
 
-impl Configs {
+/// One usable version of a node's files.
+struct Certificates {
+    configs: Configs,
+    roots: Arc<RootCertStore>,
+    health: Health,
+}
+
+impl Certificates {
     fn new(files: &TlsFiles, contents: &PemContents) -> Result<Self, TlsError> {
-        let (server, client) = (files.server_config(contents)?, files.client_config(contents)?);
-        let (chain, _) = files.chain_and_key(contents)?.ok_or(TlsError::NoCertificate("a node"))?;
+        let configs = Configs { server: files.server_config(contents)?, client: files.client_config(contents)? };
+        let chain = files.chain_and_key(contents)?.map(|(chain, _)| chain).unwrap_or_default();
         let ca = files.certificates("ca", &contents.ca)?;
-        // Of several CAs, only the last to expire counts: an old one may expire while it is being replaced.
-        let own = chain.iter().filter_map(|it| Expiry::new(it, "cert")).min();
-        let last = ca.iter().filter_map(|it| Expiry::new(it, "ca")).max();
-        let first_expiry = own.into_iter().chain(last).min();
-        Ok(Self { server, client, first_expiry, has_complete_chain: is_chain_complete(&chain, &ca) })
+        let roots = files.roots(contents)?;
+        let health = Health::new(&chain, &ca, &roots).ok_or(TlsError::NoCertificate("a node"))?;
+        Ok(Self { configs, roots, health })
     }
 }
 
@@ -222,10 +210,16 @@ impl Configs {
 pub struct Tls {
     files: Arc<TlsFiles>,
     state: RefCell<LoadedFiles>,
+    /// The trusted CAs. Open connections watch them.
+    roots: watch::Sender<Arc<RootCertStore>>,
+    logged_warning: RefCell<Option<String>>,
 }
 
 struct LoadedFiles {
     configs: Configs,
+    health: Health,
+    /// See [`untrusted_peers`].
+    peers_warning: Option<TlsError>,
     /// The last contents of the files, whether usable or not.
     last_contents: Result<PemContents, TlsError>,
     checked_at: Instant,
@@ -238,9 +232,20 @@ impl Tls {
     /// The files cannot be used.
     pub fn new(files: TlsFiles) -> Result<Self, TlsError> {
         let contents = files.read()?;
-        let configs = Configs::new(&files, &contents)?;
-        let state = RefCell::new(LoadedFiles { configs, last_contents: Ok(contents), checked_at: Instant::now() });
-        Ok(Self { files: Arc::new(files), state })
+        let Certificates { configs, roots, health } = Certificates::new(&files, &contents)?;
+        let state = LoadedFiles {
+            configs,
+            health,
+            peers_warning: None,
+            last_contents: Ok(contents),
+            checked_at: Instant::now(),
+        };
+        Ok(Self {
+            files: Arc::new(files),
+            state: RefCell::new(state),
+            roots: watch::Sender::new(roots),
+            logged_warning: RefCell::default(),
+        })
     }
 
     /// The rights of a client without a certificate.
@@ -255,28 +260,15 @@ impl Tls {
 
     /// When the first of the certificates that every connection needs expires, in seconds since 1970.
     pub fn expires_s(&self) -> Option<u64> {
-        self.state.borrow().configs.first_expiry.map(|expiry| expiry.at_s)
+        self.state.borrow().health.expires_s()
     }
 
-    /// A warning in one sentence, if a certificate expires soon, has expired, or has an incomplete chain.
+    /// A warning, if a certificate expires soon or keeps this node and its peers from connecting again.
     pub fn warning(&self, now_s: u64) -> Option<String> {
-        let configs = self.configs();
-        let expiring = configs.first_expiry.filter(|expiry| expiry.warn_from_s <= now_s);
-        if !configs.has_complete_chain && expiring.is_none() {
-            let problem =
-                "the CA that signed it is neither in ca= nor after it in this file: append the certificate of \
-                           the intermediate CA, or others may refuse this node";
-            return Some(self.files.file_error("cert", problem).to_string());
-        }
-        let Expiry { at_s, field, .. } = expiring?;
-        let problem = match at_s.saturating_sub(now_s) / DAY_S {
-            _ if at_s <= now_s => "a certificate in it has expired, so new connections cannot use it".to_owned(),
-            0 => "a certificate in it expires within a day".to_owned(),
-            1 => "a certificate in it expires within two days".to_owned(),
-            days => format!("a certificate in it expires in {days} days"),
-        };
-        let problem = format!("{problem}: write a new one in its place, and the node loads it within a minute");
-        Some(self.files.file_error(field, problem).to_string())
+        let state = self.state.borrow();
+        let own = state.health.warning(&self.files, now_s);
+        let warnings = own.iter().chain(&state.peers_warning).map(ToString::to_string);
+        warnings.reduce(|first, second| format!("{first}; {second}"))
     }
 
     /// Returns blocking work that checks the files for changes, or `None` if they were checked recently. Pass its
@@ -290,25 +282,31 @@ impl Tls {
         let (files, last_contents) = (Arc::clone(&self.files), state.last_contents.clone());
         Some(move || {
             let current = files.read();
-            let configs = match &current {
+            let certificates = match &current {
                 current if *current == last_contents => None,
-                Ok(contents) => Some(Configs::new(&files, contents)),
+                Ok(contents) => Some(Certificates::new(&files, contents)),
                 Err(error) => Some(Err(error.clone())),
             };
-            FileCheck { current, configs }
+            FileCheck { current, certificates }
         })
     }
 
     /// Uses the changed files. If they cannot be used, keeps the old ones and reports the error once. Returns whether
-    /// there are new certificates.
+    /// there are new certificates. `advertised` is this node's address.
     ///
     /// # Errors
     /// The files cannot be used.
-    pub fn finish_check(&self, check: FileCheck) -> Result<bool, TlsError> {
-        let Some(configs) = check.configs else { return Ok(false) };
+    pub fn finish_check(&self, check: FileCheck, advertised: &str) -> Result<bool, TlsError> {
+        let Some(certificates) = check.certificates else { return Ok(false) };
         let mut state = self.state.borrow_mut();
         state.last_contents = check.current;
-        state.configs = configs?;
+        let Certificates { configs, roots, mut health } = certificates?;
+        health.check_renewed_name(&state.health, advertised);
+        state.configs = configs;
+        state.health = health;
+        if self.roots.borrow().roots != roots.roots {
+            self.roots.send_replace(roots);
+        }
         Ok(true)
     }
 }
@@ -316,6 +314,6 @@ impl Tls {
 /// The result of a check of the files.
 pub struct FileCheck {
     current: Result<PemContents, TlsError>,
-    /// The new configurations, if the files have changed.
-    configs: Option<Result<Configs, TlsError>>,
+    /// The new certificates, if the files have changed.
+    certificates: Option<Result<Certificates, TlsError>>,
 }

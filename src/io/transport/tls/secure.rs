@@ -111,7 +111,12 @@ fn explain_alert(alert: AlertDescription) -> String {
         }
         AlertDescription::UnsupportedCertificate => {
             "the certificate in cert= is not for this use: a node's extendedKeyUsage must allow server and client, \
-             or be absent"
+             or be absent; that of a client or tool must allow client"
+                .to_owned()
+        }
+        AlertDescription::CertificateUnknown => {
+            "it cannot verify the certificate in cert=, and its log says why: the certificate must be X.509 version 3, \
+             and not that of a CA"
                 .to_owned()
         }
         AlertDescription::CertificateRequired => "it asks for a certificate: give cert= and key=".to_owned(),
@@ -124,7 +129,7 @@ fn explain_alert(alert: AlertDescription) -> String {
 async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
     if let Some(check) = tls.begin_check() {
         if let Some(found) = peers.tasks.blocking(check).await {
-            match tls.finish_check(found) {
+            match tls.finish_check(found, &peers.gate.hello(0).advertise) {
                 Ok(false) => {}
                 Ok(true) => tracing::info!(node = peers.me, "reloaded the TLS certificates"),
                 Err(error) => tracing::error!(
@@ -134,23 +139,26 @@ async fn refresh_configs(peers: &Peers, tls: &Tls) -> Configs {
             }
         }
     }
+    log_trouble(peers, tls);
     tls.configs()
+}
+
+/// Logs the warning about the certificates if it has changed. One about an expiry changes daily, with the days left.
+pub(super) fn log_trouble(peers: &Peers, tls: &Tls) {
+    let warning = peers.certificates_trouble();
+    if tls.logged_warning.replace(warning.clone()) == warning {
+        return;
+    }
+    if let Some(warning) = warning {
+        tracing::warn!(node = peers.me, "{warning}");
+    }
 }
 
 /// Reads the certificates again when their files change, even without new connections, and warns before one expires.
 pub(in crate::transport) async fn watch_certificates(peers: Rc<Peers>) {
     let Some(tls) = peers.options.tls.clone() else { return };
-    let mut logged = None;
     loop {
         refresh_configs(&peers, &tls).await;
-        let warning = peers.certificates_trouble();
-        // The text changes once a day, with the number of days left.
-        if warning != logged {
-            if let Some(warning) = &warning {
-                tracing::warn!(node = peers.me, "{warning}");
-            }
-            logged = warning;
-        }
         sleep(CHECK_INTERVAL).await;
     }
 }
