@@ -299,7 +299,7 @@ def _check_int_field(config: Config, field: str, *, least: int, most: int, optio
         )
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+@dataclasses.dataclass(frozen=True, kw_only=True)
 class TLS:
     """PEM files for TLS 1.3. Raises `ConfigError`, naming the field, its value and the valid values.
 
@@ -314,8 +314,11 @@ class TLS:
     `URI:aioraft:role:client` limit that to one or several roles: `peer`, `client`, `read-only` and `admin`. Commands
     (`aioraft status` and so on) always need the role `admin`.
 
-    A running node reloads changed files within about a second, and uses them for new connections. If the files do not
+    A running node reloads changed files within 30 seconds, and uses them for new connections. If the files do not
     match each other, it logs an error and keeps the old ones. docs/guide/production.md shows how to create them.
+
+    Relative paths refer to the working directory in which the files are first found, when this object is created or
+    used. A later `os.chdir` does not affect them.
     """
 
     ca: str | os.PathLike[str]
@@ -328,6 +331,8 @@ class TLS:
     anonymous: Literal["client", "read-only"] | None = None
     """The access level of clients without a certificate on this node: "client" allows reads and writes, and "read-only"
     allows only reads. With None, the node rejects such clients."""
+
+    _directory = ""  # not a field, so that comparisons and `dataclasses.asdict` see only the arguments
 
     def __post_init__(self) -> None:
         """Check every field; the files are read when they are used."""
@@ -348,6 +353,23 @@ class TLS:
             raise ConfigError(f"TLS.{missing} is missing: {given} cannot be used alone, so set both or neither")
         if self.anonymous not in (None, "client", "read-only"):
             raise ConfigError(f"TLS.anonymous = {safe_repr(self.anonymous)}: it must be 'client', 'read-only' or None")
+        self._base_directory()
+
+    def _base_directory(self) -> str:
+        """Return the base of the relative paths, and fix it as soon as one of them exists. Until then it is empty."""
+        relative = [path for path in (self.ca, self.cert, self.key) if path is not None and not os.path.isabs(path)]
+        if not self._directory and any(os.path.exists(path) for path in relative):
+            object.__setattr__(self, "_directory", os.getcwd())
+        return self._directory
+
+    def _arguments(self) -> dict[str, Any]:
+        """Return the arguments for a `TLS` with the same files, in the current working directory."""
+        arguments = {field.name: getattr(self, field.name) for field in dataclasses.fields(self)}
+        if self._directory and self._directory != os.getcwd():
+            for field in ("ca", "cert", "key"):
+                if arguments[field] is not None:
+                    arguments[field] = os.path.join(self._directory, arguments[field])
+        return arguments
 
 
 class DefaultTimeout(enum.Enum):
@@ -526,8 +548,18 @@ def check_data_dir(data_dir: str | os.PathLike[str] | None) -> str | None:
     return os.path.abspath(path)
 
 
+def _absolute_socket_path(path: str) -> str:
+    """Return `path` as an absolute path, unless that would be too long for a socket."""
+    if sys.platform == "win32" or os.path.isabs(path):
+        return path
+    absolute = os.path.join(os.getcwd(), path)
+    if is_utf8(absolute) and len(absolute.encode()) <= _SOCKET_PATH_BYTES_MAX:
+        return absolute
+    return path
+
+
 def check_socket_path(argument: str, path: str | os.PathLike[str]) -> str:
-    """Return `path` if a Unix socket can have it."""
+    """Check that a Unix socket can have `path`, and return it in a form that keeps its meaning after `os.chdir`."""
     text = os.fspath(path) if isinstance(path, (str, os.PathLike)) else None
     if sys.platform == "win32" and not str(text).startswith(WORKERS_PIPE_PREFIX):
         raise ConfigError(
@@ -541,7 +573,7 @@ def check_socket_path(argument: str, path: str | os.PathLike[str]) -> str:
         and "\0" not in text
     ):
         warn_if_home(argument, text)
-        return text
+        return _absolute_socket_path(text)
     raise ConfigError(
         f"{argument} = {safe_repr(path)}: it must be the path of a Unix socket, such as '/run/app.sock', of "
         f"{_SOCKET_PATH_BYTES_MAX} bytes at most"

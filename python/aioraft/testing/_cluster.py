@@ -95,7 +95,7 @@ class Cluster(Generic[R]):
         self._paused: list[int] = []
         self._time = ClusterTime(lambda: self.nodes, self._are_in_touch)
         self._config = TEST_CONFIG if config is None else config
-        self._data_dir = None if data_dir is None else pathlib.Path(data_dir)
+        self._data_dir = None if data_dir is None else pathlib.Path(data_dir).absolute()
         self._seed = random.getrandbits(32) if seed is None else seed
         self._faults = Faults(self._seed)
         self._members: dict[int, str] = {}

@@ -81,7 +81,8 @@ pub fn tls_files(tls: &Bound<'_, PyAny>) -> PyResult<TlsFiles> {
         Some("read-only") => Rights::READ_ONLY,
         _ => Rights::NONE,
     };
-    Ok(TlsFiles { cert: path("cert")?, key: path("key")?, ca: tls.getattr("ca")?.extract()?, anonymous })
+    let directory = tls.call_method0("_base_directory")?.extract()?;
+    Ok(TlsFiles { cert: path("cert")?, key: path("key")?, ca: tls.getattr("ca")?.extract()?, directory, anonymous })
 }
 
 fn admin_from(config: &Bound<'_, PyAny>) -> PyResult<AdminFrom> {

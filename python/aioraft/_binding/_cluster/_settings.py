@@ -247,7 +247,7 @@ def make_config(
     """`base` has the fields that are not given. `no_ca` begins the error for a missing CA."""
     base = base or Config()
     if base.tls is not None:
-        tls = {name: getattr(base.tls, name) for name in SECTIONS["tls"]} | tls
+        tls = base.tls._arguments() | tls
     elif tls:
         config = {"insecure": False} | config
     if tls and "ca" not in tls:

@@ -43,7 +43,7 @@ impl Authority {
         let at = |what: &str| self.dir.path().join(format!("{host}-{number}.{what}"));
         self.write(host, &at("pem"), &at("key"), change);
         let ca = self.dir.path().join("ca.pem");
-        TlsFiles { cert: Some(at("pem")), key: Some(at("key")), ca, anonymous: Rights::NONE }
+        TlsFiles { cert: Some(at("pem")), key: Some(at("key")), ca, directory: PathBuf::new(), anonymous: Rights::NONE }
     }
 
     fn write(&self, host: &str, cert: &Path, key: &Path, change: impl FnOnce(&mut CertificateParams)) {

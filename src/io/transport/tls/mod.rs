@@ -50,6 +50,8 @@ pub struct TlsFiles {
     pub key: Option<PathBuf>,
     /// The certificates of the trusted CAs. One of them must have signed the other side's certificate.
     pub ca: PathBuf,
+    /// The base of relative paths. The working directory may have changed when the files are read again.
+    pub directory: PathBuf,
     /// The rights of a client without a certificate.
     pub anonymous: Rights,
 }
@@ -81,7 +83,7 @@ struct PemContents {
 impl TlsFiles {
     fn read(&self) -> Result<PemContents, TlsError> {
         let read = |field, path: &PathBuf| {
-            fs::read(path)
+            fs::read(self.directory.join(path))
                 .map_err(|error| self.file_error(field, format!("the file cannot be read: {error}")))
         };
         let cert_and_key = match (&self.cert, &self.key) {

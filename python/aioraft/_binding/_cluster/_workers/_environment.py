@@ -8,9 +8,10 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from ..._config import Config, check_data_dir
+from ..._config import Config, check_data_dir, check_socket_path
 from ..._errors import ConfigError, safe_repr
 from ..._runtime import runtime
+from .._client import _check_addresses
 from .._notice import DEFAULT_DIR
 from .._policy import PolicySettings
 from .._settings import (
@@ -116,7 +117,12 @@ def read_environment(defaults: Defaults) -> Environment:
     no_ca = f"the environment has no {variable_name(variables, 'ca', 'tls')}"
     node["config"] = make_config(sections["config"], sections["tls"], node.get("config"), no_ca=no_ca)
     node["data_dir"] = check_data_dir(node["data_dir"])
-    node["client_socket"] = os.fspath(node.get("client_socket") or socket_path(str(node["data_dir"])))
+    client_socket = node.get("client_socket") or socket_path(str(node["data_dir"]))
+    if is_apart:
+        addresses = _check_addresses(split_list(CONNECT, variables[CONNECT]))
+    else:
+        node["client_socket"] = check_socket_path("client_socket", client_socket)
+        addresses = [f"unix:{node['client_socket']}"]
     if "seeds" in node:
         node["bootstrap_expect"] = founder_count(node["seeds"], node.get("bootstrap_expect"))
     if "url" in sections["http"]:
@@ -127,7 +133,7 @@ def read_environment(defaults: Defaults) -> Environment:
         node=None if is_apart else node,
         has_peers=has_peers,
         names_directory=os.path.isabs(of_variables.get("data_dir", "")),
-        addresses=split_list(CONNECT, variables[CONNECT]) if is_apart else [f"unix:{node['client_socket']}"],
+        addresses=addresses,
         cluster=node.get("cluster", "default"),
         config=node["config"],
     )
