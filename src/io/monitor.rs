@@ -27,6 +27,11 @@ impl<T> Monitor<T> {
         }
     }
 
+    /// Wakes one of the threads that wait.
+    pub fn notify_one(&self) {
+        self.changed.notify_one();
+    }
+
     /// Wakes all threads that wait.
     pub fn notify(&self) {
         self.changed.notify_all();

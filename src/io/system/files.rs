@@ -14,7 +14,7 @@ pub struct FileId(u64, u64);
 
 /// Makes the entries of a directory durable.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
-    Directory::open(path)?.sync()
+    super::descriptors::retry(|| Directory::open(path))?.sync()
 }
 
 #[cfg(unix)]

@@ -7,10 +7,16 @@
 //! | [`files`] | the operations on files that differ between Unix and Windows |
 //! | [`inherited`] | closes a node's files in forked children |
 //! | [`holders`] | finds the processes that use a TCP port or a file |
+//! | [`blocking`] | the threads for the blocking work of tasks |
+//! | [`panics`] | stops a node or client whose task has panicked |
+//! | [`descriptors`] | waits while no file descriptor is free |
 
+pub(crate) mod blocking;
 pub mod clock;
+pub(crate) mod descriptors;
 pub(crate) mod files;
 pub mod holders;
 #[cfg_attr(windows, path = "inherited/windows.rs")]
 pub mod inherited;
 pub mod nonces;
+pub(crate) mod panics;

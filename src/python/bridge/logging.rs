@@ -172,11 +172,11 @@ fn subsystem_position(target: &str) -> usize {
 }
 
 /// The subsystem of a tracing target: "driver" for "aioraft_io::driver::peers", "rustls" for "rustls::conn".
-/// `aioraft_core::node` runs on the driver's thread and logs as "driver".
+/// `aioraft_core::node` and `aioraft_io::system` work for the driver, and log as "driver".
 fn subsystem(target: &str) -> &str {
     let mut parts = target.split("::");
     match (parts.next(), parts.next()) {
-        (Some("aioraft_core"), Some("node")) => "driver",
+        (Some("aioraft_core"), Some("node")) | (Some("aioraft_io"), Some("system")) => "driver",
         (Some("aioraft" | "aioraft_core" | "aioraft_io"), Some(inner)) => inner,
         (Some(outer), _) => outer,
         (None, _) => target,
