@@ -57,6 +57,8 @@
 //! 12. To read one entry, it reads those of all groups in that batch. `disk/places.rs` knows where each entry is.
 //! 13. If entries of the rewrite queue were replaced by fewer, and all of those were compacted, the rest of the old ones
 //!     reappears when the log is opened. The group's bounds count, and `DiskWriter::start` removes these entries.
+//! 14. When it begins a new file, it opens the directory itself, and panics if no file descriptor is free.
+//!     `disk/store.rs` waits, and tries again.
 
 mod batch_items;
 mod block_cache;

@@ -10,6 +10,7 @@ use fs2::FileExt;
 
 use crate::storage::file_error;
 use crate::storage::StorageError;
+use crate::system::descriptors;
 use crate::system::files::sync_directory;
 use crate::system::holders::Holders;
 
@@ -190,12 +191,8 @@ pub(super) fn write_atomically(path: &Path, bytes: &[u8]) -> Result<File, Storag
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     let temporary = PathBuf::from(temporary);
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .open(&temporary)
+    let create = || OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&temporary);
+    let file = descriptors::retry(create)
         .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()).map(|()| file))
         .map_err(|error| file_error::io(&temporary, "write", error))?;
     fs::rename(&temporary, path).map_err(|error| file_error::io(path, "rename a file to", error))?;
@@ -266,7 +263,8 @@ fn is_contention(error: &io::Error) -> bool {
 
 /// The directory's format version, if it has one. An unsupported one is an error.
 pub(super) fn read_format(path: &Path) -> Result<Option<u64>, StorageError> {
-    let bytes = if_exists(fs::read(path)).map_err(|error| file_error::io(path, "read", error))?;
+    let bytes =
+        if_exists(descriptors::retry(|| fs::read(path))).map_err(|error| file_error::io(path, "read", error))?;
     let Some(bytes) = bytes else { return Ok(None) };
     let text = String::from_utf8_lossy(&bytes);
     match text.trim_end().strip_prefix(FORMAT_PREFIX).and_then(|number| number.parse().ok()) {

@@ -10,6 +10,8 @@ pub(super) struct DiskFaults {
     pub bytes_left: Option<u64>,
     /// Successful syncs until all fail.
     pub syncs_left: Option<u64>,
+    /// Syncs until one panics, as raft-engine does right after a sync if it cannot open the directory.
+    pub syncs_until_shortage: Option<u64>,
 }
 
 impl DiskFaults {
@@ -30,6 +32,10 @@ impl DiskFaults {
 
     /// Called before a sync. Fails once `syncs_left` is used up.
     pub fn sync(&mut self) -> io::Result<()> {
+        if let Some(left) = self.syncs_until_shortage {
+            self.syncs_until_shortage = left.checked_sub(1);
+            assert!(left > 0, "{:?}", io::Error::from_raw_os_error(libc::EMFILE));
+        }
         if let Some(left) = &mut self.syncs_left {
             match left.checked_sub(1) {
                 Some(fewer) => *left = fewer,

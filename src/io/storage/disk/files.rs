@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
+use std::panic::{catch_unwind, resume_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -33,6 +34,7 @@ use super::reserve::{is_disk_full, Reserve};
 use super::zeros::{ZerosAhead, ZEROS};
 use crate::ids::GroupId;
 use crate::storage::{file_error, GroupState, StorageError};
+use crate::system::descriptors;
 use crate::system::files::{FileExt, FileId};
 
 /// Whether log files are preallocated. Their size then changes only every few MiB, which makes fdatasync a third faster
@@ -200,6 +202,13 @@ impl LogFiles {
         self.0.written.lock().get(&(queue, number)).copied().unwrap_or(0)
     }
 
+    /// The number and the bytes of the append file that is being written.
+    pub fn newest_append_file(&self) -> (u64, u64) {
+        let written = self.0.written.lock();
+        let newest = written.range(..=(FileQueue::Append, u64::MAX)).next_back();
+        newest.map_or((0, 0), |((_, number), bytes)| (*number, *bytes))
+    }
+
     /// Bytes in all files.
     pub fn bytes(&self) -> u64 {
         self.0.written.lock().values().sum()
@@ -255,8 +264,9 @@ impl LogFiles {
     /// file operation leaves `f` by unwinding instead, silently. `LogStore::change` catches that, and reports the error.
     pub fn unwind_on_failure(&self, f: impl FnOnce()) {
         self.0.unwinds.store(true, Ordering::Relaxed);
-        f();
+        let outcome = catch_unwind(AssertUnwindSafe(f));
         self.0.unwinds.store(false, Ordering::Relaxed);
+        outcome.unwrap_or_else(|panic| resume_unwind(panic));
     }
 
     /// The reserved disk space, if the log checks the free space.
@@ -388,7 +398,7 @@ impl FilesState {
         *self.phase.lock() = Phase::Frozen;
         self.failure.lock().get_or_insert(error);
         if self.unwinds.swap(false, Ordering::Relaxed) {
-            std::panic::resume_unwind(Box::new(()));
+            resume_unwind(Box::new(()));
         }
     }
 
@@ -591,7 +601,12 @@ impl FileSystem for LogFiles {
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
         let path = path.as_ref();
         let open = || OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path);
-        self.new_handle(self.0.try_io(path, "create", open)?, path)
+        let opened = self.0.try_io(path, "create", || match open() {
+            // Nothing has changed, so the files are not frozen, and `LogStore` tries again.
+            Err(error) if descriptors::is_shortage(&error) => Ok(Err(error)),
+            opened => opened.map(Ok),
+        })?;
+        self.new_handle(opened?, path)
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, permission: Permission) -> io::Result<LogFile> {

@@ -1,6 +1,7 @@
 //! The open log: raft-engine, the log's files, and the lock of the data directory.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +13,10 @@ use super::block_cache;
 use super::directory::DataDirLock;
 use super::files::LogFiles;
 use crate::ids::GroupId;
-use crate::storage::StorageError;
+use crate::storage::{file_error, StorageError};
+use crate::system::descriptors;
+use crate::system::files::Directory;
+use crate::system::panics::message_of;
 
 /// An open log, shared by its writer and its reader.
 pub(super) struct LogStore {
@@ -50,12 +54,18 @@ impl LogStore {
         self.change(|engine| engine.write(batch, sync).map(drop))
     }
 
+    /// As [`Self::write`], when the newest file is full.
+    pub fn write_to_new_file(&self, batch: &LogBatch, sync: bool) -> Result<(), StorageError> {
+        // raft-engine accepts a batch only once, even if it has not written it.
+        self.change_with_rotation(|engine| engine.write(&mut batch.clone(), sync).map(drop))
+    }
+
     /// Begins a new file in each queue, and deletes the files before the first with live data. Copies nothing.
     ///
     /// The rewrite queue must have no live data. Its files then go first, and durably. Otherwise entries of a removed
     /// group could stay there, and reappear once the append file with the removal is deleted.
     pub fn purge(&self) -> Result<(), StorageError> {
-        self.change(|engine| {
+        self.change_with_rotation(|engine| {
             self.files.unwind_on_failure(|| engine.purge_manager().must_purge_all_stale());
             Ok(())
         })
@@ -96,7 +106,39 @@ impl LogStore {
     }
 
     fn change(&self, f: impl FnOnce(&Engine<LogFiles>) -> Result<(), raft_engine::Error>) -> Result<(), StorageError> {
-        let result = self.engine().and_then(|engine| catch_panic(|| f(engine)));
+        self.freeze_if_failed(self.engine().and_then(|engine| catch_panic(|| f(engine))))
+    }
+
+    /// As [`Self::change`], if raft-engine begins a new file. Waits while no file descriptor is free (defect 14).
+    ///
+    /// raft-engine switches to the new file only after it has synced the directory, and writes no batch before that. So
+    /// the next attempt creates the same file again. A failed write or fsync is never retried: it has another error, and
+    /// has frozen the files. If the node ends first, they are as a kill during the rotation leaves them.
+    fn change_with_rotation(
+        &self,
+        f: impl Fn(&Engine<LogFiles>) -> Result<(), raft_engine::Error>,
+    ) -> Result<(), StorageError> {
+        let attempted = descriptors::retry(|| {
+            self.check_descriptors()?;
+            let result = self.engine().and_then(|engine| catch_panic(|| f(engine)));
+            match descriptors::shortage_in(&format!("{result:?}")) {
+                Some(shortage) if !self.files.is_frozen() => Err(shortage),
+                _ => Ok(result),
+            }
+        });
+        let result = attempted.map_err(|error| file_error::io(&self.log_dir, "create a file in", error))?;
+        self.freeze_if_failed(result)
+    }
+
+    /// Fails unless descriptors are free for a new file and its directory. This avoids most of raft-engine's panics,
+    /// which are printed, but another thread can still take the descriptors first.
+    fn check_descriptors(&self) -> io::Result<()> {
+        let probes = [Directory::open(&self.log_dir), Directory::open(&self.log_dir)];
+        let shortage = probes.into_iter().filter_map(Result::err).find(descriptors::is_shortage);
+        shortage.map_or(Ok(()), Err)
+    }
+
+    fn freeze_if_failed(&self, result: Result<(), raft_engine::Error>) -> Result<(), StorageError> {
         match result {
             // `Ok` is not enough: raft-engine may have ignored a failed file operation. Such a failure freezes the
             // files.
@@ -131,11 +173,7 @@ impl Drop for LogStore {
 /// Calls raft-engine, and turns a panic into an error.
 pub(super) fn catch_panic<T>(f: impl FnOnce() -> Result<T, raft_engine::Error>) -> Result<T, raft_engine::Error> {
     catch_unwind(AssertUnwindSafe(f)).unwrap_or_else(|panic| {
-        let detail = panic
-            .downcast_ref::<String>()
-            .cloned()
-            .or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-            .unwrap_or_else(|| "without a message".to_owned());
+        let detail = message_of(panic.as_ref());
         Err(raft_engine::Error::Corruption(format!("raft-engine panicked: {detail}")))
     })
 }

@@ -93,6 +93,33 @@ pub(super) fn write_small(writer: &mut DiskWriter, indexes: std::ops::Range<u64>
 }
 
 #[test]
+fn defect_14_a_rotation_is_retried_after_a_shortage_but_not_after_a_failed_fsync() {
+    crate::system::descriptors::allow_waiting(|| true);
+    // A rotation syncs the old file, and then the new one.
+    for (syncs_left, last_index) in [(None, 2), (Some(2), 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut writer, _reader, _) = open_small(dir.path());
+        writer.write(batch([entries(1, 1..2, 1, 70_000)])).unwrap();
+        writer.store.files.set_faults(DiskFaults { syncs_until_shortage: Some(1), syncs_left, bytes_left: None });
+        let written = writer.write(batch([entries(1, 2..3, 1, 40)]));
+        assert_eq!(written.is_ok(), syncs_left.is_none(), "{written:?}");
+        let copy = crash_copy(dir.path());
+        assert_eq!(last_index_of(&open_small(copy.path()).2, 1), last_index);
+    }
+}
+
+#[test]
+fn defect_14_a_log_that_is_closed_during_a_rotation_opens_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut writer, reader, _) = open_small(dir.path());
+    writer.write(batch([entries(1, 1..2, 1, 70_000)])).unwrap();
+    writer.store.files.set_faults(DiskFaults { syncs_until_shortage: Some(1), ..Default::default() });
+    writer.write(batch([entries(1, 2..3, 1, 40)])).unwrap_err();
+    drop((writer, reader));
+    assert_eq!(last_index_of(&open_small(dir.path()).2, 1), 1);
+}
+
+#[test]
 fn the_disk_conforms() {
     let root = tempfile::tempdir().unwrap();
     let next = std::cell::Cell::new(0);

@@ -11,7 +11,7 @@ use prost::Message;
 use raft_engine::{Command, LogBatch};
 
 use self::purging::Purge;
-use super::directory::{self, FileQueue};
+use super::directory;
 use super::guard_timer::GuardTimer;
 use super::history::{self, HistoryRecord};
 use super::presence::PresenceCheck;
@@ -254,10 +254,14 @@ impl DiskWriter {
         let sequence = records::encode_number(SEQUENCE_GROUP, self.sequence);
         put(log, SEQUENCE_GROUP, records::SEQUENCE.to_vec(), sequence)?;
         let files = &self.store.files;
-        let before = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
+        let (before, file_bytes) = files.newest_append_file();
         let start = Instant::now();
         let span = sync.then(spans::fsync);
-        self.store.write(log, sync)?;
+        if file_bytes < self.options.file_bytes {
+            self.store.write(log, sync)?;
+        } else {
+            self.store.write_to_new_file(&std::mem::take(log), sync)?;
+        }
         if let Some(span) = span {
             spans::succeed(&span);
             let took = start.elapsed();
@@ -269,7 +273,7 @@ impl DiskWriter {
             self.figures.durable_batch = self.synced;
             files.set_synced(self.synced);
         }
-        let after = files.span(FileQueue::Append).map_or(0, |(_, last)| last);
+        let (after, _) = files.newest_append_file();
         self.space.must_check |= before < after;
         Ok(())
     }
