@@ -404,7 +404,7 @@ impl CaptureJob {
 }
 
 /// Describes an error without the advice to start the node again, which is right only for errors of the log.
-fn describe_error(error: &StorageError) -> String {
+pub(super) fn describe_error(error: &StorageError) -> String {
     match error {
         StorageError::Io { path, operation, source } | StorageError::DiskFull { path, operation, source, .. } => {
             format!("cannot {operation} {} ({source})", path.display())

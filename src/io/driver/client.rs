@@ -33,6 +33,7 @@ use crate::node::ClockReading;
 use crate::port::{Fatal, InboxBatch, Port, Request, Status, UnstartedClient, Wake};
 use crate::system::clock;
 use crate::system::nonces::jitter_seed;
+use crate::system::panics::until_task_panics;
 pub use crate::transport::client::dialer::ClientDialer;
 
 /// How long a closing client tries to close its session on the host.
@@ -54,7 +55,10 @@ pub fn spawn(options: ClientOptions, application: Box<dyn Wake>) -> Result<Spawn
         status: initial_status(),
         application,
     };
-    thread::spawn(start, |port, wake| ClientDriver::new(options, None, port, wake).run())
+    thread::spawn(start, |port, wake| async {
+        let driver = ClientDriver::new(options, None, port, wake);
+        until_task_panics(driver.run()).await.unwrap_or_else(|panic| Some(Fatal::new(panic.to_string())))
+    })
 }
 
 /// As [`spawn`], but for a group, and for the thread of a node or of another client, whose status is `home`. The caller

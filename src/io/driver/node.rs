@@ -5,6 +5,7 @@
 
 mod admin;
 mod data_dir;
+mod restores;
 mod round;
 
 use std::hash::Hash;
@@ -20,7 +21,8 @@ use tokio::time::Instant;
 
 use self::admin::BackupFiles;
 use self::data_dir::DataDir;
-use super::captures::Captures;
+use self::restores::PendingRestores;
+use super::captures::{describe_error, Captures};
 use super::clock;
 use super::faults::FaultFilter;
 use super::options::NodeOptions;
@@ -41,6 +43,7 @@ use crate::node::{ClockReading, Node, Packet, Replica, Routes, APPLY_BATCH_BYTES
 use crate::storage::disk::LOG_BYTES;
 use crate::storage::snapshot::SnapshotName;
 use crate::storage::StorageError;
+use crate::system::panics::{message_of, until_task_panics};
 use crate::transport::{self, Events, LogLimiter, Network};
 
 /// How long to wait until the network has written its last messages.
@@ -182,6 +185,7 @@ struct Driver {
     network: Network,
     incoming: Incoming,
     ports: GroupPorts,
+    pending_restores: PendingRestores,
     wake: Arc<Notify>,
     /// Limits how often the same message is logged.
     log_limiter: LogLimiter,
@@ -264,6 +268,7 @@ impl Driver {
                 event_buffer: Vec::new(),
             },
             ports,
+            pending_restores: PendingRestores::new(),
             wake,
             log_limiter: LogLimiter::default(),
             backup_files: BackupFiles::default(),
@@ -278,18 +283,8 @@ impl Driver {
     /// Runs until the application closes the node, or the node must stop. Returns why it had to stop; `None` if it was
     /// closed.
     async fn run(mut self) -> Option<Fatal> {
-        let outcome = loop {
-            match catch_unwind(AssertUnwindSafe(|| self.round())) {
-                Ok(Ok(ControlFlow::Continue(()))) => self.wait().await,
-                Ok(Ok(ControlFlow::Break(()))) => break None,
-                Ok(Err(Stop::Ended(ended))) => {
-                    self.node.handle_exclusion(ended, &self.network);
-                    break Some(Fatal { exclusion: Some(ended), ..Fatal::new(ended.to_string()) });
-                }
-                Ok(Err(stop)) => break Some(stop.into()),
-                Err(panic) => break Some(self.panic_reason(panic.as_ref()).into()),
-            }
-        };
+        let ended = until_task_panics(self.run_rounds()).await;
+        let outcome = ended.unwrap_or_else(|panic| Some(Fatal::new(panic.to_string())));
         if outcome.is_none() {
             self.node.close(&self.network);
         }
@@ -302,14 +297,27 @@ impl Driver {
         outcome
     }
 
+    async fn run_rounds(&mut self) -> Option<Fatal> {
+        loop {
+            match catch_unwind(AssertUnwindSafe(|| self.round())) {
+                Ok(Ok(ControlFlow::Continue(()))) => self.wait().await,
+                Ok(Ok(ControlFlow::Break(()))) => break None,
+                Ok(Err(Stop::Ended(ended))) => {
+                    self.node.handle_exclusion(ended, &self.network);
+                    break Some(Fatal { exclusion: Some(ended), ..Fatal::new(ended.to_string()) });
+                }
+                Ok(Err(stop)) => break Some(stop.into()),
+                Err(panic) => break Some(self.panic_reason(panic.as_ref()).into()),
+            }
+        }
+    }
+
     /// Returns why the engine panicked. raft-rs panics if it cannot read the log, which is an error of the disk.
     fn panic_reason(&self, panic: &(dyn std::any::Any + Send)) -> Stop {
         if let Some(failure) = self.node.take_read_failure() {
             return failure.into();
         }
-        let text = panic.downcast_ref::<&str>().map(|text| (*text).to_string());
-        let text = text.or_else(|| panic.downcast_ref::<String>().cloned());
-        Stop::Panic(text.unwrap_or_else(|| "no reason given".into()))
+        Stop::Panic(message_of(panic).to_owned())
     }
 
     async fn wait(&mut self) {
@@ -384,7 +392,8 @@ impl Driver {
                 self.network.send_snapshot(peer, group, message, file);
             }
             Err(error) => {
-                if self.may_log(("snapshot", error.to_string())) {
+                let error = describe_error(&error);
+                if self.may_log(("snapshot", &error)) {
                     tracing::error!(
                         node = self.id,
                         peer,

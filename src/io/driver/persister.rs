@@ -1,6 +1,7 @@
 //! The persist thread, which writes the log. It takes its whole queue as one atomic batch, fsyncs it once, and reports
 //! what is durable.
 
+use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -13,6 +14,8 @@ use crate::mutants::{self, Mutant};
 use crate::node::{DurableWrites, WriteTask};
 use crate::port::measures::Histogram;
 use crate::storage::{GroupWrite, LogStats, LogWriter, StorageError, WriteBatch};
+use crate::system::descriptors;
+use crate::system::panics::message_of;
 
 /// What has become durable since the last report.
 #[derive(Default)]
@@ -75,6 +78,8 @@ impl Persister {
         let thread_state = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name(name).spawn(move || {
             let _logging = tracing::dispatcher::set_default(&dispatch);
+            let state = Arc::clone(&thread_state);
+            descriptors::allow_waiting(move || state.queue.lock().stop.is_none());
             run(writer, &thread_state);
         })?;
         Ok(Self { shared, thread: Some(thread) })
@@ -134,8 +139,7 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
             return;
         }
         *shared.busy_since.lock() = Some(Instant::now());
-        let outcome = if tasks.is_empty() { Ok(()) } else { write(writer.as_mut(), tasks, shared) };
-        let outcome = outcome.and_then(|()| writer.maintain());
+        let outcome = write_and_maintain(writer.as_mut(), tasks, shared);
         report_shortage(writer.as_ref(), shared);
         *shared.busy_since.lock() = None;
         match outcome {
@@ -145,6 +149,7 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
             Err(error) => {
                 shared.report.lock().failure = Some(error);
                 shared.driver.notify_one();
+                writer.abandon();
                 return;
             }
         }
@@ -154,6 +159,24 @@ fn run(mut writer: Box<dyn LogWriter>, shared: &PersisterState) {
             return;
         }
     }
+}
+
+/// Returns the time until the next maintenance. A panic is an error, or the node would wait for its writes for ever.
+fn write_and_maintain(
+    writer: &mut dyn LogWriter,
+    tasks: Vec<WriteTask>,
+    shared: &PersisterState,
+) -> Result<Option<Duration>, StorageError> {
+    let work = AssertUnwindSafe(|| {
+        if !tasks.is_empty() {
+            write(writer, tasks, shared)?;
+        }
+        writer.maintain()
+    });
+    catch_unwind(work).unwrap_or_else(|panic| {
+        let reason = format!("its thread panicked; please report this: {}", message_of(panic.as_ref()));
+        Err(StorageError::Failed { reason })
+    })
 }
 
 /// Reports at once that the disk is almost full, also if nothing is being written.
@@ -341,6 +364,15 @@ mod tests {
             let report = rig.report();
             assert_eq!(numbers(&report), reported);
         }
+    }
+
+    #[test]
+    fn a_panic_of_the_thread_is_reported_as_a_failure() {
+        let mut rig = Rig::new();
+        // The writer panics once its channel is disconnected.
+        rig.outcomes = channel().0;
+        rig.write([ready(1, true)]);
+        assert!(rig.report().failure.unwrap().to_string().contains("Disconnected"));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::task::LocalSet;
 
 use crate::port::{Completion, Completions, Fatal, Port, Status, UnstartedClient, Wake};
+use crate::system::panics::message_of;
 
 /// A node or a client that is starting.
 pub struct Spawned {
@@ -67,8 +68,12 @@ where
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let _logging = tracing::dispatcher::set_default(&dispatch);
         let completions = driver_port.completions.clone();
-        let fatal = catch_unwind(AssertUnwindSafe(|| block_on(what, || run(driver_port, wake)))).unwrap_or_else(|_| {
-            Some(Fatal::new(format!("the {what}'s thread panicked, so this {what} stops; please report this")))
+        let ended = catch_unwind(AssertUnwindSafe(|| block_on(what, || run(driver_port, wake))));
+        let fatal = ended.unwrap_or_else(|panic| {
+            let reason = message_of(panic.as_ref());
+            Some(Fatal::new(format!(
+                "the {what}'s thread panicked, so this {what} stops; please report this: {reason}"
+            )))
         });
         completions.push(&mut vec![Completion::Stopped { fatal }]);
     })?;
@@ -89,7 +94,7 @@ where
         tokio::task::spawn_local(async move {
             let mut stopped = stopped;
             let ended = tokio::task::spawn_local(run(driver_port, wake)).await;
-            stopped.fatal = ended.unwrap_or_else(|_| Some(Fatal::new("it panicked; please report this".to_owned())));
+            stopped.fatal = ended.unwrap_or_else(|panic| Some(Fatal::new(format!("{panic}; please report this"))));
         });
     };
     (port, UnstartedClient(Box::new(start)))
@@ -117,8 +122,5 @@ fn block_on<F: Future<Output = Option<Fatal>>>(what: &str, run: impl FnOnce() ->
         Ok(runtime) => runtime,
         Err(error) => return Some(Fatal::new(format!("the {what}'s runtime cannot be started: {error}"))),
     };
-    let fatal = LocalSet::new().block_on(&runtime, run());
-    // Does not wait for blocking tasks: a name lookup can hang.
-    runtime.shutdown_background();
-    fatal
+    LocalSet::new().block_on(&runtime, run())
 }

@@ -299,8 +299,7 @@ impl Network {
     /// after [`shutdown`](Self::shutdown).
     pub async fn join(&mut self) {
         self.peers.stop();
-        let mut tasks = self.peers.tasks.take();
-        while tasks.join_next().await.is_some() {}
+        self.peers.tasks.join().await;
     }
 }
 

@@ -18,6 +18,7 @@ use crate::messages::client::channels::{decode_credit, ChannelId, NO_CHANNEL};
 use crate::messages::client::{ANSWERS_BYTES_MAX, FRAME_BYTES_SOFT_MAX};
 use crate::messages::handshake::decode_refusal;
 use crate::messages::wire::{printable, FrameKind, WireError};
+use crate::system::panics::supervised;
 use crate::transport::client::duplex::Duplex;
 
 /// The socket is not read while the clients have yet to take this many bytes. They stop taking answers only if the
@@ -69,7 +70,7 @@ impl SharedConnection {
             silence_timeout,
             task: None,
         }));
-        tokio::task::spawn_local(run(Rc::clone(&connection)));
+        tokio::task::spawn_local(supervised(run(Rc::clone(&connection))));
         connection
     }
 

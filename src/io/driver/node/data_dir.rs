@@ -11,6 +11,8 @@ use crate::engine::NodeId;
 use crate::node::WriteTask;
 use crate::storage::snapshot::{SnapshotName, SnapshotStore};
 use crate::storage::{LogStats, StorageError};
+use crate::system::panics::supervised;
+use crate::system::{blocking, descriptors};
 
 pub(super) struct DataDir {
     pub persister: Persister,
@@ -22,7 +24,7 @@ pub(super) struct DataDir {
     pub snapshots: Arc<dyn SnapshotStore>,
     /// Snapshots of the application that are being written to files.
     pub captures: Captures,
-    /// Threads that remove files.
+    /// Tasks that remove files.
     pub removals: JoinSet<()>,
     in_use: Arc<SnapshotsInUse>,
 }
@@ -39,8 +41,26 @@ impl SnapshotsInUse {
     fn remove_others(&self, store: &dyn SnapshotStore) -> Result<(), StorageError> {
         let _guard = self.removal_lock.lock();
         // The driver locks `newest` too, so this thread must not hold that lock while it removes files.
-        let names = self.newest.lock().take();
-        names.map_or(Ok(()), |names| store.retain(&names))
+        let Some(names) = self.newest.lock().take() else { return Ok(()) };
+        let removed = store.retain(&names);
+        if removed.as_ref().is_err_and(descriptors::is_caused_by_shortage) {
+            // The next attempt needs a list.
+            self.newest.lock().get_or_insert(names);
+        }
+        removed
+    }
+}
+
+/// Removes the unused files on another thread. Waits while no file descriptor is free to list them.
+async fn remove_unused(node: NodeId, in_use: Arc<SnapshotsInUse>, store: Arc<dyn SnapshotStore>) {
+    let remove = move || in_use.remove_others(store.as_ref());
+    while let Err(error) = blocking::run(remove.clone()).await {
+        if !descriptors::is_caused_by_shortage(&error) {
+            tracing::warn!(node, "cannot remove an unused snapshot: {error}");
+            return;
+        }
+        tracing::debug!(node, "the removal of unused snapshots waits for a file descriptor");
+        tokio::time::sleep(descriptors::RETRY_DELAY).await;
     }
 }
 
@@ -65,11 +85,7 @@ impl DataDir {
             // thousands of groups can take snapshots at the same time.
             return;
         }
-        self.removals.spawn_blocking(move || {
-            if let Err(error) = in_use.remove_others(store.as_ref()) {
-                tracing::warn!(node, "cannot remove an unused snapshot: {error}");
-            }
-        });
+        self.removals.spawn_local(supervised(remove_unused(node, in_use, store)));
     }
 
     /// Whether all threads that write to the directory have ended.

@@ -56,7 +56,7 @@ impl Environment for Driver {
         for captures::CaptureOutcome { group, index, result } in self.data.captures.take_outcomes() {
             self.node.handle_captured(group, index, result.map(|file| *file.name()));
         }
-        Ok(())
+        Ok(self.deliver_restores()?)
     }
 
     fn pass_network_events(&mut self) {
@@ -89,7 +89,7 @@ impl Environment for Driver {
                     }
                 }
                 Output::Write(task) => self.data.tasks.push(task),
-                Output::Deliver(group, completion) => self.ports.deliver(group, completion),
+                Output::Deliver(group, completion) => self.deliver(group, completion),
                 Output::SendToClient { connection, answer: ToClient::Answered { call, index, answer } } => {
                     self.network.answer_read(connection, call, index, answer);
                 }
@@ -108,14 +108,17 @@ impl Environment for Driver {
                 Output::SendSnapshot { name, message } => self.send_snapshot(&name, &message),
                 Output::Capture { group, marker: SnapshotMarker { index, term, meta } } => {
                     let capture = self.data.captures.begin(group, index, term, meta.encode());
-                    self.ports.deliver(group, Completion::Capture(capture));
+                    self.deliver(group, Completion::Capture(capture));
                 }
-                Output::Restore(name) => {
-                    let file = self.data.snapshots.open(&name)?;
-                    self.ports.deliver(name.group, Completion::Restore { file, source: self.node.source_of(&name) });
+                Output::Restore(name) => self.restore(name)?,
+                Output::CloseGroup { group, reason } => {
+                    self.pending_restores.remove(&group);
+                    self.ports.close(group, reason);
                 }
-                Output::CloseGroup { group, reason } => self.ports.close(group, reason),
-                Output::RemoveSnapshots { keep } => self.data.remove_snapshots(self.id, keep),
+                Output::RemoveSnapshots { mut keep } => {
+                    keep.extend(self.pending_restores.values().flatten().map(|restore| restore.name));
+                    self.data.remove_snapshots(self.id, keep);
+                }
                 Output::LearnAddress { peer, source, address } => self.network.learn_address(peer, source, &address),
                 Output::StopDialling(peer) => self.network.stop_dialling(peer),
                 Output::ClearGuesses => self.network.clear_guesses(),
@@ -138,7 +141,10 @@ impl Environment for Driver {
     }
 
     fn unapplied_bytes(&self, group: GroupId) -> Option<usize> {
-        self.ports.get(group).filter(|_| !self.is_application_hung()).map(|port| port.completions.unapplied_bytes())
+        if self.is_application_hung() || self.pending_restores.contains_key(&group) {
+            return None;
+        }
+        self.ports.get(group).map(|port| port.completions.unapplied_bytes())
     }
 
     fn unapplied_bytes_of_groups(&self) -> usize {

@@ -623,6 +623,16 @@ fn a_failed_log_is_named_as_the_reason_of_the_end() {
 }
 
 #[test]
+fn a_panic_of_a_task_or_of_its_blocking_work_stops_the_node() {
+    use crate::system::{blocking, panics::supervised};
+    run(async {
+        tokio::task::spawn_local(supervised(blocking::run(|| panic!("by the test"))));
+        let reason = Rig::new(1).driver.run().await.unwrap().message;
+        assert!(reason.contains("by the test"), "{reason}");
+    });
+}
+
+#[test]
 fn c1_an_application_that_falls_behind_gets_no_more_entries_until_it_catches_up() {
     const COUNT: usize = 400;
     const PAYLOAD: usize = 4 << 10;

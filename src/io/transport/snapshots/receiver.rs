@@ -295,7 +295,7 @@ impl Receiver {
     ) -> Result<T, TransferEnd> {
         let peers = Rc::clone(&self.peers);
         let done = self.with_keepalive(group, peers.tasks.blocking(work)).await?;
-        done.ok_or_else(|| Refusal::new(RefusalCode::Snapshot, "storing it failed unexpectedly").into())
+        done.ok_or_else(|| Refusal::new(RefusalCode::Snapshot, "the receiver is closing").into())
     }
 
     /// Waits for `work`, and sends SnapshotWait frames meanwhile, so that the sender does not time out.

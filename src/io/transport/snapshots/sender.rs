@@ -232,7 +232,7 @@ impl Sender {
             let frame = match piece.await {
                 Some(Ok(frame)) => frame,
                 Some(Err(reason)) => return Failure::Permanent(reason),
-                None => return Failure::Permanent("reading its file failed unexpectedly".into()),
+                None => return Failure::Permanent("this node is closing".into()),
             };
             let length = frame.len().saturating_sub(HEADER_LEN + PIECE_HEADER_LEN);
             self.peers.services.snapshots.throttle(length).await;
