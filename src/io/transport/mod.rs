@@ -40,6 +40,7 @@ pub mod options;
 pub mod peer;
 pub mod snapshots;
 #[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "a test may panic if no thread can start")]
 mod tests;
 pub mod tls;
 

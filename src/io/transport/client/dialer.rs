@@ -12,9 +12,11 @@ use crate::client::ReachedNode;
 use crate::messages::handshake::RefusalCode;
 use crate::messages::wire::FrameKind;
 use crate::messages::Address;
+use crate::system::blocking;
 use crate::transport::client::duplex::{ClientStream, Duplex};
 use crate::transport::client::handshake::{handshake_with_host, ClientHandshakeError};
 use crate::transport::client::socket;
+use crate::transport::common::resolve::look_up;
 use crate::transport::common::sockets::{configure, connect};
 use crate::transport::tls::certificate;
 use crate::transport::tls::secure;
@@ -115,7 +117,7 @@ impl ClientDialer {
             }
             Address::Tcp(name) => name,
         };
-        let endpoints = with_timeout("looking it up", self.connect_timeout, tokio::net::lookup_host(name)).await?;
+        let endpoints = with_timeout("looking it up", self.connect_timeout, look_up(name)).await?;
         let mut failures = Vec::new();
         for endpoint in endpoints {
             let reached = async {
@@ -141,7 +143,7 @@ impl ClientDialer {
         address: &str,
     ) -> Result<stream::MaybeTlsStream, ConnectError> {
         let files = files.clone();
-        let config = tokio::task::spawn_blocking(move || files.client()).await.map_err(io::Error::other)??;
+        let config = blocking::run(move || files.client()).await?;
         let name = certificate::server_name_of(address).map_err(ClientHandshakeError::ByUs)?;
         let stream = timeout(self.handshake_timeout, secure::dial_with(config, stream, name))
             .await

@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::port::measures::Limit;
+use crate::system::panics::supervised;
 use crate::transport::client::handshake::handshake_with_local_client;
 use crate::transport::client::service;
 use crate::transport::peer::peers::Peers;
@@ -32,7 +33,7 @@ pub(in crate::transport) async fn run(peers: Rc<Peers>, socket: ClientSocket) {
         while handshakes.try_join_next().is_some() {}
         match listener.accept().await {
             Ok(stream) if handshakes.len() < peers.options.handshakes_max => {
-                handshakes.spawn_local(handshake(Rc::clone(&peers), stream));
+                handshakes.spawn_local(supervised(handshake(Rc::clone(&peers), stream)));
             }
             // There are too many pending handshakes, so this connection is dropped.
             Ok(_) => {
