@@ -18,7 +18,7 @@ use super::group_rows::{self, GroupRow};
 use super::locks::{self, GroupLockRow, LockRow};
 use super::log_rows::{self, EntryRow};
 use super::machines;
-use super::rare_calls::RareCalls;
+use super::rare_calls::{run_blocking, RareCalls};
 use super::settings::{duration, tls_files};
 use crate::driver::moment::cut::{Moment, MomentError};
 use crate::driver::moment::{self, Order, Written};
@@ -410,7 +410,7 @@ impl AdminClient {
             return machines::request(py, call).map(FutureOf::from);
         }
         let runtime = RareCalls::get(py)?;
-        let answer = runtime.run_blocking(move || call.run(&cancelled))?;
+        let answer = run_blocking(move || call.run(&cancelled))?;
         runtime.to_future(py, async move { joined(answer.await.map_err(|_| panic_error())?) }).map(FutureOf::from)
     }
 
@@ -419,7 +419,7 @@ impl AdminClient {
     fn identify<'py>(&self, py: Python<'py>, timeout: f64) -> PyResult<FutureOf<'py, Identity>> {
         let call = self.prepare_call(AdminOperation::Join(Join::default()), timeout)?;
         let (runtime, cancelled) = (RareCalls::get(py)?, self.is_cancelled.clone());
-        let answer = runtime.run_blocking(move || call.identify(&cancelled))?;
+        let answer = run_blocking(move || call.identify(&cancelled))?;
         let identity = async move { answer.await.map_err(|_| panic_error())?.map_err(to_exception) };
         runtime.to_future(py, identity).map(FutureOf::from)
     }
@@ -473,7 +473,7 @@ impl AdminClient {
         }
         let cancelled = Arc::clone(&self.is_cancelled);
         let (sender, mut receiver) = sync_channel(1);
-        RareCalls::get(py)?.run_blocking(move || {
+        run_blocking(move || {
             // This fails if the call was cancelled.
             let _ = sender.send(work(&cancelled));
         })?;

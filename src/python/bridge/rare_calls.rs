@@ -6,7 +6,6 @@
 use std::any::Any;
 use std::cell::RefCell;
 use std::future::Future;
-use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 
@@ -17,7 +16,7 @@ use pyo3::types::{IntoPyDict, PyCFunction, PyTuple};
 use pyo3_async_runtimes::{generic, TaskLocals};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinError;
 
 use crate::exit::{self, PythonCall};
 
@@ -31,7 +30,7 @@ thread_local! {
     static CURRENT: RefCell<Weak<RareCalls>> = const { RefCell::new(Weak::new()) };
 }
 
-/// A runtime. Each of its tasks holds a reference, and its threads end after the last one.
+/// A runtime. Each of its tasks holds a reference, and its thread ends after the last one.
 pub struct RareCalls {
     handle: Handle,
     process: u32,
@@ -44,7 +43,7 @@ impl RareCalls {
         let mut shared = SHARED.lock();
         match shared.upgrade() {
             Some(runtime) if runtime.process == std::process::id() => return Ok(runtime),
-            // Its threads do not exist in a forked child, and may have left its locks taken.
+            // Its thread does not exist in a forked child, and may have left its locks taken.
             inherited => std::mem::forget(inherited),
         }
         let started = Self::start().map_err(|error| no_thread_error(&error))?;
@@ -53,7 +52,7 @@ impl RareCalls {
     }
 
     fn start() -> std::io::Result<Arc<Self>> {
-        let runtime = Builder::new_current_thread().thread_name(THREAD_NAME).build()?;
+        let runtime = Builder::new_current_thread().build()?;
         let (running, ended) = oneshot::channel();
         let started =
             Arc::new(Self { handle: runtime.handle().clone(), process: std::process::id(), _running: running });
@@ -61,23 +60,8 @@ impl RareCalls {
         std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
             CURRENT.set(current);
             let _ = runtime.block_on(ended);
-            runtime.shutdown_background();
         })?;
         Ok(started)
-    }
-
-    /// Runs `work` on one of the runtime's threads for blocking calls.
-    pub fn run_blocking<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> PyResult<JoinHandle<T>> {
-        let runtime = Arc::clone(self);
-        let work = move || {
-            let _runtime = runtime;
-            work()
-        };
-        // tokio panics if the operating system refuses the first of these threads.
-        catch_unwind(AssertUnwindSafe(|| self.handle.spawn_blocking(work))).map_err(|_| no_thread_error(&"refused"))
     }
 
     /// Runs `call`, and returns a future of the running event loop with its result.
@@ -125,7 +109,20 @@ impl GuardedLoop {
     }
 }
 
-fn no_thread_error(cause: &dyn std::fmt::Display) -> PyErr {
+/// Runs `work` on a new thread. The receiver fails if it panics.
+///
+/// tokio's pool would keep the work queued if no thread can start, and run it after its call has failed.
+pub fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> PyResult<oneshot::Receiver<T>> {
+    let (sender, receiver) = oneshot::channel();
+    let started = std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
+        // This fails if the call was cancelled.
+        let _ = sender.send(work());
+    });
+    started.map_err(|error| no_thread_error(&error))?;
+    Ok(receiver)
+}
+
+fn no_thread_error(cause: &std::io::Error) -> PyErr {
     PyOSError::new_err(format!("cannot start a thread for the request: {cause}"))
 }
 
@@ -144,28 +141,25 @@ impl generic::JoinError for TaskError {
 
 type Task = Pin<Box<dyn Future<Output = Result<(), TaskError>> + Send>>;
 
-fn spawn_with(spawn: impl FnOnce(Arc<RareCalls>) -> Option<JoinHandle<()>>) -> Task {
-    let task = CURRENT.with_borrow(Weak::upgrade).and_then(spawn);
-    Box::pin(async { task.ok_or(TaskError(None))?.await.map_err(|error| TaskError(Some(error))) })
-}
-
 impl generic::Runtime for RareCalls {
     type JoinError = TaskError;
     type JoinHandle = Task;
 
     fn spawn<F: Future<Output = ()> + Send + 'static>(task: F) -> Task {
-        spawn_with(|runtime| {
+        let spawned = CURRENT.with_borrow(Weak::upgrade).map(|runtime| {
             let handle = runtime.handle.clone();
-            Some(handle.spawn(async move {
+            handle.spawn(async move {
                 let _runtime = runtime;
                 task.await;
-            }))
-        })
+            })
+        });
+        Box::pin(async { spawned.ok_or(TaskError(None))?.await.map_err(|error| TaskError(Some(error))) })
     }
 
-    /// The library calls this only to pass a result to the event loop, for which it takes the GIL.
+    /// The library calls this only to pass a result to the event loop, for which it takes the GIL. That runs on the
+    /// runtime's own thread: if another one could not be started, the call would never end.
     fn spawn_blocking<F: FnOnce() + Send + 'static>(work: F) -> Task {
-        spawn_with(|runtime| runtime.run_blocking(|| exit::attach(|_| work()).unwrap_or_default()).ok())
+        Self::spawn(async { exit::attach(|_| work()).unwrap_or_default() })
     }
 }
 
