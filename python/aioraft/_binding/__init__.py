@@ -19,6 +19,7 @@ extension module `aioraft._core`. A folder imports only those below it, and its 
 | `_config`, `_state_machine`, `_errors` | settings; the base class of an application's state; the public exceptions |
 | `_durations` | durations with a unit, in variables, files and options |
 | `_database` | what a node needs of an embedded database to keep its loop responsive |
+| `_shortages` | recognizes a passing lack of threads or file descriptors |
 | `_faults` | which exceptions of `apply` stop the node, as faults of its machine |
 | `_usage` | warnings at the line of the application |
 | `_objects_layer` | loads the objects for a node or client that needs them |

@@ -7,12 +7,12 @@ as bad: if a command causes the exception, every node stops at its entry, after 
 
 from __future__ import annotations
 
-import contextlib
-import errno
 import os
 import shutil
 from collections.abc import Collection
 from typing import Final, cast
+
+from ._shortages import is_out_of_descriptors
 
 # The result codes of https://sqlite.org/rescode.html. An extended code has its primary one in the lowest byte.
 _SQLITE_BUSY: Final = 5
@@ -23,8 +23,6 @@ _SQLITE_FULL: Final = 13
 _SQLITE_CANTOPEN: Final = 14
 _SQLITE_NOTADB: Final = 26
 _SQLITE_READONLY_DBMOVED: Final = 1032
-
-_FEW_DESCRIPTORS: Final = 8
 
 _NEARLY_FULL_BYTES: Final = 1 << 30
 _NEARLY_FULL_SHARE: Final = 0.1
@@ -74,22 +72,11 @@ def _is_fault_of_sqlite(error: BaseException, data_dir: str | os.PathLike[str] |
         return data_dir is not None and _is_nearly_full(data_dir)
     if primary_code == _SQLITE_CANTOPEN:
         # Each transaction opens a journal. But `ATTACH` raises it too, on every node.
-        return _is_out_of_descriptors()
+        return is_out_of_descriptors()
     # Not the extended codes of CORRUPT: a command can leave a virtual table inconsistent.
     if code in (_SQLITE_CORRUPT, _SQLITE_READONLY_DBMOVED):
         return True
     return primary_code in (_SQLITE_IOERR, _SQLITE_NOMEM, _SQLITE_NOTADB)
-
-
-def _is_out_of_descriptors() -> bool:
-    """Whether this process can open only a few more files. SQLite may have closed some since it has failed."""
-    with contextlib.ExitStack() as opened:
-        try:
-            for _ in range(_FEW_DESCRIPTORS):
-                opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
-        except OSError as error:
-            return error.errno in (errno.EMFILE, errno.ENFILE)
-    return False
 
 
 def _is_nearly_full(data_dir: str | os.PathLike[str]) -> bool:

@@ -6,7 +6,6 @@ import asyncio
 import concurrent.futures
 import contextlib
 import contextvars
-import functools
 import os
 import random
 import socket
@@ -16,6 +15,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
+from .._shortages import RETRY_S, ShortageWarning, ThreadShortage
 from .._system import files, serving, signals
 from . import _clock
 from ._forks import abandon_imports, finish_imports
@@ -97,16 +97,16 @@ class Runtime(threading.local):
 
     async def to_thread(self, function: Callable[..., T], *args: object) -> T:
         """Executors refuse work once the main thread has returned, although other threads may run on for days."""
-        call = functools.partial(contextvars.copy_context().run, function, *args)
-        return await call_on_thread("aioraft-call", call, is_daemon=False)
+        context = contextvars.copy_context()
+        return await call_on_thread("aioraft-call", lambda: context.run(function, *args), is_daemon=False)
 
     async def resolve(self, host: str, port: int, flags: int = 0) -> list[Any]:
         """As `socket.getaddrinfo`, for TCP."""
         return await self.to_thread(socket.getaddrinfo, host, port, 0, socket.SOCK_STREAM, 0, flags)
 
     def start_thread(self, name: str, function: Callable[..., object], *args: object) -> None:
-        """Start a daemon, for which the interpreter need not wait."""
-        threading.Thread(target=_run_thread, args=(function, *args), name=name, daemon=True).start()
+        """Start a daemon, for which the interpreter need not wait. Raises `ThreadShortage`."""
+        _start(threading.Thread(target=_run_thread, args=(function, *args), name=name, daemon=True))
 
     def start_loop(self, name: str, on_end: Callable[[], None]) -> asyncio.AbstractEventLoop:
         """Return a loop that runs on a new thread until its `stop`. `on_end` is called there, once it is closed."""
@@ -160,8 +160,8 @@ class Runtime(threading.local):
 runtime: Final = Runtime()
 
 
-def call_on_thread(name: str, function: Callable[[], T], *, is_daemon: bool) -> asyncio.Future[T]:
-    """Call `function` on a new thread, which outlives a cancellation."""
+async def call_on_thread(name: str, function: Callable[[], T], *, is_daemon: bool) -> T:
+    """Call `function` on a new thread, which outlives a cancellation. Waits while none can be started."""
     outcome = concurrent.futures.Future[T]()
     outcome.set_running_or_notify_cancel()
 
@@ -171,8 +171,30 @@ def call_on_thread(name: str, function: Callable[[], T], *, is_daemon: bool) -> 
         except BaseException as error:
             outcome.set_exception(error)
 
-    threading.Thread(target=run, name=name, daemon=is_daemon).start()
-    return asyncio.wrap_future(outcome, loop=running_loop())
+    await start_when_possible(name, run, is_daemon=is_daemon)
+    return await asyncio.wrap_future(outcome, loop=running_loop())
+
+
+def _start(thread: threading.Thread) -> None:
+    """Raises `ThreadShortage`, or a plain RuntimeError while the interpreter exits."""
+    try:
+        thread.start()
+    except RuntimeError as error:
+        if "can't start new thread" not in str(error):
+            raise
+        raise ThreadShortage("no thread can be started: raise the limit on threads (TasksMax, ulimit -u)") from error
+
+
+async def start_when_possible(name: str, function: Callable[[], object], *, is_daemon: bool) -> None:
+    """Start a thread. This suspends only during a shortage."""
+    warning = ShortageWarning(f"the thread {name}")
+    while True:
+        try:
+            _start(threading.Thread(target=function, name=name, daemon=is_daemon))
+            return
+        except ThreadShortage as shortage:
+            warning.log(shortage)
+        await asyncio.sleep(RETRY_S)
 
 
 def _run_thread(function: Callable[..., object], *args: object) -> None:

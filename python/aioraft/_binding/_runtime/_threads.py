@@ -13,7 +13,7 @@ from ._process import runtime
 def run_in_thread(name: str, function: Callable[[], object]) -> asyncio.Future[object]:
     """Call `function` in a new daemon thread. The future gets its outcome, unless it is done by then.
 
-    An exception that is never retrieved is not logged: the node may have ended meanwhile.
+    An exception that is never retrieved is not logged: the node may have ended meanwhile. Raises `ThreadShortage`.
     """
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[object] = loop.create_future()
