@@ -10,6 +10,7 @@ import pathlib
 from typing import Final
 
 from .._errors import BuildRefusal
+from .._shortages import may_lack_descriptor
 from .._system import files
 from .._system.text import decode_text
 
@@ -36,11 +37,16 @@ class MachineRecord(enum.Enum):
 
     @classmethod
     def read(cls, data_dir: str) -> MachineRecord | None:
-        """Return None if there is no readable record. Unknown content counts as `REQUIRED`, which loses no data."""
+        """Return None if there is no readable record. Unknown content counts as `REQUIRED`, which loses no data.
+
+        Raises OSError if no file descriptor is free: a caller would replace a record that it takes for missing.
+        """
         try:
             content = pathlib.Path(data_dir, FILE_NAME).read_bytes()
             return cls(decode_text(content).strip().lower())
-        except OSError:
+        except OSError as error:
+            if may_lack_descriptor(error):
+                raise
             return None
         except ValueError:
             return cls.REQUIRED

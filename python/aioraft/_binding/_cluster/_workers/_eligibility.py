@@ -32,7 +32,10 @@ class Eligibility(enum.Enum):
 def eligibility_of(own: Card, others: Iterable[Card], data_dir: str) -> Eligibility:
     if own.has_machine:
         return Eligibility.HOST
-    record = MachineRecord.read(data_dir)
+    try:
+        record = MachineRecord.read(data_dir)
+    except OSError:  # no file descriptor is free, so the node could not start here anyway
+        return Eligibility.LAST_RESORT
     if record is MachineRecord.REQUIRED:
         return Eligibility.CLIENT_ONLY
     if any(card.has_machine and card.has_started for card in others):

@@ -19,6 +19,7 @@ from ..._runtime._futures import failure_of
 from ..._runtime._other_loops import post, run_on_thread
 from ..._runtime._tasks import start_task
 from ..._session._session import Session
+from ..._shortages import mentions_shortage
 from ..._system.serving import LOOKS_S, listener_of
 from .._node import Node
 from .._policy import Standing
@@ -304,10 +305,12 @@ class Keeper:
         if isinstance(error, RemovedError) and self._hosting is not None and self._hosting.node._can_join_anew:
             return
         may_pass = self._obstacles is not None and self._hosting is not None and self._obstacles.may_pass(error)
-        if may_pass and not (isinstance(error, FatalError) and error.needs_new_process):
+        needs_new_process = isinstance(error, FatalError) and error.needs_new_process
+        if may_pass and not needs_new_process:
             return self._settle()
         if self._is_settled:
             is_passing = isinstance(error, ConfigError)  # a killed process has lost the lock, but not yet its port
+            is_passing |= mentions_shortage(error) and not needs_new_process
         elif is_passing := self._can_rely_on_others():
             self._pause_s = math.inf
         if not is_passing:

@@ -16,6 +16,7 @@ from ...._core import Core
 from ..._errors import RaftError
 from ..._runtime import runtime
 from ..._runtime._tasks import start_task
+from ..._shortages import is_out_of_descriptors
 from .._notice import FOLDER, Notice
 from .._policy import Standing
 from ._held_file import HeldFile, read_all, remove
@@ -122,7 +123,8 @@ class MachineRun:
 
     def _forget_if_over(self) -> None:
         facts = [it for it in (*_DRAINS, _JOINED) if self._has(it)]
-        if facts and not living_cards(self._data_dir):
+        # Without a file descriptor, no card is found.
+        if facts and not living_cards(self._data_dir) and not is_out_of_descriptors():
             for fact in facts:
                 remove(str(self._path(fact)))
 
