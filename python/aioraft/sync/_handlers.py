@@ -15,6 +15,7 @@ from .._binding._background._databases import clean_up
 from .._binding._background._supervisor import Handler, HandlerError, refuse_unrun, warn_if_sigterm_kills
 from .._binding._errors import ConfigError, LockLostError, NodeClosedError, ReadTimeoutError
 from .._binding._runtime._body import acted_for
+from .._binding._runtime._process import start_when_possible
 from .._binding._runtime._tracing import tracing
 from .._binding._system.signals import block_sigterm
 from .._core import is_sigterm_deferred
@@ -113,7 +114,7 @@ class _Threads:
         if self._idle:
             self._idle -= 1
         else:
-            threading.Thread(target=self._work, name="aioraft-handler", daemon=True).start()
+            await start_when_possible("aioraft-handler", self._work, is_daemon=True)
         outcome: _Outcome = asyncio.get_running_loop().create_future()
         context = self._context.copy()
         context.run(HELD_JOB.set, job := HELD_JOB.get())
