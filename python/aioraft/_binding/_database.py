@@ -30,6 +30,9 @@ class PinnedRead(Protocol):
     def run(self, question: bytes) -> object:
         """Return the answer or `UNFINISHED`, and release the state. Call this once, from any thread."""
 
+    def release(self) -> object:
+        """Release the state instead of calling `run`."""
+
     def interrupt(self) -> None:
         """End `run` at its current or next statement. Call this from any thread, at any time."""
 
@@ -95,7 +98,10 @@ class EmbeddedDatabase(Protocol):
     def scanner(self) -> RowScanner: ...
 
     def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
-        """Apply entries for about 10 ms, at least one, without an fsync. Return their outcomes."""
+        """Apply entries for about 10 ms, at least one, without an fsync. Return their outcomes.
+
+        Raises `DescriptorShortage` after rolling them all back.
+        """
         ...
 
     def size_bytes(self) -> int: ...

@@ -194,6 +194,13 @@ class BuildRefusal(BaseException):
     """
 
 
+class FailedAfterCommit(OSError):
+    """Stops a node whose database has committed its entries. The `FatalError` must not offer to skip one."""
+
+    def __init__(self, step: str, error: Exception) -> None:
+        super().__init__(f"the last entry is applied, but {step} ({safe_repr(error)})")
+
+
 class RemovedError(FatalError):
     """This node was removed from its cluster (`remove`, `replace`), and its ID is never reused.
 

@@ -13,7 +13,7 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_configuration` | adapts the statements of `configure` |
 # | `_wal` | checkpoints and syncs |
 # | `_readers`, `_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |
-# | `_callbacks` | keeps the exceptions that `sqlite3` discards |
+# | `_callbacks`, `_blobs` | keep the exceptions that `sqlite3` discards, and those of blobs that `apply` catches |
 # | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
 # | `_functions` | SQL's clock, and the functions whose values differ between nodes |
 # | `_statements` | reads the text of SQL |

@@ -17,6 +17,7 @@ import weakref
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
+from ._blobs import RecordingBlob
 from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
 from ._statements import TEMPORARY, changes_schema, is_plain, split_script, why_refused
@@ -93,6 +94,16 @@ def connect(path: pathlib.Path, kind: type[C], *, is_read_only: bool = False, is
         isolation_level=None,
         check_same_thread=is_confined,
     )
+
+
+@contextlib.contextmanager
+def closed_on_error(db: sqlite3.Connection) -> Generator[None]:
+    """A connection is part of a reference cycle, so its files would stay open until a garbage collection."""
+    try:
+        yield
+    except BaseException:
+        sqlite3.Connection.close(db)
+        raise
 
 
 class _Connection(sqlite3.Connection):
@@ -377,6 +388,10 @@ class Writer(_Connection, RecordingConnection):
             self._of_entry.append(opened)
         else:  # as on a plain connection, a pragma ends with its cursor, even if its rows were not fetched
             super()._track(opened)
+
+    def blobopen(self, *arguments: Any, **options: Any) -> sqlite3.Blob:
+        blob = super().blobopen(*arguments, **options)
+        return cast("sqlite3.Blob", RecordingBlob(blob, self.errors.append)) if self.is_checking else blob
 
     def finish_entry(self) -> None:
         while self._of_entry:

@@ -11,7 +11,8 @@ import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
-from ._connections import connect
+from .._binding._shortages import raise_if_out_of_descriptors
+from ._connections import closed_on_error, connect
 from ._integrity import ABOUT_VALUE, ABOUT_VIRTUAL_TABLE, complaints, is_corruption
 from ._readers import Readers
 from ._snapshot_space import SnapshotSpace
@@ -39,8 +40,9 @@ class Copies:
     def begin_snapshot(self) -> Callable[[], Iterator[bytes]]:
         """Return a function for a thread. It gives the present state, whatever is written until then."""
         reader = connect(self._path, sqlite3.Connection, is_read_only=True)
-        reader.execute("BEGIN")
-        reader.execute("SELECT count(*) FROM sqlite_master").fetchall()  # a transaction begins with its first read
+        with closed_on_error(reader):
+            reader.execute("BEGIN")
+            reader.execute("SELECT count(*) FROM sqlite_master").fetchall()  # a transaction begins with its first read
 
         def chunks() -> Iterator[bytes]:
             with contextlib.ExitStack() as scratch:
@@ -77,6 +79,7 @@ class Copies:
         try:
             corruption = self._find_corruption(copy)
         except Exception as error:
+            raise_if_out_of_descriptors(error)
             if not is_corruption(error):
                 _log.warning("a snapshot of %s is not checked for corruption: quick_check raised %r", self._path, error)
                 return
@@ -134,8 +137,15 @@ class Copies:
 
     @contextlib.contextmanager
     def _scratch_file(self) -> Generator[pathlib.Path]:
-        with tempfile.TemporaryDirectory(dir=self._scratch, ignore_cleanup_errors=True) as folder:
-            yield pathlib.Path(folder, "copy")
+        folder = pathlib.Path(tempfile.mkdtemp(dir=self._scratch))
+        try:
+            yield folder / "copy"
+        finally:
+            # `rmtree` needs file descriptors, and would leave the copy behind during a shortage.
+            with contextlib.suppress(OSError):
+                for name in ("copy", "copy-wal", "copy-shm", "copy-journal"):
+                    (folder / name).unlink(missing_ok=True)
+                folder.rmdir()
 
 
 def _rowid_ranges(cursor: sqlite3.Cursor) -> dict[str, object]:

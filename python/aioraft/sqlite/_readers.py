@@ -16,7 +16,8 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from .._binding._database import UNFINISHED
-from ._connections import Reader, connect
+from .._binding._shortages import run_repeatable
+from ._connections import Reader, closed_on_error, connect
 
 decode_text: Final = functools.partial(bytes.decode, errors="replace")
 
@@ -104,7 +105,7 @@ class Readers:
         reader = connect(path, Reader, is_read_only=is_read_only, is_confined=is_confined)
         reader.is_confined, reader.of_current_thread = is_confined, self.current
         reader.opened_by_current_thread = self._opened_by_current_thread
-        with self.lending(reader):
+        with closed_on_error(reader), self.lending(reader):
             self._configure(reader)
         return reader
 
@@ -122,7 +123,8 @@ class Readers:
     def pin(self, query: Callable[[bytes], object]) -> PinnedRead:
         reader = self._idle.pop() if self._idle else self._open(self._path)
         reader.thread_id = None
-        read = PinnedRead(self, reader, query)
+        with closed_on_error(reader):
+            read = PinnedRead(self, reader, query)
         with self._lock:
             self._pinned[read] = reader
         return read
@@ -176,15 +178,19 @@ class PinnedRead:
     def run(self, question: bytes) -> object:
         try:
             with self._readers.lending(self._reader):
-                answer = self._query(question)
+                answer = run_repeatable(functools.partial(self._query, question))
         except Exception:
             if not self._reader.is_aborted:
                 raise
             answer = UNFINISHED
         finally:
-            self._pin.close()
-            is_aborted = self._readers.release(self)
+            is_aborted = self.release()
         return UNFINISHED if is_aborted else answer
+
+    def release(self) -> bool:
+        """Return whether the read was interrupted."""
+        self._pin.close()
+        return self._readers.release(self)
 
     def interrupt(self) -> None:
         self._readers.interrupt(self)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
 from .._binding._runtime import runtime
+from .._binding._shortages import DescriptorShortage, run_repeatable
 from .._core import inspect
 from ._configuration import Configuration, provide_temporary_directory
 from ._connections import Writer, connect
@@ -80,6 +81,7 @@ class Store:
             opened.callback(self.wal.close)
             self.wal.start()
             self.readers.of_node()
+            self._watchdog.start()
             self._opened = opened.pop_all()
 
     def close(self) -> None:
@@ -175,7 +177,7 @@ class Store:
     def migrate(self, version: int, entry: Entry) -> None:
         with self._writer_lock:
             self._prepare_write()
-            self._transactions.migrate(version, self._schema[version], entry)
+            run_repeatable(functools.partial(self._transactions.migrate, version, self._schema[version], entry))
 
     def _prepare_write(self) -> None:
         self.wal.raise_failure()
@@ -197,24 +199,44 @@ class Store:
             _log.error("a checkpoint of %s failed, so the next entry stops the node: %s", self._path, error)
 
     def begin_restore(self, chunks: Iterable[bytes]) -> Callable[[], None]:
-        """Return the function that replaces the content of the database."""
+        """Return the function that replaces the content of the database. Call it again after a `DescriptorShortage`."""
         self.readers.of_node().end_reads()
         self.readers.interrupt_all()
         self.readers.why_unavailable = "the database is being restored from a snapshot: read it with query()"
+        scratch = contextlib.ExitStack()
+
+        # Each of these steps must succeed only once: the first consumes the chunks, and the second deletes their file.
+        @functools.cache
+        def receive() -> pathlib.Path:
+            return scratch.enter_context(self.copies.received(chunks))
+
+        @functools.cache
+        def replace() -> None:
+            self._replace_content(receive())
+            scratch.close()
 
         def restore() -> None:
-            with self._writer_lock, contextlib.ExitStack() as scratch:
-                source = scratch.enter_context(self.copies.received(chunks))
-                # The page size of a database in WAL mode is fixed.
-                if self._check_snapshot(source) != (page_bytes := self._writer.pragma("page_size")):
-                    source = scratch.enter_context(self.copies.rebuilt(source, page_bytes))
-                replace_content(self._writer, source)
-                scratch.close()
-                self._enable_auto_vacuum()
+            with self._writer_lock:
+                try:
+                    run_repeatable(replace)
+                except BaseException as error:
+                    if not isinstance(error, DescriptorShortage):
+                        scratch.close()
+                    raise
+                run_repeatable(self._enable_auto_vacuum)
                 self.wal.checkpoint()
                 self.readers.why_unavailable = None
 
         return restore
+
+    def _replace_content(self, source: pathlib.Path) -> None:
+        # The page size of a database in WAL mode is fixed.
+        page_bytes = self._writer.pragma("page_size")
+        if self._check_snapshot(source) == page_bytes:
+            replace_content(self._writer, source)
+        else:
+            with self.copies.rebuilt(source, page_bytes) as rebuilt:
+                replace_content(self._writer, rebuilt)
 
     def _check_snapshot(self, path: pathlib.Path) -> int:
         """Return its page size."""

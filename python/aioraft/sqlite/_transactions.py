@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import errno
+import functools
 import logging
 import math
 import pathlib
@@ -13,7 +14,9 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from typing import Any, Final
 
 from .. import Entry, StateMachine
+from .._binding._errors import FailedAfterCommit
 from .._binding._runtime import runtime
+from .._binding._shortages import repeat_or_raise, run_repeatable
 from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
 from ._connections import InterruptedWrite, Writer, own_statement
@@ -87,6 +90,8 @@ class _Transaction:
         try:
             if raised is None:
                 writer.run_own(_COMMIT)
+            else:
+                writer.errors.clear()  # the entry may run again
         finally:
             if writer.in_transaction:
                 writer.own.execute("ROLLBACK")
@@ -108,13 +113,28 @@ class Transactions:
     # Commands
 
     def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
-        """Apply the first entries in one transaction, at least one. Return their results or exceptions."""
-        if self._isolation_of is None or not (isolation := self._isolation_of(entries[0].data)):
+        """Apply the first entries in one transaction, at least one. Return their results or exceptions.
+
+        Raises `DescriptorShortage` after a rollback, even if `apply` has caught the error of its statement.
+        """
+        if self._isolation_of is not None and (isolation := self._isolation_of(entries[0].data)):
+            return self._apply_alone(entries[0], isolation)
+        try:
             return self._apply(entries, until_s)
-        self._forget_schema()
-        with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
-            outcomes = self._apply(entries[:1], until_s)
-        self._forget_schema()
+        except Exception as error:
+            return repeat_or_raise(error, functools.partial(self._apply, entries, until_s))
+
+    def _apply_alone(self, entry: Entry, isolation: Isolation) -> list[Any]:
+        def attempt() -> list[Any]:
+            self._forget_schema()
+            with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
+                return self._apply([entry])
+
+        outcomes = run_repeatable(attempt)
+        try:
+            self._forget_schema()
+        except Exception as error:
+            raise FailedAfterCommit("the schema could not be reloaded", error) from error
         return outcomes
 
     def _forget_schema(self) -> None:
@@ -177,7 +197,7 @@ class Transactions:
         return outcome
 
     def _handle_errors(self, raised: Exception | None) -> None:
-        """Undo a command that has raised. A fault stops the node, even if `apply` has caught it."""
+        """Undo a command that has raised. A fault ends the transaction, even if `apply` has caught it."""
         writer = self._writer
         errors, writer.errors = writer.errors, []
         for error in errors if raised is None else [*errors, raised]:
@@ -186,7 +206,7 @@ class Transactions:
         _raise_if_local(errors)
         if (full := next(filter(_is_full, errors), None)) is not None:
             raise _Full(full)
-        if raised is not None and _is_full(raised):  # from a blob, or from another connection
+        if raised is not None and _is_full(raised):  # from another connection
             raise _no_space(raised) from raised
         if not writer.in_transaction:  # no other error that a command can cause ends it
             raise sqlite3.OperationalError("SQLite has rolled the transaction back") from raised

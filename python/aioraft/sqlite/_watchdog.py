@@ -28,8 +28,12 @@ class Watchdog:
         self._running: tuple[Reader, Callable[[], bool]] | None = None
         self._query_count = 0
         self._is_ticking = self._is_closed = False
-        self._woken: threading.Semaphore | None = None
-        """Exists once the thread does."""
+        self._woken = threading.Semaphore(0)
+
+    def start(self) -> None:
+        """Call this before the first query, which could not wait for a thread."""
+        if runtime.has_threads:
+            runtime.start_thread("aioraft-watchdog", self._watch)
 
     def run(
         self, reader: Reader, query: Callable[[bytes], object], question: bytes, must_stop: Callable[[], bool]
@@ -56,19 +60,14 @@ class Watchdog:
 
     def close(self) -> None:
         self._is_closed = True
-        if self._woken is not None:
-            self._woken.release()
+        self._woken.release()
 
     def _wake(self) -> None:
-        if self._woken is not None:
-            self._woken.release()
-        elif runtime.has_threads:
-            runtime.start_thread("aioraft-watchdog", self._watch, woken := threading.Semaphore())
-            self._woken = woken
+        self._woken.release()
         self._is_ticking = True
 
-    def _watch(self, woken: threading.Semaphore) -> None:
-        while woken.acquire() and not self._is_closed:
+    def _watch(self) -> None:
+        while self._woken.acquire() and not self._is_closed:
             self._tick_until_idle()
 
     def _tick_until_idle(self) -> None:

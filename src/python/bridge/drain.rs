@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use pyo3::exceptions::PyBlockingIOError;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use pyo3::IntoPyObjectExt;
@@ -510,10 +511,16 @@ impl Drain<'_> {
     }
 
     fn apply_upgrade(&mut self, py: Python<'_>, batch: &mut UnappliedEntries) -> Result<(), ApplyFailed> {
-        let Some(applied) = batch.entries.next() else { return Ok(()) };
+        let Some(applied) = batch.entries.as_slice().first() else { return Ok(()) };
         let apply_guard = self.enter_apply(Work::Upgrade(applied.index));
-        self.core.machine.apply_upgrade(py, &applied)?;
+        let outcome = self.core.machine.apply_upgrade(py, applied);
         drop(apply_guard);
+        if self.is_postponed(py, &outcome) {
+            self.slice.is_over = true;
+            return Ok(());
+        }
+        outcome?;
+        let Some(applied) = batch.entries.next() else { return Ok(()) };
         let slow = self.slice.time_entries(applied.index, applied.index);
         self.warn_of_slow_commands(slow);
         self.port.cursor.set_applied(applied.index);
@@ -531,7 +538,7 @@ impl Drain<'_> {
         if self.core.has_stopped_applying() {
             return Ok(());
         }
-        let UpgradeStep::Attempt { entry: AppliedCommand { index, .. }, .. } = *step else {
+        let UpgradeStep::Attempt { ref entry, decides_alone } = *step else {
             return self.core.machine.take_upgrade_step(py, *step).map(drop);
         };
         if !std::mem::take(&mut backlog.has_yielded) {
@@ -540,13 +547,26 @@ impl Drain<'_> {
             backlog.completions.push_front(Completion::Upgrade(step));
             return Ok(());
         }
+        let index = entry.index;
         let apply_guard = self.enter_apply(Work::Upgrade(index));
-        let answer = self.core.machine.take_upgrade_step(py, *step)?;
+        let outcome =
+            self.core.machine.take_upgrade_step(py, UpgradeStep::Attempt { entry: entry.clone(), decides_alone });
         drop(apply_guard);
+        if self.is_postponed(py, &outcome) {
+            backlog.completions.push_front(Completion::Upgrade(step));
+            return Ok(());
+        }
+        let answer = outcome?;
         let slow = self.slice.time_entries(index, index);
         self.warn_of_slow_commands(slow);
         answer.into_iter().for_each(|answer| self.port.inbox.request(Request::Replay(answer)));
         Ok(())
+    }
+
+    /// Whether the database has rolled a migration back, and waits for file descriptors to run it again (rule C10).
+    fn is_postponed<T>(&self, py: Python<'_>, outcome: &Result<T, ApplyFailed>) -> bool {
+        let Err(ApplyFailed { cause: Some(cause), .. }) = outcome else { return false };
+        self.is_checkpointing() && cause.is_instance_of::<PyBlockingIOError>(py)
     }
 
     /// Whether clients' reads must wait: for the check of a replay, or for the decision about an upgrade.
@@ -1093,7 +1113,7 @@ impl Core {
 
     /// Whether committed entries are no longer applied, because the node has failed or the `drain` timeout of `close`
     /// has passed.
-    fn has_stopped_applying(&self) -> bool {
+    pub(super) fn has_stopped_applying(&self) -> bool {
         let state = self.state.lock();
         match state.lifecycle.phase {
             Phase::New | Phase::Running => false,

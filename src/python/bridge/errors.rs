@@ -30,6 +30,7 @@ import_exceptions! {
     aioraft._binding._wire._outcomes => DeclinedError,
     aioraft._binding._errors => RaftError,
     aioraft._binding._errors => BuildRefusal,
+    aioraft._binding._errors => FailedAfterCommit,
     aioraft._binding._errors => ConfigError,
     aioraft._binding._errors => FatalError,
     aioraft._binding._errors => NodeClosedError,

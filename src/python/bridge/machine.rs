@@ -20,7 +20,7 @@ use super::capture::Capture;
 use super::chunks::Restoring;
 use super::core::Core;
 use super::entry::Entry;
-use super::errors::{refuses_build, ApplyError, UnreadableResultError};
+use super::errors::{refuses_build, ApplyError, FailedAfterCommit, UnreadableResultError};
 use super::long_answer::LongAnswer;
 use super::payload::to_bytes;
 use super::query_caller::QueryCaller;
@@ -254,6 +254,10 @@ impl Machine {
     /// `method` has raised for one of `entries`.
     fn not_applied_error(&self, py: Python<'_>, method: &str, entries: &[AppliedCommand], error: PyErr) -> ApplyFailed {
         let (stopped, to_restart) = self.stop_phrases();
+        if error.is_instance_of::<FailedAfterCommit>(py) {
+            let message = format!("{}, so {stopped}: remove the cause and start {to_restart}", error.value(py));
+            return ApplyFailed { message, cause: error.cause(py), stop: None };
+        }
         let index = entries.first().map_or(0, |applied| applied.index);
         let is_by_command = error.is_instance_of::<PyException>(py);
         let way_out = match entries.len() {

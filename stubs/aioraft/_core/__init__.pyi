@@ -484,6 +484,11 @@ class Core:
         Return the peers whose event loop hangs. Never waits.
         """
     @property
+    def is_applying(self, /) -> bool:
+        """
+        Whether the node still applies entries: it has not failed, and the `drain` timeout of `close` has not passed.
+        """
+    @property
     def is_refused(self, /) -> bool:
         """
         For nodes: whether a peer refuses this node as a copy, or as a former member.
@@ -643,7 +648,8 @@ class Core:
         """
     def set_checkpointing(self, /, is_checkpointing: "bool") -> None:
         """
-        For nodes: a thread begins or ends a checkpoint of the state machine's database, for which entries wait (rule C10).
+        For nodes: the state machine's database begins or ends a checkpoint, or a wait for file descriptors. Entries
+        wait meanwhile (rule C10).
         """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """

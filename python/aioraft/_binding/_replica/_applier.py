@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from .._errors import ConfigError
 from .._log._backend import Backend
 from .._log._route import Route
+from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine
 from .._wire._contents import Contents, InGroup
 from .._wire._outcomes import NO_OBJECTS
@@ -45,6 +46,9 @@ class Applier(abc.ABC):
 
     def after_upgrade(self) -> None:  # noqa: B027
         """The state machine's `upgrade` has returned."""
+
+    def wait_for_descriptors(self, shortage: DescriptorShortage) -> None:  # noqa: B027
+        """An entry was rolled back. Have the core apply it again once descriptors are free."""
 
     @abc.abstractmethod
     def hide_state(self) -> None:

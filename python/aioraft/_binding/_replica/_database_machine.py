@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..._core import Core, Entry
+from .._errors import FailedAfterCommit
 from .._log._route import Route
 from .._runtime._threads import run_in_thread
+from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
 from ._checks._raised import RaisedEntries
 from ._checks._replay import ReplayCheck
@@ -32,6 +33,7 @@ class DatabaseMachine(ComparedMachine):
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
         self._database = self._machine.__embedded_database__()
+        self._checkpoint_warning = ShortageWarning("a checkpoint of the database")
         self.make_durable = self._make_durable
         if raised is not None and route.config.consistency_checks:
             self._row_checks = RowChecks(self.copies, raised, self._database.scanner, route.config.max_entry_bytes)
@@ -64,19 +66,40 @@ class DatabaseMachine(ComparedMachine):
         if entries[0].kind != APPLICATION:
             self._receive(entries[0])
             return [None]
-        outcomes = self._database.apply_step(self._commands_through_comparison(entries))
-        self._note_raised(entries, outcomes)
-        if (last := entries[len(outcomes) - 1]).timestamp_ns >= self.copies.due_ns:
-            self._compare(last, outcomes[-1])
-        self._after_write()
+        try:
+            outcomes = self._database.apply_step(self._commands_through_comparison(entries))
+        except DescriptorShortage as shortage:
+            self.wait_for_descriptors(shortage)
+            return []
+        try:
+            self._note_raised(entries, outcomes)
+            if (last := entries[len(outcomes) - 1]).timestamp_ns >= self.copies.due_ns:
+                self._compare(last, outcomes[-1])
+            self._after_write()
+        except Exception as error:
+            raise FailedAfterCommit("a comparison or a checkpoint could not begin", error) from error
         return outcomes
+
+    def wait_for_descriptors(self, shortage: DescriptorShortage) -> None:
+        """Entries wait as for a checkpoint. The event loop keeps running, because it has to close the sockets."""
+        loop = asyncio.get_running_loop()
+
+        def poll() -> None:
+            if self._core.is_applying and is_out_of_descriptors():
+                loop.call_later(RETRY_S, poll)
+            else:
+                self._core.set_checkpointing(False)
+
+        ShortageWarning("a write to the database").log(shortage)
+        self._core.set_checkpointing(True)
+        loop.call_later(RETRY_S, poll)
 
     def after_upgrade(self) -> None:
         """Each of several migrations in a row may rewrite the whole database."""
         try:
             self._after_write()
         except Exception as error:  # it must stop the node, and not count as the upgrade's failure
-            raise OSError(errno.EIO, f"a checkpoint could not begin: {error}") from error
+            raise FailedAfterCommit("a checkpoint could not begin", error) from error
 
     def _after_write(self) -> None:
         checks = self._row_checks
@@ -85,9 +108,17 @@ class DatabaseMachine(ComparedMachine):
         if self._database.needs_checkpoint():
             if checks is not None and checks.scan.can_be_given_up and self._database.is_checkpoint_urgent():
                 checks.scan.give_up()
+            self._begin_checkpoint()
+
+    def _begin_checkpoint(self) -> None:
+        try:
             self.checkpoint = run_in_thread("aioraft-checkpoint", self._database.checkpoint)
-            self.checkpoint.add_done_callback(self._end_checkpoint)
-            self._core.set_checkpointing(True)
+        except ThreadShortage as shortage:  # the WAL grows, and the next write tries again
+            self._checkpoint_warning.log(shortage)
+            return
+        self._checkpoint_warning.reset()
+        self.checkpoint.add_done_callback(self._end_checkpoint)
+        self._core.set_checkpointing(True)
 
     def _commands_through_comparison(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the leading commands, through the first one after which the replicas compare their states."""

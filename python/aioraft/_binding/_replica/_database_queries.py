@@ -18,6 +18,14 @@ from .._errors import FatalError, NodeClosedError, ReadTimeoutError
 from .._runtime import runtime
 from .._runtime._tasks import start_task, until_done
 from .._runtime._threads import run_in_thread
+from .._shortages import (
+    RETRY_S,
+    DescriptorShortage,
+    ShortageWarning,
+    ThreadShortage,
+    may_lack_descriptor,
+    run_repeatable,
+)
 from .._wire._outcomes import SHORT_ANSWER_BYTES, of_error, of_result
 from ._database_machine import DatabaseMachine
 from ._refresh_rounds import Progress
@@ -68,6 +76,7 @@ class DatabaseQueries:
         """Their hashes, oldest first."""
         self._overruns_in_turn = 0
         self._next_turn = asyncio.Lock()
+        self._shortage_warning = ShortageWarning("a slow query")
 
     def close(self) -> None:
         """The node has ended. Its callers do not wait for threads, which may be running Python code."""
@@ -94,7 +103,13 @@ class DatabaseQueries:
             return UNFINISHED
         if not runtime.has_threads and runtime.random.getrandbits(1):  # a simulated query takes no time
             return UNFINISHED
-        if (answer := self._database.query_until(question, _always)) is UNFINISHED:
+        try:
+            answer = self._database.query_until(question, _always)
+        except Exception as error:
+            if not may_lack_descriptor(error):
+                raise
+            answer = UNFINISHED  # `finish` can wait
+        if answer is UNFINISHED:
             self._overruns_in_turn += 1
             asyncio.get_running_loop().call_soon(setattr, self, "_overruns_in_turn", 0)
         return answer
@@ -125,7 +140,7 @@ class DatabaseQueries:
             )
         self._unfinished_calls += is_call
         try:
-            return await self._run_until_finished(question)
+            return await self._outwait_shortage(question)
         finally:
             self._unfinished_calls -= is_call
 
@@ -140,6 +155,17 @@ class DatabaseQueries:
                 value, attempts_left = self._try_on_loop(question), attempts_left - 1
                 if value is not UNFINISHED or not attempts_left or runtime.work_time() - began > _QUICK_CPU_S:
                     return LateAnswer(value, index)
+
+    async def _outwait_shortage(self, question: bytes) -> LateAnswer:
+        while True:
+            try:
+                answer = await self._run_until_finished(question)
+            except (ThreadShortage, DescriptorShortage) as shortage:
+                self._shortage_warning.log(shortage)
+            else:
+                self._shortage_warning.reset()
+                return answer
+            await asyncio.sleep(RETRY_S)
 
     async def _run_until_finished(self, question: bytes) -> LateAnswer:
         """A restore or the WAL's limit interrupts all reads. They begin again on the newer state."""
@@ -161,17 +187,19 @@ class DatabaseQueries:
 
     async def _start(self, question: bytes) -> tuple[PinnedRead, int, asyncio.Future[object]]:
         await self._free_threads.acquire()
-        try:
+        with contextlib.ExitStack() as on_error:
+            on_error.callback(self._free_threads.release)
             await self._host.entry_ended()
             # A read that begins during a checkpoint keeps the WAL from being reset.
             if self._applier.checkpoint is not None:
                 await until_done(self._applier.checkpoint)
                 await self._host.entry_ended()
-            index, read, cpu_s = self._host.running_core().applied, self._database.pin(), list[float]()
+            index = self._host.running_core().applied
+            read = run_repeatable(self._database.pin)
+            on_error.callback(read.release)
+            cpu_s: list[float] = []
             run = run_in_thread("aioraft-query", functools.partial(_run_timed, read, question, cpu_s))
-        except BaseException:
-            self._free_threads.release()
-            raise
+            on_error.pop_all()
         self._running.add(run)
         run.add_done_callback(functools.partial(self._on_thread_ended, hash(question), cpu_s))
         return read, index, run

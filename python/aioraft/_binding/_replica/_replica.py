@@ -165,7 +165,7 @@ class Replica(Route):
                 snapshot_check = SnapshotCheck(self.state_machine)
             self.replay = ReplayCheck(node.checks, applier, None if group is None else group.path, snapshot_check)
         kind = None if group is None else group.kind
-        self.upgrades = Upgrades(self.state_machine, self.name, node.id, kind, applier.after_upgrade)
+        self.upgrades = Upgrades(self.state_machine, self.name, node.id, kind, applier)
         if has_schedule(self.state_machine):
             self.schedule = Schedule(self, self.version_gate, self.state_machine.scheduled_command, node.health)
         for_core = applier.open(self, self.replay, self.copies.raised)

@@ -21,6 +21,7 @@ from ..._core import Capture, Chunks, Core
 from .._errors import describe_type, safe_repr
 from .._runtime import runtime
 from .._runtime._threads import run_in_thread
+from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage
 from .._state_machine import Chunk, SnapshotData, StateMachine, restore_at_once
 
 OBJECTS_MAGIC: Final = b"aioraft.objects 1\n"
@@ -55,7 +56,7 @@ def take(core: Core, machine: StateMachine[Any], capture: Capture) -> None:
         if _is(returned, *_CHUNK):
             _write_value(capture, returned)
         elif callable(returned) and not _is(returned, Iterable):
-            _start_thread(capture, returned)
+            _start_thread(capture, returned, ShortageWarning("a snapshot"))
         else:
             _ChunkPump(core, capture, _as_iterator(returned), loop).start()
     except BaseException as error:
@@ -124,9 +125,15 @@ class _ChunkPump:
             self._read_slice()
 
 
-def _start_thread(capture: Capture, serialise: Callable[[], object]) -> None:
+def _start_thread(capture: Capture, serialise: Callable[[], object], warning: ShortageWarning) -> None:
+    """Retry during a shortage: `serialise` may hold a read transaction, which only its call ends."""
     context = contextvars.copy_context()
-    runtime.start_thread("aioraft-serialise", context.run, _serialise, capture, serialise)
+    try:
+        runtime.start_thread("aioraft-serialise", context.run, _serialise, capture, serialise)
+    except ThreadShortage as shortage:
+        if not capture.is_over:
+            warning.log(shortage)
+            asyncio.get_running_loop().call_later(RETRY_S, _start_thread, capture, serialise, warning)
 
 
 def _serialise(capture: Capture, serialise: Callable[[], object]) -> None:
@@ -234,9 +241,26 @@ def restore(machine: StateMachine[Any], chunks: Chunks, is_chunked: bool) -> Ite
 
 
 def restore_in_thread(slow_part: Callable[[], object]) -> Iterator[asyncio.Future[object]]:
-    """Return the steps that run the function which `StateMachine.restore` has returned."""
-    ended = run_in_thread("aioraft-restore", slow_part)
-    yield ended
+    """Return the steps that run the function which `StateMachine.restore` has returned.
+
+    It runs again after a `DescriptorShortage`, which only `aioraft.sqlite` raises. The node can close between steps.
+    """
+    warning = ShortageWarning("the restore of a snapshot")
+    while True:
+        try:
+            ended = run_in_thread("aioraft-restore", slow_part)
+        except ThreadShortage as shortage:
+            warning.log(shortage)
+        else:
+            yield ended
+            error = ended.exception()
+            if not isinstance(error, DescriptorShortage):
+                break
+            warning.log(error)
+        loop = asyncio.get_running_loop()
+        pause: asyncio.Future[object] = loop.create_future()
+        loop.call_later(RETRY_S, pause.set_result, None)
+        yield pause
     if _is(returned := ended.result(), Awaitable, AsyncIterable, Generator):
         raise TypeError(f"the function from restore() returned {describe_type(returned)}, which is not run")
 

@@ -11,7 +11,7 @@ import functools
 import inspect
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from ..._core import Core, Entry
@@ -19,9 +19,11 @@ from .._background._loops import retry_delay_s
 from .._errors import name_nodes
 from .._runtime import runtime
 from .._runtime._code_digest import digest_of_method
+from .._shortages import DescriptorShortage
 from .._state_machine import StateMachine, call_upgrade
 from .._wire._entries import plain_index
 from .._wire._versions import STILL_FAILING, VersionReport, decode_failure, encode_failure
+from ._applier import Applier
 
 _SHORT_BACKOFF_MAX_S: Final = 4.0
 """The longest backoff after a quick attempt. Callers wait for the end of such a backoff, but not of a longer one."""
@@ -34,6 +36,7 @@ _log: Final = logging.getLogger("aioraft.apply")
 
 class Upgrades:
     __slots__ = (
+        "_applier",
         "_backoff_s",
         "_duration_ms",
         "_failed_at",
@@ -44,19 +47,16 @@ class Upgrades:
         "_machine",
         "_name",
         "_node_id",
-        "_on_success",
         "_ran_at",
         "_retry_at_s",
         "own_error",
         "sql",
     )
 
-    def __init__(
-        self, machine: StateMachine[Any], name: str, node_id: int, kind: str | None, on_success: Callable[[], None]
-    ) -> None:
+    def __init__(self, machine: StateMachine[Any], name: str, node_id: int, kind: str | None, applier: Applier) -> None:
         """`name` is that of the replica in errors. `kind` is None for the cluster's own log."""
         self._machine, self._name, self._node_id, self._kind = machine, name, node_id, kind
-        self._on_success = on_success
+        self._applier = applier
         self.sql = machine.__sql_digests__()
         # This replica's last call of `upgrade`.
         self._ran_at = 0
@@ -84,6 +84,9 @@ class Upgrades:
                 if inspect.iscoroutine(returned):
                     returned.close()
                 raise TypeError("upgrade returned an awaitable, which no replica awaits: use a plain def")
+        except DescriptorShortage as shortage:
+            self._applier.wait_for_descriptors(shortage)
+            raise
         except Exception as error:
             self.own_error = error
             message = "upgrade(%d) raised for the entry at index %d, so %s stays at version %d"
@@ -92,7 +95,7 @@ class Upgrades:
             raise
         finally:
             self._duration_ms = math.ceil((runtime.monotonic() - began_s) * 1000)
-        self._on_success()
+        self._applier.after_upgrade()
 
     def encode_failure(self) -> tuple[int, bytes]:
         """Describe the last `run`, which has raised, for `on_failed` on all replicas."""

@@ -142,13 +142,20 @@ impl Core {
         first_group.and(other_groups).and(Self::reap_if_stopped(slf))
     }
 
-    /// For nodes: a thread begins or ends a checkpoint of the state machine's database, for which entries wait (rule C10).
+    /// For nodes: the state machine's database begins or ends a checkpoint, or a wait for file descriptors. Entries
+    /// wait meanwhile (rule C10).
     #[pyo3(signature = (is_checkpointing: "bool"))]
     fn set_checkpointing(&self, is_checkpointing: bool) {
         if let Some(port) = self.port.get() {
             port.activity.set_checkpointing(is_checkpointing);
             self.waker.wake();
         }
+    }
+
+    /// Whether the node still applies entries: it has not failed, and the `drain` timeout of `close` has not passed.
+    #[getter]
+    fn is_applying(&self) -> bool {
+        !self.has_stopped_applying()
     }
 
     /// Have the event loop call `_drain` again. Called when the thread of a restore has ended.

@@ -131,6 +131,15 @@ async def test_a_checkpoint_that_cannot_begin_is_no_failure_of_its_migration(tmp
         assert await (await cluster.restart(1)).query(COUNT, needs=2) == [(5000,)]
 
 
+async def test_an_error_after_a_commit_does_not_offer_to_skip_the_entry(tmp_path):
+    async with Deployment(1, Statements, tmp_path) as cluster:
+        failing = mock.patch("aioraft.sqlite._wal.Wal.needs_checkpoint", side_effect=OSError)
+        with failing, pytest.raises(aioraft.FatalError, match="is applied") as raised:
+            await cluster.nodes[0].propose(sql(fill(1)))
+        assert "skip" not in str(raised.value)
+        assert await (await cluster.restart(1)).query(COUNT) == [(1,)]
+
+
 async def test_a_failed_sync_is_not_repeated(opened):
     machine = opened()
     with mock.patch("aioraft.sqlite._wal.sync_file", side_effect=OSError("lost")), pytest.raises(OSError, match="lost"):
