@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use raft::eraftpb::EntryType;
+use raft::eraftpb::{EntryType, Message};
 
 use super::clock::{Time, MS};
 use super::costs::batch_bytes;
@@ -127,7 +127,7 @@ impl Environment for RunningProcess<'_> {
             if let NetworkEvent::ToolRequest { request, .. } = &event {
                 world.report_tool_request(request.number);
             }
-            if let NetworkEvent::Up { peer, .. } | NetworkEvent::Rerouted { peer, .. } = event {
+            if let Some(peer) = disturbed_peer(&process.node, &event) {
                 world.report(*machine, &MachineEvent::LinkDisturbed { one: process.id, other: peer });
             }
             let is_end = matches!(event, NetworkEvent::ProcessEnded { .. });
@@ -520,6 +520,23 @@ impl World {
         self.trace.note(self.now, &[4, machine as u64, applied, digest], || {
             format!("node {}: applied through {applied}", process.id)
         });
+    }
+}
+
+/// The peer to or from which messages may be lost or reordered because of `event`.
+fn disturbed_peer(node: &Node, event: &NetworkEvent) -> Option<NodeId> {
+    match event {
+        NetworkEvent::Up { peer, .. } | NetworkEvent::Rerouted { peer, .. } => Some(*peer),
+        NetworkEvent::Raft { from, group, messages } => {
+            let Some(replica) = node.group(*group) else { return Some(*from) };
+            // raft-rs discards an append that begins before the commit index, even its new entries.
+            let committed = replica.engine.committed();
+            let is_discarded = |append: &Message| {
+                append.index < committed && append.entries.last().is_some_and(|entry| entry.index > committed)
+            };
+            messages.iter().any(is_discarded).then_some(*from)
+        }
+        _ => None,
     }
 }
 

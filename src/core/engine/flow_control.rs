@@ -83,12 +83,15 @@ fn step_acknowledgement(raw: &mut RawNode<LogView>, message: Message) -> raft::R
     raw.step(message)
 }
 
-/// Leaves the entries out of the next probe if the follower's log has diverged, because it may reject that one too.
+/// Leaves the entries out of the next probe unless the follower is sure to need and accept them.
 fn step_rejection(raw: &mut RawNode<LogView>, message: Message) -> raft::Result<()> {
+    // The follower may reject the next probe too.
     let has_diverged = !raw.raft.raft_log.match_term(message.reject_hint, message.log_term);
+    // The rejection may be that of an old probe, which a snapshot has overtaken. The entries are then still in flight.
+    let was_streaming = raw.raft.prs().get(message.from).is_some_and(|it| it.state == ProgressState::Replicate);
     let queued = raw.raft.msgs.len();
     raw.step(message)?;
-    if has_diverged {
+    if has_diverged || was_streaming {
         for probe in raw.raft.msgs.iter_mut().skip(queued) {
             probe.entries.clear();
         }

@@ -99,14 +99,14 @@ fn p7_reads_do_not_widen_the_window() {
 }
 
 #[test]
-fn p7_any_lost_message_costs_two_round_trips_at_most() {
+fn p7_any_lost_message_costs_three_round_trips_at_most() {
     for window in [2, 256] {
         let steps_with = |lost| {
             let mut world = with_returning_follower();
             world.machine(1).engine.raw.raft.adjust_max_inflight_msgs(3, window);
             catch_up_during_reads(&mut world, lost).caught_up_at.expect("node 3 catches up")
         };
-        let limit = steps_with(None) + 2 * (DELAY_STEPS + 4);
+        let limit = steps_with(None) + 3 * (DELAY_STEPS + 4);
         for lost in 0..80 {
             let steps = steps_with(Some(lost));
             assert!(steps <= limit, "window {window}, message {lost}: {steps} steps, but the limit is {limit}");
@@ -157,6 +157,29 @@ fn p7_a_probe_has_entries_only_if_the_rejection_before_it_names_a_common_entry()
         let probes = world.network.iter().map(|(_, to, packet)| (*to, entries_in(packet)));
         assert_eq!(probes.collect::<Vec<_>>(), [(3, expected)]);
     }
+}
+
+#[test]
+fn p7_a_late_rejection_does_not_repeat_entries_that_are_in_flight() {
+    let mut world = TestCluster::led_by(1, 3);
+    let status = world.machine(1).engine.status();
+    world.propose(1, 1, &PAYLOAD);
+    world.poll(1);
+    let rejection = Message {
+        msg_type: MessageType::MsgAppendResponse as i32,
+        from: 3,
+        to: 1,
+        term: status.term,
+        index: status.last_index + 1,
+        reject: true,
+        reject_hint: status.last_index,
+        log_term: status.term,
+        ..Default::default()
+    };
+    world.machine(1).engine.handle_message(3, rejection).unwrap();
+    world.poll(1);
+    let appends = world.network.iter().filter(|(_, to, _)| *to == 3).map(|(.., packet)| entries_in(packet));
+    assert_eq!(appends.collect::<Vec<_>>(), [1, 0]);
 }
 
 /// Node 1 changes its route to node 3, and proposes a third command. Returns the appends on the old connection.
