@@ -90,6 +90,8 @@ pub(super) struct DialFailures {
     pub is_redirected: bool,
     /// The addresses at which the last attempt was refused because of this client's options, before its first session.
     pub refused_at: Vec<Address>,
+    /// See [`Request::KeepDialling`].
+    pub keeps_dialling: bool,
     /// Why the last attempt to reach a node has failed.
     pub last_error: Option<String>,
     pub log_limiter: LogLimiter<Duration>,
@@ -265,6 +267,10 @@ impl<C: Connection> Client<C> {
             | Request::OfferGroups { .. }
             | Request::StateBuild { .. }
             | Request::OpenGroup { .. } => return,
+            Request::KeepDialling => {
+                self.failures.keeps_dialling = true;
+                return;
+            }
             Request::KeepSession => {
                 self.session.outlives_client = true;
                 return;
@@ -546,7 +552,8 @@ impl<C: Connection> Client<C> {
     /// Fails the client's start once all given nodes have refused it. A running client keeps trying, because its
     /// certificate may be renewed. So does the client of a group, which is part of a running client.
     fn handle_misconfiguration(&mut self, address: &Address, reason: &str) {
-        if self.session.has_started || self.settings.group.is_some() || self.links.host.is_some() {
+        let is_running = self.session.has_started || self.failures.keeps_dialling || self.settings.group.is_some();
+        if is_running || self.links.host.is_some() {
             return;
         }
         self.failures.refused_at.push(address.clone());

@@ -286,6 +286,7 @@ impl Replica {
             | Request::ReportMachine(_)
             | Request::CancelQuery { .. }
             | Request::KeepSession
+            | Request::KeepDialling
             | Request::Roam(_)
             | Request::Seen(_)
             | Request::Follow => {}

@@ -228,6 +228,9 @@ pub enum Request {
     /// A client is about to close while work under its locks goes on. Its session must be left to expire, because
     /// closing the session would free the locks at once. Nodes have no such session.
     KeepSession,
+    /// Clients only: the application runs without waiting for the first session. From now on the client keeps dialling
+    /// even if all nodes refuse it, as it would after a session.
+    KeepDialling,
     /// Clients only: from now on, use other members while the node behind the local socket cannot serve.
     Roam(std::sync::Arc<super::Roaming>),
     /// Clients only: the application has read a node's copy directly, up to this index (rule W2).

@@ -279,6 +279,7 @@ impl Echo {
                 | Request::CancelWait { .. }
                 | Request::Follow
                 | Request::KeepSession
+                | Request::KeepDialling
                 | Request::Roam(_)
                 | Request::Seen(_)
                 | Request::PrepareToClose

@@ -59,6 +59,13 @@ impl Core {
         Ok(future.into())
     }
 
+    /// For clients: the application no longer waits for `start`, so a refusal by all nodes must not stop the client.
+    fn keep_dialling(&self) {
+        if let Some(port) = self.port.get() {
+            port.inbox.request(Request::KeepDialling);
+        }
+    }
+
     /// Announce that `close` follows. From now on, a call fails with `NodeClosedError` if it cannot succeed because
     /// other nodes have closed. Does nothing if the node does not run.
     fn prepare_to_close(&self, py: Python<'_>) -> PyResult<()> {

@@ -73,6 +73,21 @@ async def test_a_rejected_client_keeps_trying_while_another_node_is_down(
 
 
 @pytest.mark.slow
+async def test_a_worker_that_has_booted_during_an_outage_outlasts_a_rejection(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("aioraft._binding._cluster._workers._worker._START_S", 0.1)
+    authority = Authority(tmp_path)
+    with reserved_addresses(1) as members:
+        monkeypatch.setenv("AIORAFT_CONNECT", members[1])
+        worker = aioraft.Node.from_env(config=config(authority.tls("worker", life=-DAY)))
+        async with worker, aioraft.Node(id=1, members=members, data_dir=None, config=config(authority.tls("1"))):
+            await until(lambda: "expired" in caplog.text, "the worker to be rejected")
+            authority.tls("worker")
+            await worker.ready(timeout=DEADLINE_S)
+
+
+@pytest.mark.slow
 async def test_a_worker_boots_although_the_other_members_reject_its_certificate(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

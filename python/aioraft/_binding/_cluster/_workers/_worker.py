@@ -110,6 +110,8 @@ class Worker(Client, ChangesMembers):
                 connected.result()
             elif unfit:
                 raise ConfigError(f"no node responds in {data_dir}, and this process must not run it, because {unfit}")
+            elif found.node is None:
+                self._session.started_core().keep_dialling()
         except BaseException:
             await self.aclose()
             raise
