@@ -300,7 +300,8 @@ def handle_signals_first(node: Calls[Any] | SyncCalls, linger: float = 0.0) -> C
         else:
             reminder = threading.Timer(limit_s, signals.send_to_main_thread, [number])
             reminder.daemon = True
-            reminder.start()
+            with contextlib.suppress(RuntimeError):  # without a thread, only a blocked loop needs a second signal
+                reminder.start()
 
     def undo() -> None:
         if reminder is not None:

@@ -21,6 +21,8 @@ def _recorded(name: str) -> Callable[..., Any]:
 class RecordingBlob:
     """Reports the errors of a blob even if `apply` catches them, because only this node may get them (rule E17)."""
 
+    __class__ = sqlite3.Blob  # type: ignore[assignment]  # for the application's `isinstance`
+
     def __init__(self, blob: sqlite3.Blob, record: Callable[[Exception], None]) -> None:
         self._blob = blob
         self._record = record

@@ -61,7 +61,7 @@ impl Stalls {
 
 const ADVICE: &str = "find the blocking code with `py-spy dump` (docs/operations/recovery.md#a-command-hangs)";
 
-const CHECKPOINT: &str = "a checkpoint of its database";
+const CHECKPOINT: &str = "a checkpoint of its database, or a wait for file descriptors";
 
 fn describe_stall(member: NodeId, work: &str) -> String {
     format!("the application of node {member} is stalled in {work}")

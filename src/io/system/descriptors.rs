@@ -1,6 +1,8 @@
 //! Waits while the process has no free file descriptor, as during a surge of connections to its web server.
 //!
-//! Opening a file has changed nothing if it fails for that reason. So it can be retried, unlike a write or an fsync.
+//! Opening a file has changed nothing if it fails for that reason. So it can be retried, unlike a write or an fsync
+//! (rule P8).
+//!
 //! Only a thread that has called [`allow_waiting`] waits: a driver must not block, and a tool reports the error.
 
 use std::cell::OnceCell;

@@ -493,6 +493,10 @@ class Core:
         """
         For nodes: whether a peer refuses this node as a copy, or as a former member.
         """
+    def keep_dialling(self, /) -> None:
+        """
+        For clients: the application no longer waits for `start`, so a refusal by all nodes must not stop the client.
+        """
     @property
     def leader_absence(self, /) -> tuple[float, bool] | None:
         """

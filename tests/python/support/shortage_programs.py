@@ -47,6 +47,7 @@ class Notes(SQLiteStateMachine, query_threads=1):
                 return self.db.execute(entry.data.decode()).rowcount
             for rowid in range(1, 101):
                 with self.db.blobopen("note", "body", rowid) as blob:
+                    assert isinstance(blob, sqlite3.Blob)
                     blob.write(b"x" * len(blob))
             return rowid
 
