@@ -38,8 +38,8 @@ use crate::node::impairments::Impairment;
 use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
 
-/// How long a run may continue after [`END`] for the replicas of its groups to agree, and how often they are compared.
-const SETTLING_MAX: Time = SECOND;
+/// How long a run may continue after [`END`] until the cluster has settled, and how often that is checked.
+const SETTLING_MAX: Time = 4 * SECOND;
 const SETTLING_STEP: Time = 100 * MS;
 
 /// An event that happens at its scheduled time.
@@ -314,12 +314,15 @@ impl World {
     }
 
     /// The state at the end of the run. A group can move to its preferred leader at any time, even without calls. The
-    /// run then continues until the new leader's first entry has reached all replicas.
+    /// run then continues until the new leader's first entry has reached all replicas. It also waits for a member that
+    /// has needed a snapshot during the last calls, because the status shows its lag for four more election timeouts.
     fn settled_cluster_state(&mut self) -> FinalClusterState {
         loop {
             let ending = self.final_cluster_state();
-            let is_settled = !ending.must_recover || ending.replicas_by_group().values().all(GroupReplicas::agree);
-            if is_settled || self.now >= END + SETTLING_MAX {
+            let groups_agree = ending.replicas_by_group().values().all(GroupReplicas::agree);
+            let shows_lag = ending.shown_impaired.iter().any(|(.., shown)| *shown == Impairment::CatchingUp);
+            let is_settled = groups_agree && !shows_lag;
+            if is_settled || !ending.must_recover || self.now >= END + SETTLING_MAX {
                 return ending;
             }
             let until = self.now + SETTLING_STEP;
