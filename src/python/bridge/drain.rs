@@ -294,9 +294,18 @@ impl Drain<'_> {
     fn next_beside_checkpoint(&self, backlog: &Backlog) -> Option<usize> {
         let may_overtake = |completion: &Completion| match completion {
             Completion::Query { .. } | Completion::Wait { .. } | Completion::Leadership(_) => true,
-            Completion::Ended(_, end) => {
-                matches!(end, CallEnd::Barrier(_) | CallEnd::Failed(Failure::TimedOut | Failure::TimedOutUnsent { .. }))
-            }
+            // A graceful shutdown waits for a transfer and a change, before it frees any file descriptor.
+            Completion::Ended(_, CallEnd::Barrier(_) | CallEnd::Transferred(_) | CallEnd::Changed { .. }) => true,
+            // These must stay ahead of the end of the call that has caused them.
+            Completion::GroupAdded { .. } | Completion::GroupRebuilt { .. } | Completion::GroupRemoved { .. } => true,
+            Completion::Ended(_, CallEnd::Failed(failure)) => matches!(
+                failure,
+                Failure::TimedOut
+                    | Failure::TimedOutUnsent { .. }
+                    | Failure::ChangeTimedOut { .. }
+                    | Failure::Transfer { .. }
+                    | Failure::Refused { .. }
+            ),
             _ => false,
         };
         // A repair replaces the state without advancing the applied index.

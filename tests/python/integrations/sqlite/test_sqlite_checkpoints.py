@@ -84,6 +84,21 @@ async def test_a_node_that_closes_during_a_checkpoint_still_answers_its_proposal
         assert await asyncio.gather(*waiting) == [[(1,)], None]
 
 
+async def test_transfers_and_membership_changes_end_during_a_checkpoint():
+    """A graceful shutdown waits for these. A write that lacks file descriptors waits as for a checkpoint."""
+    async with Cluster(3, Frequent) as cluster:
+        leader = await cluster.leader()
+        with hanging_checkpoints(leader):
+            await leader.propose(sql(fill(300)))
+            async with asyncio.timeout(8):
+                assert await leader.transfer_leader() != leader.id
+                with pytest.raises(aioraft.TransferError):
+                    await leader.transfer_leader(99)
+                await leader.demote(leader.id)
+                with pytest.raises(aioraft.RaftError, match="99"):
+                    await leader.demote(99)
+
+
 async def test_a_hanging_checkpoint_is_a_stall_and_its_node_sees_that_it_no_longer_leads():
     async with Cluster(3, Frequent) as cluster:
         leader = await cluster.leader()
