@@ -126,7 +126,7 @@ class Forwarder:
                 raise unavailable("the leader cannot be reached: try again") from error
             if response is not None and response.prepared:
                 raise  # break the connection, so that the client does not treat a partial answer as complete
-            _log.warning("the leader did not respond to a forwarded request: %r", error)
+            _log.warning("the leader did not respond to a forwarded request that it may have received: %r", error)
             raise web.HTTPBadGateway(
                 text="the leader did not respond, but may have processed the request: check before retrying"
             ) from error

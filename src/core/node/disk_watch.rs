@@ -93,7 +93,10 @@ impl Node {
 }
 
 fn describe_hung_disk(node: NodeId) -> String {
-    format!("a write to the disk of node {node} hangs: repair that disk, or replace the machine")
+    format!(
+        "a write to the disk of node {node} hangs: unless its log says that it cannot open a file, repair that disk, \
+         or replace the machine"
+    )
 }
 
 #[cfg(test)]

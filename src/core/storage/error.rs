@@ -211,8 +211,8 @@ pub enum StorageError {
     },
     /// A file operation on a snapshot file failed.
     #[error(
-        "cannot {operation} {}: {source}; the log and earlier snapshots are unchanged: check the disk and its \
-         permissions, and try again", path.display()
+        "cannot {operation} {}: {source}; the log and earlier snapshots are unchanged: check the disk, its \
+         permissions and the limit on open files, and try again", path.display()
     )]
     SnapshotFailed {
         /// The file.

@@ -437,7 +437,7 @@ impl Driver {
                 fsync_ms,
                 election_timeout_ms,
                 "an fsync of the log {verb} {fsync_ms} ms, more than half of the election timeout: the disk is too \
-                 slow or shared"
+                 slow or shared, or no file descriptor is free"
             );
         }
     }
