@@ -456,4 +456,4 @@ async def test_a_client_opens_a_group_right_after_the_node_has_declared_its_kind
         for kind in map(str, range(30)):
             on_node = cluster.nodes[0].groups(kind, Room)
             await client.groups(kind, Room).open("lobby")
-            await until(functools.partial(has_copy, on_node, "lobby"))
+            await until(functools.partial(has_copy, on_node, "lobby"), "the node has a replica")

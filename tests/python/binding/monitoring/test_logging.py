@@ -104,8 +104,8 @@ def test_every_logger_is_documented() -> None:
     subjects = " ".join(re.findall(r"^\| (.*?) \|", text, re.MULTILINE))
     rows = set(re.findall(r"`(aioraft\.\w+)`", subjects))
     rust = {
-        # Code in src/core/node runs on the driver's thread, and logs as `aioraft.driver`.
-        f"aioraft.{path.name.replace('node', 'driver')}"
+        # Code in src/core/node and src/io/system works for the driver, and logs as `aioraft.driver`.
+        "aioraft.driver" if path.name in ("node", "system") else f"aioraft.{path.name}"
         for path in (ROOT / "src").glob("*/*")
         if says(path, "*.rs", r"tracing::\w+!\((?!\s*target)")
     }
