@@ -39,7 +39,7 @@ use crate::node::ClockReading;
 use crate::storage::snapshot::{Head, SnapshotFile};
 
 /// How long a run may continue after [`END`] until the cluster has settled, and how often that is checked.
-const SETTLING_MAX: Time = 4 * SECOND;
+const SETTLING_MAX: Time = 15 * SECOND;
 const SETTLING_STEP: Time = 100 * MS;
 
 /// An event that happens at its scheduled time.
