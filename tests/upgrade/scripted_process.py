@@ -31,6 +31,7 @@ FIELDS = {
     "database 2": {"count": (int, ...)},
     "database broken": {"count": (int, ...)},
     "database unique": {"count": (int, ...)},
+    "database of statements": {"count": (int, ...)},
     "query": {"count": (int, ...)},
     "more regions": {"count": (int, ...)},
     "paid": {"count": (int, ...), "paid": (bool, False)},
@@ -141,6 +142,10 @@ if BUILD.startswith("database"):
 
         def query(self, question):
             return self.db.execute("SELECT sum(value) FROM term").fetchone()[0]
+
+
+if BUILD == "database of statements":
+    Sum = aioraft.sqlite.Database
 
 
 def stall_until_replaced(node):

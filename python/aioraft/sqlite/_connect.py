@@ -25,15 +25,17 @@ def connect(node: Calls[Any] | SyncCalls, *, migrations: MigrationSource | None 
 
     For a node or client of `aioraft.sync`, its methods block.
 
-    `migrations` is a dict of names and SQL, or the path of a directory with `.sql` files, which are ordered by name.
-    Pending schema migrations run before this connection's first call, or at the first request for `/readyz`.
+    `migrations` is a dict of names and SQL, or the path of a directory with a `.sql` file or a folder for each
+    migration, which are ordered by name. Pending schema migrations run before this connection's first call, or at the
+    first request for `/readyz`.
 
-    Raises `ConfigError` if the migrations cannot be read.
+    Raises `ConfigError` if the migrations cannot be read. If pending ones would not run as intended, for example
+    because one is an undo script, the connection's calls raise it, and none of them runs.
     """
     if not isinstance(node, Calls | SyncCalls):
         raise ConfigError(f"node = {safe_repr(node)}: it must be an aioraft.Node, or a client")
     loaded = load_migrations(migrations)
-    if loaded:
+    if loaded.migrations:
         node.__readiness_checks__[loaded] = lambda calls: Migrator.of(calls, loaded).why_not_ready()
     if isinstance(node, Calls):
         return Connection(node, loaded)

@@ -142,3 +142,10 @@ def overwrite(folder, old, new):
             content = file.read()
             file.seek(0)
             file.write(content.replace(old, new))
+
+
+def write_files(folder, texts):
+    for name, text in texts.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    return folder

@@ -49,6 +49,8 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> ExitStatus:
     try:
         script = Script.parse(_read_sql(arguments))
+        if not script.statements:
+            raise CommandError("the script has no statement", ExitStatus.REFUSED)
         write = None if script.is_read else script.as_write()
         if write is not None and not arguments.write:
             raise CommandError("this SQL changes the database: add --write", ExitStatus.REFUSED)

@@ -25,7 +25,7 @@ from ._schema_rules import check_schema_change, configures_fts5, unquoted
 ALLOW_RECURSION: Final = "/* allow recursion */"
 """The permission is part of the text, so that it does not depend on the statements that a node has cached."""
 
-_TOKEN: Final = re.compile(
+TOKEN: Final = re.compile(
     r"""
     --[^\n]* | /\*.*?(?:\*/|\Z) | \ufeff
     | ( (?:'[^']*')+ | (?:"[^"]*")+ | (?:`[^`]*`)+ | \[[^\]]*\] | [:@\#]?[\w$\x80-\U0010ffff]+ | \S )
@@ -119,13 +119,13 @@ def statements_in(script: str) -> Iterator[str]:
     if re.search("[\0\ud800-\udfff]", script):
         raise sqlite3.ProgrammingError("the SQL contains a null character or a lone surrogate: check its encoding")
     for statement in split_script(script) if ";" in script else [script]:
-        if any(token[1] not in (None, ";") for token in _TOKEN.finditer(statement)):
+        if any(token[1] not in (None, ";") for token in TOKEN.finditer(statement)):
             yield statement
 
 
 def tokens_of(sql: str) -> list[str]:
     """Return the tokens, without comments."""
-    return list(filter(None, _TOKEN.findall(sql)))
+    return list(filter(None, TOKEN.findall(sql)))
 
 
 def _verb(words: Sequence[str]) -> str:

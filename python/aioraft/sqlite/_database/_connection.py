@@ -15,7 +15,7 @@ from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._pacing import paced_calls, paced_iterator
 from ._errors import RowCountError, sql_error_in
 from ._format import Table, decode_answer
-from ._migrations import Migration
+from ._migrations import Plan
 from ._migrator import Migrator
 from ._requests import RequestBuilder
 from ._values import Parameters, Result, Row, Statement, convert_rows
@@ -37,7 +37,7 @@ class Connection:
     `sqlite3` exceptions, and mean that the call changed nothing.
     """
 
-    def __init__(self, node: Calls[Any], migrations: tuple[Migration, ...]) -> None:
+    def __init__(self, node: Calls[Any], migrations: Plan) -> None:
         """Private: use `connect`."""
         self._node, self._migrations = node, migrations
         self._migrated_log: Log | None = None

@@ -31,7 +31,7 @@ from ..._binding._runtime._tasks import start_task
 from ._backoff import read_backoff, store_backoff
 from ._errors import MigrationError, SQLError, sql_error_in
 from ._format import decode_answer
-from ._migrations import Migration, first_pending
+from ._migrations import Migration, Plan
 from ._requests import RequestBuilder
 
 _LIST_APPLIED: Final = RequestBuilder(is_write=False).add("SELECT name, digest FROM aioraft_migration", [()]).encode()
@@ -49,8 +49,9 @@ _log: Final = logging.getLogger("aioraft.sqlite")
 class Migrator:
     """Shared by all connections with the same migrations, for one start of a node or client."""
 
-    def __init__(self, node: Calls[Any], migrations: tuple[Migration, ...]) -> None:
-        self._node, self._migrations = node, migrations
+    def __init__(self, node: Calls[Any], plan: Plan) -> None:
+        self._node = node
+        self._plan = plan
         self._task: asyncio.Task[None] | None = None
         """It has no deadline. Otherwise a migration that fails after the callers' timeouts would repeat without end."""
         self._running: Migration | None = None
@@ -59,13 +60,14 @@ class Migrator:
         """An attempt up to this index is outdated, because the cause of its failure may have been removed."""
         self._failure: MigrationError | None = None
         self._failure_count = 0
+        self._has_warned = False
         self._is_forced = False
         """Whether the next attempt ignores the cluster's backoff."""
         self._recheck_at_s = self._retry_at_s = -math.inf
 
     @classmethod
-    def of(cls, node: Calls[Any], migrations: tuple[Migration, ...]) -> Migrator:
-        migrator: Migrator = node._log.attachments.setdefault((cls, migrations), cls(node, migrations))
+    def of(cls, node: Calls[Any], plan: Plan) -> Migrator:
+        migrator: Migrator = node._log.attachments.setdefault((cls, plan), cls(node, plan))
         return migrator
 
     @property
@@ -114,17 +116,32 @@ class Migrator:
         self._recheck_at_s = -math.inf
         try:
             # The stale read lets a restarted process serve other stale reads without a quorum.
-            if await self._first_pending(stale=True) is not None:
-                while (migration := await self._first_pending(stale=False)) is not None:
-                    await self._run(migration)
+            applied = await self._read_applied(stale=True)
+            if not self._plan.is_complete(applied):
+                applied = await self._read_applied(stale=False)
+            while (migration := self._plan.first_pending(applied)) is not None:
+                await self._run(migration)
+                applied = await self._read_applied(stale=False)
         except MigrationError as error:
             if str(error) != str(self._failure):
                 _log.error("this process cannot use the database: %r", str(error))
             self._failure, self._recheck_at_s = error, runtime.monotonic() + _RECHECK_S
             raise
         self._recheck_at_s = math.inf
+        self._warn_of_defects()
 
-    async def _first_pending(self, *, stale: bool) -> Migration | None:
+    def _warn_of_defects(self) -> None:
+        if self._has_warned:
+            return
+        self._has_warned = True
+        for defect in self._plan.defects:
+            _log.warning(
+                "%s. This database was migrated that way, so check its schema and rows. A new database would reject "
+                "these migrations",
+                defect.problem,
+            )
+
+    async def _read_applied(self, *, stale: bool) -> dict[str, str]:
         """Without migrations, this still keeps SQL out of the log of another state machine."""
         try:
             [applied] = decode_answer(await self._node.query(_LIST_APPLIED, stale=stale, timeout=None))
@@ -134,7 +151,7 @@ class Migrator:
             raise ConfigError(
                 "the nodes do not accept SQL: start them with state_machine=aioraft.sqlite.Database"
             ) from error
-        return first_pending(self._migrations, dict(applied.rows))
+        return dict(applied.rows)
 
     async def _run(self, migration: Migration) -> None:
         """Make the next attempt. Its idempotency key merges it with those of all other processes."""

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._errors import describe_type
-from .._statements import parse_pragma
+from .._statements import normalised, parse_pragma
 from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
 from ._format import Bindings, Request, Step, encode_request
@@ -24,6 +24,10 @@ _DEFERRING_PRAGMAS: Final = {
     "foreign_keys": ("0", "off", "no", "false"),
     "defer_foreign_keys": ("1", "on", "yes", "true"),
 }
+
+_SCHEMA_TABLES: Final = frozenset({"sqlite_master", "sqlite_schema"})
+_CREATE_COUNTERS: Final = normalised("CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq)")
+"""Recent shells dump this, under `writable_schema`. The dump's AUTOINCREMENT tables have already created that table."""
 
 
 class RequestBuilder:
@@ -83,21 +87,26 @@ class Script(NamedTuple):
     def parse(cls, text: str) -> Script:
         """A script is atomic anyway, so it may have the BEGIN, COMMIT and pragmas of a dump or a table's rebuild."""
         kept: list[Analysis] = []
-        suspends_foreign_keys = is_in_transaction = False
+        suspends_foreign_keys = is_in_transaction = has_writable_schema = False
         for statement in map(analyze, statements_in(text)):
             pragma, value = _pragma_in(statement)
             if statement.verb in ("BEGIN", "COMMIT", "END"):
                 is_in_transaction = statement.verb == "BEGIN"
-            elif pragma == "writable_schema":
-                raise sqlite3.NotSupportedError("a dump with virtual tables cannot be run: use `aioraft import-sqlite`")
+            elif pragma == "writable_schema" and value is not None:
+                has_writable_schema = True
+            elif has_writable_schema and not _SCHEMA_TABLES.isdisjoint(statement.written_tables):
+                raise sqlite3.NotSupportedError(
+                    "a script cannot write to sqlite_schema. For a dump with virtual tables, use `aioraft "
+                    "import-sqlite`; to change a table, rebuild it"
+                )
+            elif statement.verb == "CREATE" and normalised(statement.sql) == _CREATE_COUNTERS:
+                continue
             elif pragma in _DEFERRING_PRAGMAS and value is not None:
                 suspends_foreign_keys |= value in _DEFERRING_PRAGMAS[pragma]
             else:
                 kept.append(statement)
         if is_in_transaction:
             raise sqlite3.ProgrammingError("the script has a BEGIN without a COMMIT: it is incomplete, or rolls back")
-        if not kept:
-            raise sqlite3.ProgrammingError("the script has no statement")
         is_read = all(statement.is_read for statement in kept)
         if not is_read:  # a write cannot commit with a broken foreign key
             kept = [statement for statement in kept if _pragma_in(statement)[0] != "foreign_key_check"]

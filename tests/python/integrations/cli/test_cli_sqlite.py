@@ -66,6 +66,7 @@ async def test_sql_prints_rows_and_writes_only_when_asked(capsys, tmp_path):
         [result] = json.loads(await run("SELECT max(x) AS x, 1e999 AS y FROM t", "--json", "--stale"))["results"]
         assert result["rows"] == [{"x": {"$bytes": "AA=="}, "y": {"$float": "inf"}}]
         assert (await run("PRAGMA integrity_check; PRAGMA foreign_key_check")).endswith("(1 row)\n(0 rows)\n")
+        assert "no statement" in await run("/* to do */", "--write", status=ExitStatus.REFUSED)
         await run("--file", str(tmp_path), status=ExitStatus.UNREADABLE)
 
 

@@ -1,0 +1,16 @@
+"""Reads a build's migrations, so that they run as their author meant, or not at all (rule E28).
+
+| module | what |
+|---|---|
+| `_loading` | turns the argument of `connect` into a `Plan` |
+| `_directory` | finds the scripts of a directory, and the files that would be skipped |
+| `_names` | what names say about order, undo scripts and other databases |
+| `_sections` | separates a script's up section from its down section |
+| `_plan` | compares the migrations with those that a database has run |
+"""
+
+from ._directory import decode_script
+from ._loading import MigrationSource, load_migrations
+from ._plan import Migration, Plan
+
+__all__ = ["Migration", "MigrationSource", "Plan", "decode_script", "load_migrations"]

@@ -1,0 +1,153 @@
+"""Reads a directory that has either one file or one folder for each migration."""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import pathlib
+import re
+import unicodedata
+from collections.abc import Generator, Iterator, Sequence
+from typing import Final
+
+from ...._binding._errors import ConfigError, safe_repr
+from ...._binding._system.text import decode_text
+from ._names import ScriptFile, defects_in_names, file_order, folder_order, has_undo_word, is_numbered, version_of
+from ._plan import Defect
+
+_IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d._]*__.*")
+"""Do not extend this: after a downgrade, release 0.4.0 would run the additional files."""
+
+_SCRIPTS_OF_FOLDERS: Final = frozenset({"up.sql", "migration.sql"})
+"""The names that diesel and Prisma use."""
+
+_OTHER_SQL_SUFFIXES: Final = frozenset({".sqlite", ".sqlite3", ".ddl"})
+_PROGRAM_SUFFIXES: Final = frozenset(
+    {".py", ".go", ".js", ".cjs", ".mjs", ".ts", ".rb", ".rs", ".php", ".java", ".kt", ".sh"}
+    | {".j2", ".jinja", ".tmpl", ".tpl", ".gz"}  # these need a program to become SQL
+)
+
+
+def read_directory(directory: pathlib.Path) -> tuple[dict[str, str], list[Defect]]:
+    """Return the scripts by name, in their order, and the directory's defects. Raises `ConfigError`."""
+    paths = _list_visible(directory)
+    folders = list(filter(_is_migration_folder, paths))
+    files = _read_files(paths)
+    if files:
+        defects = [*defects_in_names(files), *_skipped_folders(folders, files)]
+    elif folders:
+        files = sorted(map(_read_folder, folders), key=lambda file: folder_order(file.name))
+        defects = []
+    else:
+        message = f"migrations: {directory.absolute()} has no .sql files"
+        if (skipped := next(_skipped_files(paths, []), None)) is not None:
+            message += f": {skipped.problem}"
+        raise ConfigError(message)
+    defects += _skipped_files(paths, files)
+
+    scripts: dict[str, str] = {}
+    for file in files:
+        if file.name in scripts:
+            raise _unreadable(file.path, "another file has the same name")
+        scripts[file.name] = file.text
+    return scripts, defects
+
+
+def decode_script(data: bytes) -> str:
+    """Return the same text for any line endings of a file, because git may convert those. Raises ValueError."""
+    text = decode_text(data)
+    # In a file with LF, a CR is data.
+    return re.sub("\r+\n|\r", "\n", text) if "\r" in text.partition("\n")[0] else text
+
+
+# The two layouts
+
+
+def _read_files(paths: Sequence[pathlib.Path]) -> list[ScriptFile]:
+    files: list[ScriptFile] = []
+    for path in paths:
+        if path.name.lower().endswith(".sql.txt"):
+            raise _unreadable(path, "a migration's file name must end in .sql: remove .txt")
+        if _is_sql(path) and not _IGNORED_UNDO_SCRIPT.fullmatch(path.stem):
+            files.append(_read_script(path.stem, path))
+    return sorted(files, key=lambda file: file_order(file.name))
+
+
+def _is_migration_folder(path: pathlib.Path) -> bool:
+    try:
+        if not path.is_dir():
+            return False
+        return is_numbered(path.name) or any(inner.name.lower() in _SCRIPTS_OF_FOLDERS for inner in path.iterdir())
+    except OSError:  # such as lost+found
+        return is_numbered(path.name)
+
+
+def _read_folder(folder: pathlib.Path) -> ScriptFile:
+    paths = _list_visible(folder)
+    script = next((path for path in paths if path.name.lower() in _SCRIPTS_OF_FOLDERS), None)
+    if script is None:
+        raise _unreadable(folder, "a migration's folder must have the file up.sql or migration.sql")
+    for path in paths:
+        if path != script and _is_sql(path) and not has_undo_word(path.stem):
+            raise _unreadable(path, f"only {script.name} would run in this folder: merge the files, or remove this one")
+    return _read_script(folder.name, script)
+
+
+# Migrations that would not run
+
+
+def _skipped_folders(folders: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    for folder in folders:
+        if any(map(_is_sql, folder.glob("*"))):
+            reason = f"it is a folder beside files such as {files[0].path.name!r}"
+            yield _skipped(folder, files, reason, "use either files or folders for all migrations")
+
+
+def _skipped_files(paths: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    versions = {version_of(file.name) for file in files}
+    for path in paths:
+        suffix = path.suffix.lower()
+        has_inner_suffix = path.stem.lower().endswith(".sql")
+        if suffix in _OTHER_SQL_SUFFIXES and (has_inner_suffix or is_numbered(path.name)):
+            yield _skipped(path, files, "its name does not end in .sql", "rename it, or remove it")
+        # A program with the version of a script generates, loads or tests that script.
+        elif suffix in _PROGRAM_SUFFIXES and is_numbered(path.name) and version_of(path.name) not in versions:
+            yield _skipped(path, files, "it is not plain SQL", "replace it with a .sql file, or remove it")
+
+
+def _skipped(path: pathlib.Path, files: Sequence[ScriptFile], reason: str, remedy: str) -> Defect:
+    position = bisect.bisect(files, file_order(path.name), key=lambda file: file_order(file.name))
+    successors = tuple(file.name for file in files[position : position + 1])
+    return Defect(path.name, f"{path.name!r} looks like a migration, but does not run ({reason})", remedy, successors)
+
+
+# File access
+
+
+def _is_sql(path: pathlib.Path) -> bool:
+    return path.suffix.lower() == ".sql"
+
+
+def _list_visible(directory: pathlib.Path) -> list[pathlib.Path]:
+    with _reading(directory):
+        return sorted(path for path in directory.iterdir() if not path.name.startswith("."))
+
+
+def _read_script(name: str, path: pathlib.Path) -> ScriptFile:
+    with _reading(path):
+        text = decode_script(path.read_bytes())
+    return ScriptFile(unicodedata.normalize("NFC", name), path, text)  # macOS may decompose accents
+
+
+@contextlib.contextmanager
+def _reading(path: pathlib.Path) -> Generator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _unreadable(path, error.strerror) from error
+    except ValueError as error:
+        raise _unreadable(path, error) from error
+
+
+def _unreadable(path: pathlib.Path, reason: object) -> ConfigError:
+    return ConfigError(f"migrations: {safe_repr(str(path.absolute()))} cannot be read: {reason}")

@@ -1,0 +1,50 @@
+"""`load_migrations`."""
+
+from __future__ import annotations
+
+import os
+import pathlib
+import sqlite3
+from collections.abc import Mapping
+from typing import TypeAlias
+
+from ...._binding._errors import ConfigError, safe_repr
+from ..._statements import sql_digest
+from .._requests import Script
+from ._directory import read_directory
+from ._plan import Defect, Migration, Plan
+from ._sections import defects_in_script, up_section
+
+MigrationSource: TypeAlias = Mapping[str, str] | str | os.PathLike[str]
+
+
+def load_migrations(source: MigrationSource | None) -> Plan:
+    """Raises `ConfigError` for migrations that no database can have run."""
+    if source is None:
+        return Plan()
+    defects: list[Defect] = []
+    if isinstance(source, str | os.PathLike):
+        source, defects = read_directory(pathlib.Path(source))
+    if not isinstance(source, Mapping):
+        raise ConfigError(f"migrations = {safe_repr(source)}: it must be a dict of names and SQL, or a directory")
+    migrations: list[Migration] = []
+    for name, text in source.items():
+        _check_types(name, text)
+        sql = up_section(name, text)
+        migrations.append(_parse(name, sql))
+        defects += defects_in_script(name, sql)
+    return Plan(tuple(migrations), tuple(defects))
+
+
+def _check_types(name: object, text: object) -> None:
+    if not (isinstance(name, str) and name and name.isprintable() and isinstance(text, str)):
+        raise ConfigError(f'migration {safe_repr(name)}: give a name and SQL, as {{"001_users": "CREATE TABLE ..."}}')
+
+
+def _parse(name: str, sql: str) -> Migration:
+    try:
+        request = Script.parse(sql).as_write()
+    except sqlite3.Error as error:
+        raise ConfigError(f"migration {name!r} cannot be run: {error}") from error
+    digest = f"{sql_digest(''.join(step.sql for step in request.steps)):016x}"
+    return Migration(name, digest, request.encode((name, digest)), is_empty=not request.steps)

@@ -1,0 +1,155 @@
+"""What the names in a directory of migrations say about their order and purpose."""
+
+from __future__ import annotations
+
+import collections
+import itertools
+import pathlib
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple, TypeAlias
+
+from ._plan import Defect
+from ._sections import removes_data
+
+Version: TypeAlias = tuple[int, ...]
+
+_NUMBERED: Final = re.compile(r"[vV]?[0-9]")
+_VERSION: Final = re.compile(r"[0-9]+([._-][0-9]+(?![0-9A-Za-z]))*")
+"""The 2 in `001_2fa` belongs to the description."""
+_DASHED_DATE: Final = re.compile(r"(?<![0-9])([0-9]{4})[._-]([0-9]{2})[._-]([0-9]{2})")
+_DATE_DIGITS: Final = 8
+
+_WORD: Final = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
+_UP_WORDS: Final = frozenset({"up", "upgrade", "do", "forward", "apply"})
+_UNDO_WORDS: Final = frozenset({"down", "downgrade", "undo", "rollback", "revert", "reverse", "backward", "teardown"})
+_UNDO_PREFIX: Final = re.compile(r"^[uU](?=[0-9])")
+_OTHER_DATABASES: Final = frozenset({"postgres", "postgresql", "pg", "mysql", "mariadb", "mssql", "cockroach"})
+
+_FLYWAY_VERSIONED: Final = re.compile(r"V[0-9][0-9._]*__")
+_FLYWAY_SPECIAL: Final = re.compile(r"R__|B[0-9][0-9._]*__|(before|after)[A-Z]")
+
+
+class ScriptFile(NamedTuple):
+    name: str
+    """The name of its migration."""
+    path: pathlib.Path
+    text: str
+
+
+def file_order(name: str) -> list[int | str]:
+    """Sort 2 before 10. Databases have run their files in this order, so it cannot change."""
+    parts = re.split("([0-9]+)", name.lower())
+    return [int(part) if position % 2 else part for position, part in enumerate(parts)]
+
+
+def folder_order(name: str) -> tuple[bool, Version, str]:
+    """Sort by version. As in diesel and Prisma, folders without a number come last."""
+    if is_numbered(name):
+        return False, version_of(name), name
+    return True, (), name
+
+
+def is_numbered(name: str) -> bool:
+    return _NUMBERED.match(name) is not None
+
+
+def version_of(name: str) -> Version:
+    """Return the first numbers in a name. `2024-01-31-120000` and `20240131120000` are both (20240131, 120000)."""
+    found = _VERSION.search(_DASHED_DATE.sub(r"\1\2\3", name, count=1))
+    if found is None:
+        return ()
+    first, *others = re.split("[._-]", found[0])
+    first = str(int(first))
+    return tuple(int(part) for part in (first[:_DATE_DIGITS], first[_DATE_DIGITS:], *others) if part)
+
+
+def has_undo_word(name: str) -> bool:
+    return not _UNDO_WORDS.isdisjoint(_words(name))
+
+
+def defects_in_names(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    """`files` are in `file_order`."""
+    yield from _undo_scripts(files)
+    yield from _scripts_for_other_databases(files)
+    yield from _special_scripts_of_flyway(files)
+    yield from _misordered_versions(files)
+
+
+def _undo_scripts(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    by_version = collections.defaultdict[Version, list[ScriptFile]](list)
+    for file in files:
+        by_version[version_of(file.name)].append(file)
+    for file in files:
+        if has_undo_word(file.name) and _is_undo_script(file, by_version[version_of(file.name)]):
+            remedy = "remove it, or end its name in .down.sql. If it is an ordinary migration, give it another name"
+            yield _defect(file, "looks like an undo script, but runs as a migration", remedy)
+
+
+def _is_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile]) -> bool:
+    """A word such as "down" is not enough: `004_add_cool_down` and `005_revert_tags` are ordinary migrations."""
+    if not _UNDO_WORDS.isdisjoint(_inner_suffixes(file.name)):  # 001.undo.init
+        return True
+    if not _UP_WORDS.isdisjoint(_inner_suffixes(file.name)):  # 004_add_cool_down.up
+        return False
+    description = _words(file.name) - _UNDO_WORDS
+    if not version_of(file.name) and (not description or removes_data(file.text)):  # down, rollback_all
+        return True
+    # Where versions are dates, unrelated migrations share one.
+    for other in same_version:
+        other_words = _words(other.name)
+        if _count_undo_words(other.name) >= _count_undo_words(file.name):
+            continue
+        if description <= other_words or other_words & _UP_WORDS or removes_data(file.text):
+            return True
+    return False
+
+
+def _scripts_for_other_databases(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    for file in files:
+        if not _OTHER_DATABASES.isdisjoint(_inner_suffixes(file.name)):
+            yield _defect(file, "is for another database, but runs too", "keep only SQLite's scripts in the directory")
+
+
+def _special_scripts_of_flyway(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    if not any(_FLYWAY_VERSIONED.match(file.name) for file in files):
+        return
+    for file in files:
+        if _FLYWAY_SPECIAL.match(file.name):
+            problem = "is a repeatable migration, baseline or callback of Flyway, but runs once, before all versions"
+            yield _defect(file, problem, "make it a versioned migration, or remove it")
+
+
+def _misordered_versions(files: Sequence[ScriptFile]) -> Iterator[Defect]:
+    numbered = [file for file in files if is_numbered(file.name)]
+    for earlier, later in itertools.pairwise(numbered):
+        is_same_series = earlier.name[0].isdigit() == later.name[0].isdigit()
+        if is_same_series and version_of(earlier.name) > version_of(later.name):
+            yield Defect(
+                earlier.name,
+                f"{earlier.path.name!r} runs before {later.path.name!r}, which has a lower version",
+                "write both versions in the same form, such as V1_0 and V1_1",
+                passed_with=(earlier.name, later.name),
+            )
+
+
+def _defect(file: ScriptFile, problem: str, remedy: str) -> Defect:
+    return Defect(file.name, f"{file.path.name!r} {problem}", remedy, passed_with=(file.name,))
+
+
+def _split_words(name: str) -> list[str]:
+    """Split at punctuation, digits and capitals. Flyway's prefix U stands for "undo"."""
+    return [word.lower() for word in _WORD.findall(_UNDO_PREFIX.sub("undo", name))]
+
+
+def _words(name: str) -> set[str]:
+    return set(_split_words(name))
+
+
+def _count_undo_words(name: str) -> int:
+    """In the pair `004_cool_down` and `004_cool_down_down`, the undo script has more."""
+    return sum(word in _UNDO_WORDS for word in _split_words(name))
+
+
+def _inner_suffixes(name: str) -> list[str]:
+    return name.lower().split(".")[1:]

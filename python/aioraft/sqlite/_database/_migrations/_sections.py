@@ -1,0 +1,158 @@
+"""Other tools keep the SQL that reverts a migration in the same file, after a comment. That SQL must never run."""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from ...._binding._errors import ConfigError
+from .._analysis import TOKEN, tokens_of
+from ._plan import Defect
+
+_DIRECTIVE: Final = re.compile(
+    r"--+[ \t]*(migrate:|\+goose |\+migrate )(?P<direction>up|down)\b(\s+(\w+:\w+|notransaction))*\W*(?P<prose>.*)",
+    re.IGNORECASE,
+)
+"""The markers of dbmate, goose and sql-migrate. Release 0.4.0 rejects a script with such a down marker, so cutting it
+there changes no recorded digest."""
+
+_DOWN_HEADING: Final = re.compile(
+    r"--+[ \t]*(!?downs?( migration)?|//@undo|(create above\W*)?drop below)[ \t\r:-]*", re.IGNORECASE
+)
+"""The markers of Play, MyBatis, tern and others. They are rejected, because some could also be a mere heading."""
+
+_HEADING: Final = re.compile(
+    r"\W*((goose|migrate|migration)\W+)?(?P<word>\w+)( migration| script| section|( \w+:\w+)+)?\W*", re.IGNORECASE
+)
+"""Also matches informal headings such as `-- === ROLLBACK ===`, which release 0.4.0 does not notice."""
+
+_STATEMENT_NEXT: Final = re.compile(r"\W*^[ \t]*\w", re.MULTILINE)
+"""Matches unless another comment with words comes first, such as an undo statement that is commented out."""
+
+_SUBSTITUTION: Final = re.compile(r"--\s*\+goose\s+ENVSUB\s+ON\s*", re.IGNORECASE)
+
+
+class _Comment(NamedTuple):
+    text: str
+    start: int
+    end: int
+    begins_line: bool
+    continues_prose: bool
+    """Whether the previous line is a comment that ends in the middle of a sentence."""
+
+
+def up_section(name: str, script: str) -> str:
+    """Return the script without its down sections. Raises `ConfigError` if it is not clear where they are."""
+    sections: list[str] = []
+    start: int | None = 0
+    has_up_marker = has_down_marker = False
+    for comment in _comments(script):
+        directive = _DIRECTIVE.fullmatch(comment.text)
+        if directive is None or not comment.begins_line:
+            continue
+        if directive["direction"].lower() == "up":
+            has_up_marker = True
+            if start is None and directive["prose"]:
+                raise _unclear_section(name, comment)
+            if start is None:
+                start = comment.end
+        elif start is not None and not directive["prose"]:
+            has_down_marker = True
+            sections.append(script[start : comment.start])
+            start = None
+    if start is not None:
+        sections.append(script[start:])
+
+    # A section's last statement needs no semicolon.
+    sql = "\n;".join(sections) if has_up_marker else script
+    expects_down_marker = not has_down_marker and (has_up_marker or _has_up_heading(sql))
+    for comment in _comments(sql):
+        if comment.begins_line and _is_down_marker(comment, sql, is_expected=expects_down_marker):
+            raise _unclear_section(name, comment)
+    return sql
+
+
+def defects_in_script(name: str, sql: str) -> Iterator[Defect]:
+    """`sql` is the result of `up_section`."""
+    for comment in _comments(sql):
+        if _SUBSTITUTION.fullmatch(comment.text):
+            problem = f"migration {name!r} uses ENVSUB, but environment variables are not substituted"
+            yield Defect(name, problem, "write their values into the SQL", passed_with=(name,))
+        elif _is_informal_marker(comment, sql):
+            problem = f"migration {name!r} seems to have a down section after {comment.text[:80]!r}, which runs too"
+            yield Defect(name, problem, "remove that section, or reword the comment", passed_with=(name,))
+
+
+def removes_data(sql: str) -> bool:
+    words = [token.upper() for token in tokens_of(sql)]
+    return "DROP" in words or ("DELETE", "FROM") in itertools.pairwise(words)
+
+
+def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
+    """If the comment could be either a marker or prose, the SQL after it decides."""
+    directive = _DIRECTIVE.fullmatch(comment.text)
+    if directive is not None and directive["direction"].lower() == "down":
+        may_be_prose = bool(directive["prose"])
+    elif _DOWN_HEADING.fullmatch(comment.text):
+        may_be_prose = comment.continues_prose and comment.text.strip("-: \t\r") in ("down", "drop below")
+    else:
+        return False
+    if may_be_prose and not is_expected:
+        return removes_data(sql[comment.end :])
+    return _has_sql(sql[comment.end :])
+
+
+def _is_informal_marker(comment: _Comment, sql: str) -> bool:
+    word = _heading_word(comment)
+    if word not in ("down", "downgrade", "rollback", "undo", "revert"):
+        return False
+    rest = sql[comment.end :]
+    if word.startswith("down") and not comment.continues_prose and _has_up_heading(sql):
+        return _has_sql(rest)
+    return _has_sql(sql[: comment.start]) and _STATEMENT_NEXT.match(sql, comment.end) is not None and removes_data(rest)
+
+
+def _has_up_heading(sql: str) -> bool:
+    return any(_heading_word(comment) in ("up", "ups", "upgrade") for comment in _comments(sql))
+
+
+def _heading_word(comment: _Comment) -> str:
+    heading = _HEADING.fullmatch(comment.text)
+    return "" if heading is None else heading["word"].lower()
+
+
+def _has_sql(text: str) -> bool:
+    return any(token[1] not in (None, ";") for token in TOKEN.finditer(text))
+
+
+def _comments(script: str) -> Iterator[_Comment]:
+    """Yield the comments outside parentheses. The others describe a column or a value."""
+    depth = previous_end = 0
+    prose_end: int | None = None
+    for token in TOKEN.finditer(script):
+        text = token[0]
+        if text in ("#", "\ufeff"):  # Play's markers begin with #
+            continue
+        if text == "(":
+            depth += 1
+        elif text == ")":
+            depth -= 1
+        elif text == ";":
+            depth = 0
+        elif token[1] is None and depth <= 0:
+            line_breaks = script.count("\n", previous_end, token.start())
+            begins_line = line_breaks > 0 or previous_end == 0
+            continues_prose = line_breaks == 1 and previous_end == prose_end
+            yield _Comment(text, token.start(), token.end(), begins_line, continues_prose)
+            if begins_line and text.rstrip()[-1].isalpha() and not _HEADING.fullmatch(text):
+                prose_end = token.end()
+        previous_end = token.end()
+
+
+def _unclear_section(name: str, comment: _Comment) -> ConfigError:
+    return ConfigError(
+        f"migration {name!r} has a down section, which would run too, at {comment.text[:80]!r}: remove that section, "
+        "or mark the sections with the lines `-- migrate:up` and `-- migrate:down`"
+    )

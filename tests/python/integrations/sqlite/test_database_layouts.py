@@ -1,0 +1,250 @@
+"""The migrations of other tools run as their authors meant, or not at all (rule E28)."""
+
+import re
+
+import pytest
+
+import aioraft
+from aioraft.sqlite import Database, MigrationError, connect
+from aioraft.sqlite._database._migrations import load_migrations
+from aioraft.testing import Cluster
+from databases import connected, write_files
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.virtual]
+
+CREATE = "CREATE TABLE IF NOT EXISTS t (x);"
+INSERT = "INSERT INTO t VALUES (1);"
+DROP = "DROP TABLE IF EXISTS t;"
+
+
+def directory(folder, names, sql=CREATE):
+    return write_files(folder, dict.fromkeys(names.split(), sql))
+
+
+def accepted(source):
+    """The migrations that a new database would run."""
+    plan = load_migrations(source)
+    plan.first_pending({})
+    return plan.migrations
+
+
+async def applied(node):
+    return [row["name"] for row in await connect(node).fetch("SELECT name FROM aioraft_migration ORDER BY rowid")]
+
+
+# Directories
+
+
+@pytest.mark.parametrize(
+    "names",
+    [
+        "001_init_down.sql 001_init_up.sql",
+        "001-init-DOWN.SQL 001-init-up.sql",
+        "001_InitDown.sql 001_Init.sql",
+        "001_init_rollback.sql 001_init.sql",
+        "001_revert_users.sql 001_create_users.sql",
+        "rollback_001.sql 001_init.sql",
+        "001_add_t_down.sql 001_drop_t_up.sql",
+        "004_cool_down_down.sql 004_cool_down.sql",
+        "001.undo.init.sql 001.do.init.js",
+        "U1_init.sql V1_init.sql",
+        "down.sql 001_init.sql",
+        "schema_down.sql schema.sql",
+        "V1_1__b.sql V1__a.sql",
+        "V1.1__b.sql V1__a.sql",
+        "1.1_b.sql 1_a.sql",
+        "20240102_b.sql 20240101120000_a.sql",
+        "R__views.sql V1__a.sql",
+        "01_a.postgres.up.sql 01_a.sqlite.up.sql",
+        "02_b.sql.sqlite 01_a.sql",
+        "01_a.sql.sqlite",
+        "02_b.go 01_a.sql 03_c.sql",
+        "02_b.sql.j2 01_a.sql",
+        "02_b.py 01_a/up.sql",
+        "02_b/up.sql 01_a.sql",
+        "02_b/down.sql 01_a/up.sql",
+        "01_a/data.sql 01_a/up.sql",
+    ],
+)
+async def test_a_directory_that_would_be_misread_is_rejected_with_the_file(names, tmp_path_factory):
+    culprit = re.split("[ /]", names)[0]
+    with pytest.raises(aioraft.ConfigError, match=re.escape(culprit)):
+        accepted(directory(tmp_path_factory.mktemp("m"), names))
+
+
+@pytest.mark.parametrize("name", ["001_remove_rollback.sql", "rollback_all.sql"])
+async def test_a_doubtful_name_is_judged_by_its_sql(name, tmp_path):
+    assert len(accepted(write_files(tmp_path, {"001_init.sql": CREATE, name: INSERT}))) == 2
+    with pytest.raises(aioraft.ConfigError, match="undo script"):
+        accepted(write_files(tmp_path, {name: DROP}))
+
+
+@pytest.mark.parametrize(
+    ("names", "ignored"),
+    [
+        ("003_add_cool.sql 004_add_cool_down.sql 005_revert_cool.sql 006_rollback.sql", "004_add_cool_down.down.sql"),
+        ("003_scale_up.sql 004_scale_down.sql 005_a.sql 005_shutdown.sql", ""),
+        ("20240101_cool_down.up.sql 20240101_users.up.sql", ""),
+        ("001_2fa.sql 001_users.sql 002_from_mysql.sql seed.sql", ""),
+        ("V1_0__a.sql V1_1__b.sql V1_10__c.sql V2__d.sql", "U2__d.sql"),
+        ("20240101_2_a.sql 20240101_10_b.sql", ""),
+        ("1_a.sql", "1_a.js 2.sql.bak 2.sql.postgres 2.md __init__.py dev.sqlite old/0.sql 2024/notes ..data/up.sql"),
+        ("2_a/up.sql 10_b/UP.SQL", "2_a/down.sql 2_a/metadata.toml 2_a/._up.sql .keep"),
+        ("20170101120000_a/up.sql 2018-01-01_090000_b/up.sql 2018-01-01-100000_c/up.sql", ""),
+        ("0_init/migration.sql 20240101120000_a/migration.sql 20240102_b/migration.sql c/migration.sql", "lock.toml"),
+    ],
+)
+async def test_a_sound_directory_is_read_in_order(names, ignored, tmp_path):
+    found = accepted(directory(tmp_path, f"{names} {ignored}", DROP))
+    assert [migration.name for migration in found] == re.sub(r"/\S+|\.sql", "", names).split()
+
+
+async def test_nothing_runs_before_a_directory_is_rejected(tmp_path):
+    async with connected(directory(tmp_path, "1_a.sql 2_b_down.sql 2_b_up.sql")) as db:
+        with pytest.raises(MigrationError, match=r"2_b_down\.sql") as raised:
+            await db.execute(CREATE)
+        assert isinstance(raised.value, aioraft.ConfigError)
+        assert (raised.value.name, raised.value.outcome) == ("2_b_down", aioraft.Outcome.NOT_COMMITTED)
+        assert await applied(db._node) == []
+
+
+@pytest.mark.mostly_slow
+@pytest.mark.parametrize(
+    ("names", "history"),
+    [
+        ("1_down.sql 1_up.sql", ["1_down", "1_up"]),
+        ("V1_1__b.sql V1__a.sql", ["V1_1__b", "V1__a"]),
+        ("2.sql.sqlite 1.sql 3.sql", ["1", "3"]),
+        ("2/up.sql 1.sql 3.sql", ["1", "3"]),
+    ],
+)
+async def test_a_database_that_is_past_a_defect_warns_and_takes_new_migrations(names, history, tmp_path, caplog):
+    async with connected(dict.fromkeys(history, CREATE)) as old:
+        await old.migrate()
+        db = connect(old._node, migrations=directory(tmp_path, names))
+        await db.migrate()
+        await db.migrate()
+        [warning] = [record.message for record in caplog.records if record.name == "aioraft.sqlite"]
+        assert repr(re.split("[ /]", names)[0]) in warning
+
+        await connect(old._node, migrations=directory(tmp_path, "V4__c.sql")).migrate()
+        with pytest.raises(aioraft.ConfigError, match="undo script"):
+            await connect(old._node, migrations=directory(tmp_path, "V4__a_down.sql", DROP)).migrate()
+        assert await applied(old._node) == [*history, "V4__c"]
+
+
+async def test_no_new_migration_passes_a_skipped_file(tmp_path):
+    plan = load_migrations(directory(tmp_path, "1.sql 2.sql.sqlite"))
+    history = {"1": plan.migrations[0].digest}
+    assert plan.first_pending(history) is None
+    with pytest.raises(aioraft.ConfigError, match=r"2\.sql\.sqlite"):
+        load_migrations(directory(tmp_path, "3.sql")).first_pending(history)
+
+
+@pytest.mark.slow
+async def test_a_lagging_replica_does_not_reject_what_the_cluster_has_run(tmp_path):
+    async with Cluster(3, Database) as cluster:
+        leader = await cluster.leader()
+        await cluster.wait_agreement()
+        follower = next(node for node in cluster.nodes if node is not leader)
+        cluster.isolate(follower.id)
+        await connect(leader, migrations={"1_down": CREATE, "1_up": CREATE}).migrate()
+        db = connect(follower, migrations=directory(tmp_path, "1_down.sql 1_up.sql"))
+        with pytest.raises(aioraft.ReadTimeoutError):
+            await db.migrate(timeout=1)
+        cluster.heal()
+        assert await db.fetch("SELECT * FROM t") == []
+
+
+# Scripts
+
+
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"-- +goose Up\n-- +goose StatementBegin\n{CREATE}\n-- +goose StatementEnd\n{INSERT}\n-- +goose Down\n{DROP}",
+        f"-- +goose Down\n{DROP}\n  -- +goose Up\n{CREATE}{INSERT}",
+        f"\ufeff--migrate:up\n{CREATE}{INSERT}\n --migrate:down transaction:false\n{DROP}\n-- migrate:down\nVACUUM",
+        f"-- migrate:up\n{CREATE[:-1]}\n-- migrate:down\n{DROP}\n-- migrate:up\n{INSERT}\n-- migrate:down",
+        f"-- +migrate Up\n{CREATE}{INSERT}\n-- +migrate Down notransaction\n-- Down\n{DROP}",
+        f"-- migrate:up\n{CREATE}\n-- migrate:down cannot restore this\n{INSERT}\n-- migrate:down\n{DROP}",
+        f"{CREATE}\n-- keep the rows that we drop below\n{INSERT}",
+        f"{CREATE}\n-- this must not slow the server\n-- down\n{INSERT}",
+        f"{CREATE}\n/*\n-- Down\n{DROP}\n*/{INSERT}",
+        f"{CREATE}{INSERT}\n-- Down\n-- {DROP}",
+        f"CREATE TABLE IF NOT EXISTS t (\n-- down\nx);{INSERT}",
+    ],
+)
+async def test_exactly_the_up_sections_run(script, newline):
+    [migration] = accepted({"1": script.replace("\n", newline)})
+    assert migration.digest == accepted({"1": CREATE + INSERT})[0].digest
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"-- +goose Up\nINSERT INTO t VALUES ('Download\n-- +goose Down\n');{DROP}",
+        f"-- Rollback\n{DROP}",
+        f"{INSERT}\n-- Rollback:\n-- {CREATE}\n{DROP}",
+    ],
+)
+async def test_a_migration_may_drop_a_table_after_text_that_resembles_a_marker(script):
+    assert DROP.encode() in accepted({"1": script})[0].command
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *(
+            f"{DROP} -- unused\n{marker}\n{CREATE}"
+            for marker in ("-- down", "-- Down Migration", "# --- !Downs", "-- //@UNDO", "-- +goose Down")
+        ),
+        f"{DROP}\n---- create above / drop below ----\n{CREATE}",
+        f"-- up\n-- nothing to do\n-- down\n{INSERT}",
+        f"{CREATE}\n-- that is all\n-- down\n{DROP}",
+        f"-- +goose Up\n{DROP}\n-- +goose Down to restore it\n{CREATE}",
+        f"-- +goose Up\n{DROP}\n-- +goose  Down\n{CREATE}",
+        f"-- migrate:up\n{DROP} -- migrate:down\n{CREATE}",
+        f"-- migrate:up\n{CREATE}\n-- migrate:down\n-- migrate:up has created it\n{DROP}",
+        f"{CREATE}\n-- =====\n-- ROLLBACK\n-- =====\n{DROP}",
+        f"/* Up */ {DROP} /* Down */ {CREATE}",
+    ],
+)
+async def test_any_other_down_section_is_rejected(script):
+    with pytest.raises(aioraft.ConfigError, match="down section"):
+        accepted({"1": script})
+
+
+async def test_variables_are_not_stored_as_text():
+    with pytest.raises(aioraft.ConfigError, match="ENVSUB"):
+        accepted({"1": "-- +goose Up\n-- +goose ENVSUB ON\nINSERT INTO t VALUES ('${REGION}')"})
+
+
+async def test_empty_migrations_are_recorded_and_not_taken_for_each_other():
+    async with connected({"1": "-- only for PostgreSQL", "2": "BEGIN;\nCOMMIT;"}) as db:
+        await db.migrate()
+        await connect(db._node, migrations={"3": "", "4": CREATE}).migrate()
+        assert await applied(db._node) == ["1", "2", "3", "4"]
+
+
+DUMP = """
+    PRAGMA foreign_keys=OFF; BEGIN TRANSACTION;
+    CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT);
+    PRAGMA writable_schema=ON; {}; PRAGMA writable_schema=OFF;
+    COMMIT;
+"""
+
+
+async def test_a_dump_keeps_its_counters():
+    counters = """
+        CREATE TABLE IF NOT EXISTS sqlite_sequence(name,seq);
+        DELETE FROM sqlite_sequence; INSERT INTO sqlite_sequence VALUES('t',7)
+    """
+    async with connected({"1": DUMP.format(counters)}) as db:
+        assert (await db.execute("INSERT INTO t DEFAULT VALUES")).lastrowid == 8
+
+
+async def test_a_dump_cannot_write_the_schema_table():
+    with pytest.raises(aioraft.ConfigError, match="import-sqlite"):
+        accepted({"1": DUMP.format("INSERT INTO sqlite_schema(type,name) VALUES('table','f')")})

@@ -1,0 +1,45 @@
+"""Neither an upgrade nor a downgrade changes which migrations a `Database` runs (rule E28)."""
+
+import pytest
+
+from databases import write_files
+from releases import FORMER, HAS_HEALTH_CHECKS, THIS
+from scripted import NODES
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.skipif(not HAS_HEALTH_CHECKS, reason="needs 0.4.0")]
+
+BUILD = "database of statements"
+MISREAD = {
+    "V1__init_down.sql": "DROP TABLE IF EXISTS t",
+    "V1__init_up.sql": "-- +goose Up\nCREATE TABLE t (x)",
+    "V2__a.sql": "INSERT INTO t VALUES ('2')",
+    "V2_1__b.sql": "INSERT INTO t VALUES ('2.1')",
+    "V3__c.sql.sqlite": "DELETE FROM t",
+    "V4__d/up.sql": "DELETE FROM t",
+    "V5__e.sql": "CREATE TABLE u (x);\n-- ROLLBACK\nDROP TABLE u",
+}
+NEW_KINDS = {
+    "6/up.sql": "-- nothing to do",
+    "7/up.sql": "-- migrate:up\nINSERT INTO t VALUES ('7');\n-- migrate:down\nDROP TABLE t",
+}
+
+
+def values(folder):
+    db = f"aioraft.sqlite.connect(calls, migrations={str(folder)!r})"
+    return f"[row['x'] for row in await {db}.fetch('SELECT x FROM t', timeout=30)]"
+
+
+async def test_a_directory_that_the_previous_release_misread_keeps_working(run, tmp_path_factory):
+    misread = write_files(tmp_path_factory.mktemp("misread"), MISREAD)
+    await run.start(NODES, FORMER, BUILD)
+    assert await run(1, values(misread)) == ["2.1", "2"]
+
+    await run.start([1], THIS, BUILD)
+    assert await run(1, values(misread)) == ["2.1", "2"]
+    write_files(misread, {"V6__f.sql": "INSERT INTO t VALUES ('6')"})
+    assert await run(1, values(misread)) == ["2.1", "2", "6"]
+    await run(1, values(write_files(tmp_path_factory.mktemp("new"), NEW_KINDS)))
+
+    await run.start([1], FORMER, BUILD)
+    for number in NODES:
+        assert await run(number, values(misread)) == ["2.1", "2", "6", "7"]
