@@ -125,6 +125,21 @@ impl Plan {
         targets.collect()
     }
 
+    /// Makes this a run in which all applications stall together, as at a breakpoint. The leader's resumes last.
+    pub(super) fn draw_common_stall(&mut self, rng: &mut Rng) {
+        self.draw_steady_load(rng);
+        self.commit_within = None;
+        for target in (0..self.nodes).map(Target::Machine) {
+            self.add_at_beginning(Fault::BlockApplication { target, lasts: STALL_LASTS });
+        }
+        self.prolong_stall_of_leader(rng.u64(0..2 * SECOND));
+    }
+
+    /// Lets the leader's application resume `delay` after the others.
+    pub(super) fn prolong_stall_of_leader(&mut self, delay: Time) {
+        self.add_at_beginning(Fault::BlockApplication { target: Target::LeaderOr(0), lasts: STALL_LASTS + delay });
+    }
+
     fn add_at_beginning(&mut self, fault: Fault) {
         self.faults.push(scheduled(FAULTS_BEGIN, fault));
     }

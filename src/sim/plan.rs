@@ -360,7 +360,7 @@ pub struct Plan {
 /// The edition of the rules by which plans are drawn now. A change that draws something new must increase it, and draw
 /// from a random generator of its own: then a seed in the corpus (`tests/corpus.txt`, seeds that once failed) still
 /// stands for the plan with which it failed.
-pub const EDITION: u32 = 43;
+pub const EDITION: u32 = 44;
 
 impl Plan {
     /// The plan of `seed`.
@@ -608,6 +608,9 @@ impl Plan {
         } else if let Some(mut rng) = rare(42, 0xb3, 60) {
             plan = plain(*pick(&mut rng, &[3, 3, 5]));
             plan.draw_stalls(&mut rng);
+        } else if let Some(mut rng) = rare(44, 0xb4, 80) {
+            plan = plain(*pick(&mut rng, &[3, 3, 5]));
+            plan.draw_common_stall(&mut rng);
         }
         // Editions before 4 keep the faults during the cluster's formation in the order in which they were drawn.
         if edition >= 4 {
@@ -1385,6 +1388,7 @@ mod tests {
         assert_eq!(drawn(41), 0x78d4b3093b8ebabe);
         assert_eq!(drawn(42), 0xe7e8199012119909);
         assert_eq!(drawn(43), drawn(42));
-        assert_eq!(EDITION, 43, "a new edition needs a line of its own here");
+        assert_eq!(drawn(44), 0x088675108043840d);
+        assert_eq!(EDITION, 44, "a new edition needs a line of its own here");
     }
 }

@@ -9,7 +9,7 @@ use super::cli::{find_mutant, on_all_processors, run_seeds, SEEDS_PER_MUTANT};
 use super::clock::{Time, MS, SECOND};
 use super::groups::BUSY_PAUSE;
 use super::health::{FAULTS_BEGIN, STALL_LASTS};
-use super::plan::{scheduled, Fault, Plan, Target};
+use super::plan::{Fault, Plan, Target};
 use super::run;
 use super::shrink::shrink;
 use super::world::{RunFigures, World};
@@ -302,10 +302,11 @@ fn h4_a_stalled_leader_hands_over_if_another_application_runs() {
 
 /// Runs in which all applications stall together, and the leader's resumes `delay` after the others.
 fn common_stalls(delay: Time) -> impl Iterator<Item = Plan> {
+    // Later editions draw a delay of their own.
+    let plans = (1..).map(|seed| Plan::of_edition(seed, 43));
     let stalls_all = |plan: &Plan| plan.stalled_applications().contains(&Target::Machine(0));
-    (1..).map(Plan::new).filter(stalls_all).map(move |mut plan| {
-        let longer = Fault::BlockApplication { target: Target::LeaderOr(0), lasts: STALL_LASTS + delay };
-        plan.faults.push(scheduled(FAULTS_BEGIN, longer));
+    plans.filter(stalls_all).map(move |mut plan| {
+        plan.prolong_stall_of_leader(delay);
         plan
     })
 }
