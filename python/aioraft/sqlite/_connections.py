@@ -169,6 +169,8 @@ class Reader(_Connection):
     """Whether `sqlite3` rejects its use in other threads."""
     is_aborted = False
     """Whether all statements fail until `end_reads`."""
+    schema_epoch: int | None = None
+    """The writer's epoch at the last `reload_schema`, if that is known."""
     thread_id: int | None = None
     of_current_thread: Callable[[], sqlite3.Connection]
     """Returns the calling thread's own connection. Raises while the database is closed or being restored."""
@@ -260,6 +262,18 @@ class Reader(_Connection):
         finally:
             super().set_progress_handler(*self._progress)
 
+    def reload_schema(self) -> None:
+        """SQLite notices another connection's schema change only when a statement reads a table.
+
+        Until then, it compiles against the old schema. Even afterwards, it keeps cached statements that read no table.
+        """
+        try:
+            self.pin_state().close()
+            sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # setting a flag expires all cached statements
+        except sqlite3.DatabaseError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_AUTH:  # the application's authorizer may deny both
+                raise
+
     def abort(self) -> None:
         """Called by another thread."""
         self.is_aborted = True
@@ -340,7 +354,7 @@ class Writer(_Connection, RecordingConnection):
         "is_checking",
         "refusal",
         "run_own",
-        "trigger_targets",
+        "schema_epoch",
         "veto",
     )
 
@@ -361,8 +375,8 @@ class Writer(_Connection, RecordingConnection):
         self.veto: sqlite3.Error | None = None
         """Set if the command has made a change that must be undone, also if its code catches this error."""
         self.has_changed_schema = False
-        self.trigger_targets: set[str] = set()
-        """The tables in which any trigger that was compiled so far inserts or updates rows."""
+        self.schema_epoch = 0
+        """Increases after each transaction or restore that may have changed the schema."""
         self.current_sql = ""
         self.why_forbidden: Callable[[int, str, str | None, str | None], str | None] = why_forbidden
         """The authorizer's rules. Because of the statement cache, they may depend on no state but `current_sql`."""
@@ -447,11 +461,9 @@ class Writer(_Connection, RecordingConnection):
         raise sqlite3.NotSupportedError(reason)
 
     def _authorize(
-        self, action: int, first: str | None, second: str | None, database: str | None, trigger: str | None
+        self, action: int, first: str | None, second: str | None, database: str | None, _trigger: str | None
     ) -> int:
         """SQLite asks this when it compiles a statement, and not again while that is cached."""
-        if trigger is not None and first is not None and action in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE):
-            self.trigger_targets.add(first)
         if self.is_checking and (reason := self.why_forbidden(action, first or "", second, database)) is not None:
             self.refusal = reason
             return sqlite3.SQLITE_DENY

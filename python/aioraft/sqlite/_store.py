@@ -237,6 +237,7 @@ class Store:
         else:
             with self.copies.rebuilt(source, page_bytes) as rebuilt:
                 replace_content(self._writer, rebuilt)
+        self._writer.schema_epoch += 1
 
     def _check_snapshot(self, path: pathlib.Path) -> int:
         """Return its page size."""

@@ -93,6 +93,8 @@ class _Transaction:
             else:
                 writer.errors.clear()  # the entry may run again
         finally:
+            if writer.has_changed_schema:
+                writer.schema_epoch += 1
             if writer.in_transaction:
                 writer.own.execute("ROLLBACK")
 

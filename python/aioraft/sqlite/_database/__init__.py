@@ -6,6 +6,7 @@
 | | `_requests` | checks statements, and converts their parameters |
 | | `_migrations`, `_migrator`, `_backoff` | reads a build's migrations; runs the pending ones; delays retries |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
+| | `_trigger_targets` | the tables to check for the highest rowid |
 | | `_customization` | rejects the application's functions, adapters and settings |
 | on both | `_format`, `_errors` | the encoding of commands, results and errors |
 | | `_analysis`, `_schema_rules` | what a statement's text says about it; the schemas that are rejected |

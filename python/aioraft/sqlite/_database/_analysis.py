@@ -37,7 +37,7 @@ TOKEN: Final = re.compile(
 QUERIES: Final = frozenset({"SELECT", "VALUES"})
 INSERTS: Final = frozenset({"INSERT", "REPLACE"})
 ROW_CHANGES: Final = INSERTS | {"UPDATE", "DELETE"}
-_SCHEMA_CHANGES: Final = frozenset({"CREATE", "ALTER", "DROP", "REINDEX"})
+SCHEMA_CHANGES: Final = frozenset({"CREATE", "ALTER", "DROP", "REINDEX"})
 
 _NO_TRANSACTIONS: Final = "there are no interactive transactions: send the statements together, with batch()"
 _UNSUPPORTED: Final = {
@@ -93,9 +93,9 @@ def _analyze(sql: str) -> Analysis:
     tokens = tokens_of(statements[0])
     words = [token.upper() for token in tokens]
     verb = _verb(words)
-    if not (verb in QUERIES or verb in ROW_CHANGES or verb in _SCHEMA_CHANGES or verb in _UNSUPPORTED):
+    if not (verb in QUERIES or verb in ROW_CHANGES or verb in SCHEMA_CHANGES or verb in _UNSUPPORTED):
         raise sqlite3.OperationalError(f'near "{tokens[0][:40]}": syntax error')
-    if verb in _SCHEMA_CHANGES:
+    if verb in SCHEMA_CHANGES:
         check_schema_change(tokens, words)
     written_tables = tuple(_written_tables(tokens, words))
     may_be_internal = any(name.endswith(SHADOW_SUFFIXES) for name in written_tables)
@@ -141,7 +141,7 @@ def _verb(words: Sequence[str]) -> str:
 def _isolation(sql: str, verb: str, words: list[str]) -> Isolation:
     if words[:2] == ["DROP", "TABLE"]:  # with foreign keys on, rebuilding a table would delete its child rows
         return Isolation.WITHOUT_FOREIGN_KEYS
-    if verb in _SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and configures_fts5(words)):
+    if verb in SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and configures_fts5(words)):
         return Isolation.ALONE
     return Isolation.BATCHED
 

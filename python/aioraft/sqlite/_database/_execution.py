@@ -13,10 +13,11 @@ import msgspec
 from .._connections import ROWID_MAX, Writer
 from .._statements import quoted
 from .._tables import SHADOW_SUFFIXES, folded, shadow_tables
-from ._analysis import INSERTS, ROW_CHANGES, Analysis, analyze, tokens_of
+from ._analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze, tokens_of
 from ._errors import RowCountError, SQLError
 from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
 from ._schema_rules import unquoted
+from ._trigger_targets import TriggerTargets
 
 _ARRAY_32: Final = b"\xdd"
 _NO_ROWS: Final = msgspec.Raw(b"\x90")
@@ -55,12 +56,10 @@ class Reads:
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         if not statement.is_read:
             statement.require_read()
-        table, rows, sql = Table([], _NO_ROWS, 0, None), bytearray(), statement.sql
-        if statement.verb == "EXPLAIN":  # it notices no change of the schema, and would stay in the statement cache
-            [(version,)] = self._db.execute("SELECT max(schema_version) FROM pragma_schema_version, sqlite_master")
-            sql = f"/* {version} */{sql}"
+        table = Table([], _NO_ROWS, 0, None)
+        rows = bytearray()
         for bindings in all_bindings:
-            self._fetch(self._db.execute(sql, bindings), table, rows)
+            self._fetch(self._db.execute(statement.sql, bindings), table, rows)
         return _with_rows(table, rows)
 
     def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
@@ -75,13 +74,14 @@ class Reads:
 
 
 class Writes(Reads):
-    __slots__ = ("_cursor", "_last_rowid")
+    __slots__ = ("_cursor", "_last_rowid", "_trigger_targets")
 
     _db: Writer
 
-    def __init__(self, writer: Writer) -> None:
+    def __init__(self, writer: Writer, trigger_targets: TriggerTargets) -> None:
         Reads.__init__(self, writer)
         self._cursor, self._last_rowid = writer.cursor(), 0
+        self._trigger_targets = trigger_targets
 
     def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
         """A function such as `random()` may be rejected at a later row, where SQLite hides the reason."""
@@ -92,6 +92,8 @@ class Writes(Reads):
     def _run_step(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         if not statement.is_ordinary_change:
             self._check(statement)
+            if statement.verb in SCHEMA_CHANGES:
+                self._trigger_targets.invalidate()
             if statement.verb == "ALTER" and statement.written_tables:
                 return self._alter(statement, all_bindings)
             if statement.verb not in ROW_CHANGES or not statement.written_tables:
@@ -106,8 +108,8 @@ class Writes(Reads):
         ):
             table.lastrowid = self._last_rowid
         self._reject_highest_rowid(target)
-        if writer.trigger_targets and writer.changed_rows - changes_before != table.rowcount:
-            for name in sorted(writer.trigger_targets):
+        if writer.changed_rows - changes_before != table.rowcount:
+            for name in self._trigger_targets.current():
                 self._reject_highest_rowid(name)
         return table
 
@@ -119,7 +121,6 @@ class Writes(Reads):
                 raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
 
     def _reject_highest_rowid(self, name: str) -> None:
-        """No table ever has that rowid, so it does not matter that some nodes check more tables than others."""
         if self._has_row(name, ROWID_MAX):
             raise sqlite3.NotSupportedError(
                 f"{name} would have the rowid {ROWID_MAX}, after which SQLite chooses at random: use a lower one"

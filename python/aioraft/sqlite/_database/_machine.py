@@ -27,6 +27,7 @@ from ._format import (
     encode_answer,
     isolation_of,
 )
+from ._trigger_targets import TriggerTargets
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
 """Other virtual tables read files, or the state of one node."""
@@ -57,6 +58,9 @@ class Database(
 
     __isolation_of__ = staticmethod(isolation_of)
 
+    __writer: Writer
+    __trigger_targets: TriggerTargets
+
     def __init_subclass__(cls, **options: Any) -> None:
         for name in ("schema", "apply", "query"):
             if getattr(cls, name) is not getattr(Database, name):
@@ -72,6 +76,8 @@ class Database(
             with tuning_only(db):
                 super().__configure__(db)
             db.why_forbidden = functools.partial(_why_forbidden, db)
+            self.__writer = db
+            self.__trigger_targets = TriggerTargets(db)
         else:
             super().__configure__(db)
         db.row_factory, db.text_factory = None, str
@@ -86,23 +92,34 @@ class Database(
         reject_adapters()
         writer: Any = self.db
         request = decode_request(entry.data)
+        writes = Writes(writer, self.__trigger_targets)
         if request.migration is None:
-            return encode_answer(_write(writer, request, entry))
-        _migrate(writer, request, entry, *request.migration)
+            return encode_answer(_write(writer, writes, request, entry))
+        _migrate(writer, writes, request, entry, *request.migration)
         return encode_answer([])
 
     @final
     def query(self, question: bytes) -> bytes:
         """Run the statements of a read."""
-        return encode_answer(Reads(self.db).run(decode_request(question).steps))
+        reader: Any = self.db
+        steps = decode_request(question).steps
+        if not reader.is_confined:
+            # A query thread reads a pinned state, which may be from an earlier epoch.
+            reader.reload_schema()
+            return encode_answer(Reads(reader).run(steps))
+        schema_epoch = self.__writer.schema_epoch
+        if reader.schema_epoch != schema_epoch:
+            reader.reload_schema()
+            reader.schema_epoch = schema_epoch
+        return encode_answer(Reads(reader).run(steps))
 
 
-def _write(writer: Writer, request: Request, entry: Entry) -> list[Table]:
+def _write(writer: Writer, writes: Writes, request: Request, entry: Entry) -> list[Table]:
     if not (isolation := isolation_of(entry.data)) or isolation is Isolation.ALONE:
-        return Writes(writer).run(request.steps)
+        return writes.run(request.steps)
     try:
         already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
-        tables = Writes(writer).run(request.steps)
+        tables = writes.run(request.steps)
         for child, parent in sorted(writer.execute(_MISSING_PARENTS)):
             if parent not in already_missing:
                 raise sqlite3.IntegrityError(
@@ -119,12 +136,12 @@ def _write(writer: Writer, request: Request, entry: Entry) -> list[Table]:
     return tables
 
 
-def _migrate(writer: Writer, request: Request, entry: Entry, name: str, digest: str) -> None:
+def _migrate(writer: Writer, writes: Writes, request: Request, entry: Entry, name: str, digest: str) -> None:
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
     began = runtime.monotonic()
     try:
-        _write(writer, request, entry)
+        _write(writer, writes, request, entry)
     except SQLError as error:
         error.began_s, error.duration_s = entry.wall_time or 0.0, runtime.monotonic() - began
         raise
