@@ -13,7 +13,7 @@ from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
 from ..._binding._runtime._deadline import Deadline
 from ..._binding._runtime._pacing import paced_calls, paced_iterator
-from ._errors import RowCountError, sql_error_in
+from ._errors import RowCountError, note_row, sql_error_in
 from ._format import Table, decode_answer
 from ._migrations import Plan
 from ._migrator import Migrator
@@ -95,7 +95,10 @@ class Connection:
         holding: Holding | None = None,
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> Result[Row]:
-        """Run a statement once for each item of `parameters`, atomically. Otherwise as `execute`."""
+        """Run a statement once for each item of `parameters`, atomically. Otherwise as `execute`.
+
+        If an item fails, the `sqlite3.Error` has a note such as "in row 2 of 3".
+        """
         request = RequestBuilder(is_write=True).add(sql, parameters, recursive=recursive)
         return (await self._write(request, key, holding, timeout))[0]
 
@@ -265,4 +268,9 @@ def _raise_sql_error(raised: BaseException | None, request: RequestBuilder) -> N
     error = failure.for_caller()
     if failure.position is not None and len(request.steps) > 1 and not isinstance(error, RowCountError):
         error.add_note(f"in statement {failure.position + 1} of {len(request.steps)}")
+    # A retry with an idempotency key gets the first call's error, which may concern another request.
+    if failure.row_position is not None and len(request.steps) == 1:
+        row_count = len(request.steps[0].bindings)
+        if failure.row_position < row_count:
+            note_row(error, failure.row_position, row_count)
     raise error from None

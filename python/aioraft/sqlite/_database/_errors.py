@@ -67,18 +67,22 @@ class SQLError(Exception):
     began_s: float = 0.0
     duration_s: float = 0.0
     """For a migration, the wall time of its entry, and how long it has blocked this node."""
+    row_position: int | None = dataclasses.field(default=None, init=False, repr=False)
+    """Which of the statement's bindings failed, from 0. 0.4.0 does not send it, and has the same `args` and `repr`."""
 
     def __str__(self) -> str:
         return f"{self.kind}: {self.text}"
 
     @staticmethod
-    def of(error: sqlite3.Error, position: int | None = None) -> SQLError:
+    def of(error: sqlite3.Error, position: int | None = None, row_position: int | None = None) -> SQLError:
         carrier = ConstraintViolation if isinstance(error, sqlite3.IntegrityError) else SQLError
         code = (error.sqlite_errorcode, error.sqlite_errorname) if hasattr(error, "sqlite_errorcode") else None
         row_counts = (error.expected, error.actual) if isinstance(error, RowCountError) else None
         # SQLite quotes values in some messages, and the nodes keep only short errors for retries.
         text = reworded(str(error)) if isinstance(error, sqlite3.NotSupportedError) else str(error)
-        return carrier(type(error).__name__, text[:1000], code, position, row_counts)
+        failure = carrier(type(error).__name__, text[:1000], code, position, row_counts)
+        failure.row_position = row_position
+        return failure
 
     def for_caller(self) -> sqlite3.Error:
         if self.row_counts is not None:
@@ -97,6 +101,14 @@ class ConstraintViolation(SQLError):
 
 
 check_raises(SQLError)  # sends its attributes to clients
+
+
+def note_row(error: sqlite3.Error, position: int, row_count: int | None) -> None:
+    """Name the item of `executemany` that failed. `row_count` is None for an iterator that was not read to its end."""
+    if row_count is None:
+        error.add_note(f"in row {position + 1}")
+    elif row_count > 1:
+        error.add_note(f"in row {position + 1} of {row_count}")
 
 
 def reworded(refusal: str) -> str:

@@ -28,10 +28,12 @@ _encode_into: Final = msgspec.msgpack.Encoder().encode_into
 class Reads:
     """Runs one request. Rows are encoded as they arrive, so that an endless result fails before it fills the memory."""
 
-    __slots__ = ("_bytes_left", "_db", "_rows_left")
+    __slots__ = ("_bytes_left", "_db", "_row_position", "_rows_left")
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._db, self._bytes_left, self._rows_left = db, RESULT_BYTES_MAX, RESULT_ROWS_MAX
+        self._row_position: int | None = None
+        """The bindings with which a write is running."""
 
     def run(self, steps: Sequence[Step]) -> list[Table]:
         """Raises `SQLError`."""
@@ -43,9 +45,9 @@ class Reads:
                     raise RowCountError(len(tables), step.expect, table.rowcount)
                 tables.append(table)
         except sqlite3.Error as error:
-            raise SQLError.of(self._explained(error), len(tables)) from error
+            raise SQLError.of(self._explained(error), len(tables), self._row_position) from error
         except (OverflowError, UnicodeError) as error:  # SQLite's own message may quote text that is not UTF-8
-            raise SQLError.of(sqlite3.DataError(str(error)), len(tables)) from error
+            raise SQLError.of(sqlite3.DataError(str(error)), len(tables), self._row_position) from error
         return tables
 
     def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
@@ -142,6 +144,7 @@ class Writes(Reads):
     def _execute(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         """`executemany` would discard the rows of RETURNING, or fail for them, depending on the version of Python."""
         table, rows, cursor = Table([], _NO_ROWS, 0, None), bytearray(), self._cursor
+        self._row_position = 0
         for bindings in all_bindings:
             cursor.execute(statement.sql, bindings)
             self._last_rowid = cursor.lastrowid
@@ -152,6 +155,8 @@ class Writes(Reads):
                 self._fetch(cursor, table, rows)
             else:
                 cursor.fetchall()  # ALTER TABLE runs its checks as queries, which differ between releases
+            self._row_position += 1
+        self._row_position = None
         return _with_rows(table, rows) if rows else table
 
     def _has_row(self, table: str, rowid: int) -> bool:

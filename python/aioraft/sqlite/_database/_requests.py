@@ -7,13 +7,14 @@ import enum
 import math
 import sqlite3
 import uuid
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Sized
 from typing import Any, Final, NamedTuple, cast
 
 from ..._binding._errors import describe_type
 from .._statements import normalised, parse_pragma
 from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION, Analysis, analyze, statements_in
+from ._errors import note_row
 from ._format import Bindings, Request, Step, encode_request
 from ._values import Statement
 
@@ -58,7 +59,12 @@ class RequestBuilder:
             self._isolation = max(self._isolation, statement.isolation)
         step = Step(statement.sql, [], expect)
         for given in all_parameters:
-            step.bindings.append(_bindings(statement, given))
+            try:
+                step.bindings.append(_bindings(statement, given))
+            except sqlite3.Error as error:
+                row_count = len(all_parameters) if isinstance(all_parameters, Sized) else None
+                note_row(error, len(step.bindings), row_count)
+                raise
         self.steps.append(step)
         return self
 
@@ -72,8 +78,18 @@ class RequestBuilder:
     def encode(self, migration: tuple[str, str] | None = None) -> bytes:
         try:
             return encode_request(Request(self.steps, migration), self._isolation)
-        except UnicodeEncodeError:
-            raise sqlite3.DataError("a parameter has a lone surrogate, which is not valid text: pass bytes") from None
+        except UnicodeEncodeError as cause:
+            error = sqlite3.DataError("a parameter has a lone surrogate, which is not valid text: pass bytes")
+            self._note_row_with_text(error, cause.object)
+            raise error from None
+
+    def _note_row_with_text(self, error: sqlite3.Error, text: str) -> None:
+        for step in self.steps:
+            for position, bindings in enumerate(step.bindings):
+                values = bindings if isinstance(bindings, list) else bindings.values()
+                if text in values:
+                    note_row(error, position, len(step.bindings))
+                    return
 
 
 class Script(NamedTuple):
