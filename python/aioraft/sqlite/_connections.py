@@ -41,6 +41,9 @@ _execute: Final = sqlite3.Cursor.execute
 
 ROWID_MAX: Final = 2**63 - 1
 
+NO_LIMIT: Final = 2**31 - 1
+"""`setlimit` reduces this to the maximum with which SQLite was compiled."""
+
 _TRANSACTION: Final = (
     "a command is a part of its node's transaction, which it must not begin or end: leave out BEGIN, COMMIT, ROLLBACK "
     "and `with self.db`. Raise to undo the command, or use a SAVEPOINT"

@@ -67,6 +67,8 @@ class Analysis(msgspec.Struct, frozen=True):
     is_upsert: bool
     is_ordinary_change: bool
     """Whether it changes rows of a table that cannot be internal to a virtual table."""
+    index_command: str | None
+    """The text in `INSERT INTO t (t) VALUES ('optimize')`, in lower case."""
     isolation: Isolation
 
     def require_read(self) -> None:
@@ -107,6 +109,7 @@ def _analyze(sql: str) -> Analysis:
         is_read=_is_read(sql, verb, words),
         is_upsert=("DO", "UPDATE") in itertools.pairwise(words),
         is_ordinary_change=verb in ROW_CHANGES and bool(written_tables) and not may_be_internal,
+        index_command=_index_command(words),
         isolation=_isolation(sql, verb, words),
     )
 
@@ -144,6 +147,15 @@ def _isolation(sql: str, verb: str, words: list[str]) -> Isolation:
     if verb in SCHEMA_CHANGES or ALLOW_RECURSION in sql or (verb in INSERTS and configures_fts5(words)):
         return Isolation.ALONE
     return Isolation.BATCHED
+
+
+def _index_command(words: list[str]) -> str | None:
+    match words:
+        case ["INSERT", "INTO", table, "(", column, ")", "VALUES", "(", value, ")", *rest] if rest in ([], [";"]):
+            is_command = unquoted(table) == unquoted(column) and value.startswith("'")
+            return unquoted(value) if is_command else None
+        case _:
+            return None
 
 
 def _is_read(sql: str, verb: str, words: list[str]) -> bool:

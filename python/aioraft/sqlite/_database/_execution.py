@@ -10,12 +10,13 @@ from typing import Any, Final
 
 import msgspec
 
-from .._connections import ROWID_MAX, Writer
+from .._connections import NO_LIMIT, ROWID_MAX, Writer
 from .._statements import quoted
 from .._tables import SHADOW_SUFFIXES, folded, shadow_tables
 from ._analysis import INSERTS, ROW_CHANGES, SCHEMA_CHANGES, Analysis, analyze, tokens_of
 from ._errors import RowCountError, SQLError
 from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
+from ._fts3_indexes import may_run_unlimited
 from ._schema_rules import unquoted
 from ._trigger_targets import TriggerTargets
 
@@ -103,7 +104,10 @@ class Writes(Reads):
         writer, target, previous = self._db, statement.written_tables[0], self._last_rowid
         changes_before = writer.changed_rows
         was_taken = statement.is_upsert and self._has_row(target, previous)
-        table = self._execute(statement, all_bindings)
+        if statement.index_command is not None and may_run_unlimited(writer, target, statement.index_command):
+            table = self._execute_unlimited(statement, all_bindings)
+        else:
+            table = self._execute(statement, all_bindings)
         # SQLite keeps the last rowid if nothing is inserted. But a new row in another table may have that one too.
         if statement.verb in INSERTS and (
             self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous))
@@ -158,6 +162,13 @@ class Writes(Reads):
             self._row_position += 1
         self._row_position = None
         return _with_rows(table, rows) if rows else table
+
+    def _execute_unlimited(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
+        limit = self._db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
+        try:
+            return self._execute(statement, all_bindings)
+        finally:
+            self._db.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, limit)
 
     def _has_row(self, table: str, rowid: int) -> bool:
         try:

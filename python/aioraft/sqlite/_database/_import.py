@@ -11,11 +11,12 @@ from typing import Final
 from .._connections import ROWID_MAX
 from .._integrity import ABOUT_VALUE, complaints
 from .._statements import quoted, why_refused
-from .._tables import module_of, shadow_tables
+from .._tables import folded, module_of, shadow_tables
 from .._transactions import OWN_TABLES
 from ._analysis import analyze
 from ._errors import reworded
 from ._format import BACKOFF_TABLE, MIGRATION_TABLE, SCHEMA, SQLITE_LIMITS, TABLES
+from ._fts3_indexes import fts3_tables, size_warnings
 from ._machine import MODULES
 
 MAGIC: Final = b"SQLite format 3\0"
@@ -94,6 +95,8 @@ def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
         if len(problems) > _PROBLEMS_SHOWN:
             problems[_PROBLEMS_SHOWN:] = [f"and {len(problems) - _PROBLEMS_SHOWN} more"]
         raise sqlite3.NotSupportedError("; ".join(problems))
+    for warning in size_warnings(db):
+        warn(warning)
     db.execute("PRAGMA ignore_check_constraints = ON")  # in an exported file, they may depend on the time of the write
     with contextlib.closing(db.cursor()) as cursor:
         for complaint in complaints(cursor, "integrity_check"):
@@ -108,9 +111,10 @@ def _check(db: sqlite3.Connection, warn: Callable[[str], None]) -> None:
 
 
 def _problems(db: sqlite3.Connection) -> Iterator[str]:
+    index_blocks = {f"{table}_segments" for table in fts3_tables(db)}  # SQLite reads these regardless of the limit
     for kind, name, sql in db.execute(_USER_OBJECTS).fetchall():
         try:
-            if sql not in TABLES:
+            if sql not in TABLES and not (kind == "table" and folded(name) in index_blocks):
                 _check_object(db, kind, name, sql)
         except (sqlite3.NotSupportedError, sqlite3.OperationalError) as error:
             yield f"{kind} {name}: {error}"

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final, NoReturn, final
 
 from ... import ConfigError, Entry
 from ..._binding._runtime import runtime
-from .._connections import Writer, why_forbidden
+from .._connections import NO_LIMIT, Writer, why_forbidden
 from .._machine import SQLiteStateMachine
 from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION
@@ -27,6 +27,7 @@ from ._format import (
     encode_answer,
     isolation_of,
 )
+from ._fts3_indexes import IndexSizeMonitor
 from ._trigger_targets import TriggerTargets
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
@@ -60,6 +61,7 @@ class Database(
 
     __writer: Writer
     __trigger_targets: TriggerTargets
+    __index_sizes: IndexSizeMonitor
 
     def __init_subclass__(cls, **options: Any) -> None:
         for name in ("schema", "apply", "query"):
@@ -78,6 +80,7 @@ class Database(
             db.why_forbidden = functools.partial(_why_forbidden, db)
             self.__writer = db
             self.__trigger_targets = TriggerTargets(db)
+            self.__index_sizes = IndexSizeMonitor(db)
         else:
             super().__configure__(db)
         db.row_factory, db.text_factory = None, str
@@ -93,10 +96,16 @@ class Database(
         writer: Any = self.db
         request = decode_request(entry.data)
         writes = Writes(writer, self.__trigger_targets)
-        if request.migration is None:
-            return encode_answer(_write(writer, writes, request, entry))
-        _migrate(writer, writes, request, entry, *request.migration)
-        return encode_answer([])
+        self.__index_sizes.check_if_due()
+        writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, SQLITE_LIMITS[sqlite3.SQLITE_LIMIT_LENGTH])
+        try:
+            if request.migration is None:
+                return encode_answer(_write(writer, writes, request, entry))
+            _migrate(writer, writes, request, entry, *request.migration)
+            return encode_answer([])
+        finally:
+            # The next savepoint or commit writes the FTS3 and FTS4 indexes, which the limit would corrupt.
+            writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
 
     @final
     def query(self, question: bytes) -> bytes:
