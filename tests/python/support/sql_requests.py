@@ -8,9 +8,12 @@ from databases import entries_of
 
 def write(machine, sql, *all_parameters):
     """Apply a script, or one statement with parameters. Return the last statement's result."""
-    request = Script.parse(sql).as_write()
     if all_parameters:
-        request = RequestBuilder(is_write=True).add(sql, all_parameters)
+        return _apply(machine, RequestBuilder(is_write=True).add(sql, all_parameters))
+    return _apply(machine, Script.parse(sql).as_write())
+
+
+def _apply(machine, request):
     [outcome] = machine.apply_batch(entries_of([request.encode()]))
     if isinstance(outcome, Exception):
         raise sql_error_in(outcome).for_caller()

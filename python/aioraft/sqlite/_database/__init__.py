@@ -11,5 +11,6 @@
 | | `_customization` | rejects the application's functions, adapters and settings |
 | on both | `_format`, `_errors` | the encoding of commands, results and errors |
 | | `_analysis`, `_schema_rules` | what a statement's text says about it; the schemas that are rejected |
+| | `_workarounds` | rewrites statements that trigger bugs in SQLite |
 | without a node | `_import`, `_export` | converts from and to a plain SQLite file |
 """

@@ -21,6 +21,7 @@ from .._tables import SHADOW_SUFFIXES
 from .._transactions import Isolation
 from ._format import STATEMENT_BYTES_MAX
 from ._schema_rules import check_schema_change, configures_fts5, unquoted
+from ._workarounds import with_safe_snippets, with_safe_tokenizer
 
 ALLOW_RECURSION: Final = "/* allow recursion */"
 """The permission is part of the text, so that it does not depend on the statements that a node has cached."""
@@ -57,6 +58,8 @@ _CACHED_CHARS_MAX: Final = 10_000
 class Analysis(msgspec.Struct, frozen=True):
     sql: str
     """Without what follows its semicolon, which not all versions of Python accept."""
+    executed_sql: str
+    """What a node runs in its place: see `_workarounds`."""
     verb: str
     """The first keyword, after any WITH clause."""
     placeholders: tuple[str, ...]
@@ -103,6 +106,7 @@ def _analyze(sql: str) -> Analysis:
     may_be_internal = any(name.endswith(SHADOW_SUFFIXES) for name in written_tables)
     return Analysis(
         sql=statements[0],
+        executed_sql=_executed_sql(statements[0], verb, words),
         verb=verb,
         placeholders=tuple(dict.fromkeys(token[1:] for token in tokens if token[0] in ":@$#" and token[1:])),
         written_tables=written_tables,
@@ -129,6 +133,17 @@ def statements_in(script: str) -> Iterator[str]:
 def tokens_of(sql: str) -> list[str]:
     """Return the tokens, without comments."""
     return list(filter(None, TOKEN.findall(sql)))
+
+
+def _executed_sql(sql: str, verb: str, words: list[str]) -> str:
+    if words[:2] == ["CREATE", "VIRTUAL"]:
+        rewrite = with_safe_tokenizer
+    elif (verb in QUERIES or verb in ROW_CHANGES) and "snippet" in sql.lower():
+        rewrite = with_safe_snippets
+    else:
+        return sql
+    tokens = [token for token in TOKEN.finditer(sql) if token[1]]
+    return rewrite(sql, tokens, words)
 
 
 def _verb(words: Sequence[str]) -> str:

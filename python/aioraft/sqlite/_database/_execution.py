@@ -19,6 +19,7 @@ from ._format import RESULT_BYTES_MAX, RESULT_ROWS_MAX, Bindings, Step, Table
 from ._fts3_indexes import may_run_unlimited
 from ._schema_rules import unquoted
 from ._trigger_targets import TriggerTargets
+from ._workarounds import original_column_name
 
 _ARRAY_32: Final = b"\xdd"
 _NO_ROWS: Final = msgspec.Raw(b"\x90")
@@ -62,7 +63,7 @@ class Reads:
         table = Table([], _NO_ROWS, 0, None)
         rows = bytearray()
         for bindings in all_bindings:
-            self._fetch(self._db.execute(statement.sql, bindings), table, rows)
+            self._fetch(self._db.execute(statement.executed_sql, bindings), table, rows)
         return _with_rows(table, rows)
 
     def _fetch(self, cursor: sqlite3.Cursor, table: Table, rows: bytearray) -> None:
@@ -150,7 +151,7 @@ class Writes(Reads):
         table, rows, cursor = Table([], _NO_ROWS, 0, None), bytearray(), self._cursor
         self._row_position = 0
         for bindings in all_bindings:
-            cursor.execute(statement.sql, bindings)
+            cursor.execute(statement.executed_sql, bindings)
             self._last_rowid = cursor.lastrowid
             if statement.verb in ROW_CHANGES and cursor.description is None:
                 count = cursor.rowcount  # Python does not count after a WITH clause
@@ -184,7 +185,7 @@ def _row_lookup(table: str) -> str:
 
 @functools.lru_cache(maxsize=64)
 def _column_names(description: tuple[Any, ...] | None) -> list[str]:
-    names = [column[0] for column in description or ()]
+    names = [original_column_name(column[0]) for column in description or ()]
     if len(set(names)) < len(names):
         [(duplicate, _)] = collections.Counter(names).most_common(1)
         raise sqlite3.ProgrammingError(f"several columns are named {duplicate!r}: rename them with AS")

@@ -1,0 +1,106 @@
+"""Rewrites statements that would stop every node because of a bug in SQLite.
+
+- The `snippet()` of FTS3 and FTS4 reports a NULL marker as a lack of memory, which cannot be told from a real one. It
+  gets an empty marker instead, which is what NULL means in FTS5. Schema changes are left alone: their text is stored.
+- In older releases, such as 3.40, an option of the trigram tokenizer without a value crashes the process. It gets an
+  invalid value, which causes the same error as in later releases.
+
+A rewrite must not change the outcome of any other statement, including its column names and its errors (rule E25).
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ._schema_rules import unquoted
+
+# The argument keeps its neighboring tokens, which a syntax error quotes.
+_MARKER_PREFIX: Final = "/*aioraft<*/ifnull(coalesce(NULL,"
+_MARKER_SUFFIXES: Final = {",": ",NULL),'')/*>aioraft*/", ")": "),'')/*>aioraft*/"}
+"""By the token that follows the argument."""
+
+_BEFORE_EXPRESSION: Final = re.compile(
+    r"[,(=<>|]|SELECT|DISTINCT|ALL|WHERE|HAVING|BY|AND|OR|NOT|IS|LIKE|GLOB|CASE|WHEN|THEN|ELSE"
+)
+_AFTER_CTE_COLUMNS: Final = re.compile(r"AS (NOT )?(MATERIALIZED )?\(")
+
+_TRIGRAM_WITHOUT_VALUE: Final = re.compile(r" *(porter +)*trigram( +\w+ +\w+)* +\w+ *")
+
+
+def with_safe_snippets(sql: str, tokens: Sequence[re.Match[str]], words: Sequence[str]) -> str:
+    """`words` are the tokens in upper case."""
+    # A quoted name may refer to a subquery's column by the text of its expression.
+    if any(word[0] != "'" and "SNIPPET" in word and "(" in word for word in words):
+        return sql
+    insertions: list[tuple[int, str]] = []
+    for start, end in _nullable_markers(words):
+        insertions.append((tokens[start].start(), _MARKER_PREFIX))
+        insertions.append((tokens[end].start(), _MARKER_SUFFIXES[words[end]]))
+    for offset, text in sorted(insertions, reverse=True):
+        sql = sql[:offset] + text + sql[offset:]
+    return sql
+
+
+def original_column_name(name: str) -> str:
+    """A column without AS is named after the text of its expression."""
+    for inserted in (_MARKER_PREFIX, *_MARKER_SUFFIXES.values()):
+        name = name.replace(inserted, "")
+    return name
+
+
+def _nullable_markers(words: Sequence[str]) -> Iterator[tuple[int, int]]:
+    for position in range(1, len(words) - 1):
+        if words[position + 1] != "(" or unquoted(words[position]) != "snippet":
+            continue
+        # A table or a common table expression may have this name too.
+        if not _BEFORE_EXPRESSION.fullmatch(words[position - 1]):
+            continue
+        arguments = _arguments(words, position + 2)
+        if not arguments:
+            continue
+        _, closing = arguments[-1]
+        if _AFTER_CTE_COLUMNS.match(" ".join(words[closing + 1 : closing + 5])):
+            continue
+        for start, end in arguments[1:4]:
+            is_literal = end == start + 1 and words[start][0] in "'0123456789"
+            if start < end and not is_literal:
+                yield start, end
+
+
+def _arguments(words: Sequence[str], start: int) -> list[tuple[int, int]]:
+    """Return the token range of each argument, or none if the call is malformed."""
+    ranges: list[tuple[int, int]] = []
+    depth = 0
+    for position in range(start, len(words)):
+        word = words[position]
+        if word == "(":
+            depth += 1
+        elif depth > 0:
+            if word == ")":
+                depth -= 1
+        elif word == ",":
+            ranges.append((start, position))
+            start = position + 1
+        elif word == ")":
+            return [*ranges, (start, position)]
+        elif word == "ORDER":
+            break
+    return []
+
+
+def with_safe_tokenizer(sql: str, tokens: Sequence[re.Match[str]], words: Sequence[str]) -> str:
+    """`sql` creates a virtual table."""
+    names = [unquoted(word) for word in words]
+    if ("using", "fts5") not in itertools.pairwise(names):
+        return sql
+    for position in range(2, len(words)):
+        if names[position - 2 : position] != ["tokenize", "="]:
+            continue
+        options = names[position].replace("'", " ")
+        if _TRIGRAM_WITHOUT_VALUE.fullmatch(options):
+            closing_quote = tokens[position].end() - 1
+            return f"{sql[:closing_quote]} missing{sql[closing_quote:]}"
+    return sql
