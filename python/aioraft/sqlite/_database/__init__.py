@@ -8,6 +8,7 @@
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
 | | `_trigger_targets` | the tables to check for the highest rowid |
 | | `_fts3_indexes` | protects FTS3 and FTS4 indexes from the length limit |
+| | `_json_aggregates` | interrupts a read that would exhaust the memory |
 | | `_customization` | rejects the application's functions, adapters and settings |
 | on both | `_format`, `_errors` | the encoding of commands, results and errors |
 | | `_analysis`, `_schema_rules` | what a statement's text says about it; the schemas that are rejected |

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final, NoReturn, final
 
 from ... import ConfigError, Entry
 from ..._binding._runtime import runtime
-from .._connections import NO_LIMIT, Writer, why_forbidden
+from .._connections import NO_LIMIT, Reader, Writer, why_forbidden
 from .._machine import SQLiteStateMachine
 from .._transactions import Isolation
 from ._analysis import ALLOW_RECURSION
@@ -22,18 +22,25 @@ from ._format import (
     SCHEMA,
     SQLITE_LIMITS,
     Request,
+    Step,
     Table,
     decode_request,
     encode_answer,
     isolation_of,
 )
 from ._fts3_indexes import IndexSizeMonitor
+from ._json_aggregates import guarding_memory
 from ._trigger_targets import TriggerTargets
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
 """Other virtual tables read files, or the state of one node."""
 
 _RECORD_MIGRATION: Final = "INSERT INTO aioraft_migration VALUES (?, ?, ?) -- by Database"
+
+_MEMORY_ADVICE: Final = (
+    "Look for a json_group_array() or json_group_object() that exceeds 16 MiB. SQLite also reports a lack of memory "
+    "for a NULL argument of snippet() in a view, a trigger or CREATE TABLE AS"
+)
 
 _MISSING_PARENTS: Final = """
     SELECT child.name, key."table" FROM sqlite_master AS child, pragma_foreign_key_list(child.name) AS key
@@ -103,6 +110,9 @@ class Database(
                 return encode_answer(_write(writer, writes, request, entry))
             _migrate(writer, writes, request, entry, *request.migration)
             return encode_answer([])
+        except MemoryError as error:
+            error.add_note(_MEMORY_ADVICE)
+            raise
         finally:
             # The next savepoint or commit writes the FTS3 and FTS4 indexes, which the limit would corrupt.
             writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
@@ -112,15 +122,23 @@ class Database(
         """Run the statements of a read."""
         reader: Any = self.db
         steps = decode_request(question).steps
-        if not reader.is_confined:
-            # A query thread reads a pinned state, which may be from an earlier epoch.
-            reader.reload_schema()
+        try:
+            if not reader.is_confined:
+                return encode_answer(_read_in_thread(reader, steps))
+            schema_epoch = self.__writer.schema_epoch
+            if reader.schema_epoch != schema_epoch:
+                reader.reload_schema()
+                reader.schema_epoch = schema_epoch
             return encode_answer(Reads(reader).run(steps))
-        schema_epoch = self.__writer.schema_epoch
-        if reader.schema_epoch != schema_epoch:
-            reader.reload_schema()
-            reader.schema_epoch = schema_epoch
-        return encode_answer(Reads(reader).run(steps))
+        except MemoryError as error:
+            failure = sqlite3.DataError(f"the query needs more memory than the node has. {_MEMORY_ADVICE}")
+            raise SQLError.of(failure) from error
+
+
+def _read_in_thread(reader: Reader, steps: list[Step]) -> list[Table]:
+    reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
+    with guarding_memory(reader, steps):
+        return Reads(reader).run(steps)
 
 
 def _write(writer: Writer, writes: Writes, request: Request, entry: Entry) -> list[Table]:
