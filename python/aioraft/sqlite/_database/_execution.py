@@ -87,6 +87,10 @@ class Writes(Reads):
         self._cursor, self._last_rowid = writer.cursor(), 0
         self._trigger_targets = trigger_targets
 
+    @property
+    def writer(self) -> Writer:
+        return self._db
+
     def _explained(self, error: sqlite3.Error) -> sqlite3.Error:
         """A function such as `random()` may be rejected at a later row, where SQLite hides the reason."""
         if type(error) is sqlite3.OperationalError and self._db.refusal is not None:

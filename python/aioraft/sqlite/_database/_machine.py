@@ -107,8 +107,8 @@ class Database(
         writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, SQLITE_LIMITS[sqlite3.SQLITE_LIMIT_LENGTH])
         try:
             if request.migration is None:
-                return encode_answer(_write(writer, writes, request, entry))
-            _migrate(writer, writes, request, entry, *request.migration)
+                return encode_answer(_write(writes, request, entry))
+            _migrate(writes, request, entry, *request.migration)
             return encode_answer([])
         except MemoryError as error:
             error.add_note(_MEMORY_ADVICE)
@@ -141,9 +141,10 @@ def _read_in_thread(reader: Reader, steps: list[Step]) -> list[Table]:
         return Reads(reader).run(steps)
 
 
-def _write(writer: Writer, writes: Writes, request: Request, entry: Entry) -> list[Table]:
+def _write(writes: Writes, request: Request, entry: Entry) -> list[Table]:
     if not (isolation := isolation_of(entry.data)) or isolation is Isolation.ALONE:
         return writes.run(request.steps)
+    writer = writes.writer
     try:
         already_missing = {parent for _, parent in writer.execute(_MISSING_PARENTS)}
         tables = writes.run(request.steps)
@@ -163,12 +164,13 @@ def _write(writer: Writer, writes: Writes, request: Request, entry: Entry) -> li
     return tables
 
 
-def _migrate(writer: Writer, writes: Writes, request: Request, entry: Entry, name: str, digest: str) -> None:
+def _migrate(writes: Writes, request: Request, entry: Entry, name: str, digest: str) -> None:
+    writer = writes.writer
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
     began = runtime.monotonic()
     try:
-        _write(writer, writes, request, entry)
+        _write(writes, request, entry)
     except SQLError as error:
         error.began_s, error.duration_s = entry.wall_time or 0.0, runtime.monotonic() - began
         raise

@@ -37,9 +37,10 @@ def test_a_read_of_an_older_state_leaves_no_outdated_schema_in_the_pool(opened):
     machine = opened(Database)
     write(machine, PEOPLE)
     pinned = machine.__embedded_database__().pin()
-    write(machine, NEW_VIEW)
-    pinned.run(question("SELECT n FROM answer"))
-    assert read_pooled(machine, "SELECT n FROM answer") == [[2]]
+    write(machine, "CREATE INDEX by_id ON team (id)")
+    explain = "EXPLAIN QUERY PLAN SELECT * FROM team WHERE id = 1"
+    assert b"by_id" not in pinned.run(question(explain))
+    assert "by_id" in str(read_pooled(machine, explain))
 
 
 @pytest.mark.asyncio
