@@ -274,7 +274,8 @@ class Reader(_Connection):
             self.pin_state().close()
             sqlite3.Cursor(self).execute("PRAGMA query_only = ON")  # setting a flag expires all cached statements
         except sqlite3.DatabaseError as error:
-            if error.sqlite_errorcode != sqlite3.SQLITE_AUTH:  # the application's authorizer may deny both
+            # The application's authorizer may deny both statements.
+            if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_AUTH:
                 raise
 
     def abort(self) -> None:

@@ -23,7 +23,7 @@ _MARKER_SUFFIXES: Final = {",": ",NULL),'')/*>aioraft*/", ")": "),'')/*>aioraft*
 """By the token that follows the argument."""
 
 _BEFORE_EXPRESSION: Final = re.compile(
-    r"[,(=<>|]|SELECT|DISTINCT|ALL|WHERE|HAVING|BY|AND|OR|NOT|IS|LIKE|GLOB|CASE|WHEN|THEN|ELSE"
+    r"[-+*/%&~,(=<>|]|SELECT|DISTINCT|ALL|WHERE|ON|HAVING|BY|AND|OR|NOT|IS|LIKE|GLOB|BETWEEN|CASE|WHEN|THEN|ELSE"
 )
 _AFTER_CTE_COLUMNS: Final = re.compile(r"AS (NOT )?(MATERIALIZED )?\(")
 

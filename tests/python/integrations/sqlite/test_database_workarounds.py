@@ -26,6 +26,7 @@ def machine(opened):
 def test_a_null_marker_of_a_snippet_is_empty(machine):
     for call, expected in {
         "snippet(page, '[', ']', :none)": "red [fox]",
+        "+snippet(page, NULL, ']')": "red fox]",
         "SNIPPET(page,NULL,:none)": "red fox",
         "'' || [snippet](page, marker -- a comment\n, ']', '', -1, 5)": "red fox]",
         "snippet(page, '[', nullif(snippet(page, NULL, NULL), body))": "red [fox",
