@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import dataclasses
-import sys
 from collections.abc import Mapping, Sequence
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
-import msgspec
-
-from ..._binding._codec._hints import is_model
-from ..._binding._errors import UnreadableValueError, safe_repr
+from ._row_types import Row as Row
+from ._row_types import convert_rows as convert_rows
 
 T = TypeVar("T")
 V = TypeVar("V")
 
 Parameters: TypeAlias = Sequence[object] | Mapping[str, object]
-Row: TypeAlias = dict[str, Any]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -47,19 +43,3 @@ class Result(Generic[T]):
     def rows_as(self: Result[Row], row: type[V]) -> list[V]:
         """Convert the rows as `row=` of `Connection.fetch` does. Raises `UnreadableValueError`."""
         return convert_rows(self.rows, row)
-
-
-def convert_rows(rows: list[Row], kind: Any) -> list[Any]:
-    """SQLite has no booleans, dates or UUIDs, so the conversion is lenient."""
-    if kind is None:
-        return rows
-    try:
-        if is_model(kind):
-            return [kind.model_validate(row) for row in rows]
-        if hasattr(kind, "__pydantic_validator__"):  # a pydantic dataclass
-            return list(map(sys.modules["pydantic"].TypeAdapter(kind).validate_python, rows))
-        return msgspec.convert(rows, list[kind], strict=False)
-    except (TypeError, ValueError, NameError, msgspec.ValidationError) as cause:
-        error = UnreadableValueError(f"a row does not fit row={safe_repr(kind)}: {cause}")
-        error.values = {None: rows}
-        raise error from cause
