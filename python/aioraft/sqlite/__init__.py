@@ -16,6 +16,7 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_callbacks`, `_blobs` | keep the exceptions that `sqlite3` discards, and those of blobs that `apply` catches |
 # | `_connections` | `self.db`: what it refuses, so that a command cannot escape from its transaction |
 # | `_functions` | SQL's clock, and the functions whose values differ between nodes |
+# | `_simulated_clock` | the clock of reads in a simulation |
 # | `_statements` | reads the text of SQL |
 # | `_tables`, `_row_scans` | what replicas compare; hashes that for the consistency check |
 # | `_copies` | copies a database for a snapshot, for a restore, and for a comparison |

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime
 import functools
 import sqlite3
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NoReturn
 
 from ._callbacks import RecordingConnection
@@ -21,7 +21,7 @@ DATE_FUNCTIONS: Final = {
 }
 """Where each has its time values. Modifiers follow the last one."""
 
-_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+DATE_KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
 
 _OF_WHOLE_SECONDS: Final = frozenset({"date", "time", "datetime", "unixepoch"})
 _CACHED_FRACTION_MAX: Final = 0.999
@@ -69,7 +69,7 @@ class EqualFunctions:
         self._current = functools.cache(self._evaluate)
         self._cached_second: float | None = None
         self._cache_clearers = [self._current.cache_clear]
-        for keyword, name in _KEYWORDS.items():
+        for keyword, name in DATE_KEYWORDS.items():
             # SQLite calls these for each row. If they were registered as deterministic, an index could use them.
             self._cache_clearers += [connection.create_cached_function(keyword, functools.partial(self._current, name))]
         for name, reason in _REFUSED.items():
@@ -95,24 +95,36 @@ class EqualFunctions:
         return self._evaluate(name, *given)
 
     def _evaluate(self, name: str, *given: Any) -> Any:
-        places, arguments = DATE_FUNCTIONS[name], list(given)
-        if len(arguments) == places[0]:
-            arguments.append("now")
-        if not _LOCAL_MODIFIERS.isdisjoint(map(_as_word, arguments[places[-1] + 1 :])):
+        modifiers = given[DATE_FUNCTIONS[name][-1] + 1 :]
+        if not _LOCAL_MODIFIERS.isdisjoint(map(_as_word, modifiers)):
             self._refuse(_LOCAL_TIME)
-        for place, word in enumerate(map(_as_word, arguments[: places[-1] + 1])):
-            if place in places and word == "now":
-                arguments[place] = self._now()
-            elif place in places and word in _FRACTION_MODIFIERS:
-                arguments[place] = self._now()
-                arguments += [word] * (len(places) == 1)
-        return self._unchanged.execute(f"SELECT {name}({', '.join('?' * len(arguments))})", arguments).fetchone()[0]
+        return call_date_function(self._unchanged, name, given, self._now)
 
     def _now(self) -> str:
         if self._date_s is None:
             self._refuse("each node runs schema[1] at another time, so it has no 'now': add such rows by a command")
-        date = datetime.datetime.fromtimestamp(self._date_s, datetime.UTC).replace(tzinfo=None)
-        return date.isoformat(" ", "milliseconds")
+        return date_text(self._date_s)
+
+
+def call_date_function(db: sqlite3.Connection, name: str, given: Sequence[Any], now: Callable[[], str]) -> Any:
+    """Call SQLite's own function on `db`, with the result of `now` wherever it would read the clock."""
+    places = DATE_FUNCTIONS[name]
+    arguments = list(given)
+    if len(arguments) == places[0]:
+        arguments.append("now")
+    for place, word in enumerate(map(_as_word, arguments[: places[-1] + 1])):
+        if place in places and word == "now":
+            arguments[place] = now()
+        elif place in places and word in _FRACTION_MODIFIERS:
+            arguments[place] = now()
+            arguments += [word] * (len(places) == 1)
+    return db.execute(f"SELECT {name}({', '.join('?' * len(arguments))})", arguments).fetchone()[0]
+
+
+def date_text(date_s: float) -> str:
+    """Return seconds since 1970 as a time value in UTC."""
+    date = datetime.datetime.fromtimestamp(date_s, datetime.UTC).replace(tzinfo=None)
+    return date.isoformat(" ", "milliseconds")
 
 
 def _as_word(value: object) -> str:

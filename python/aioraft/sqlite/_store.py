@@ -20,6 +20,7 @@ from ._connections import Writer, connect
 from ._copies import Copies, content_of, replace_content
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
+from ._simulated_clock import SimulatedClock
 from ._statements import normalised, recomputes_date
 from ._transactions import Isolation, Transactions
 from ._wal import Wal
@@ -63,11 +64,16 @@ class Store:
         self._watchdog = Watchdog(_QUERY_BUDGET_S if query_threads else _DEADLINE_TICK_S)
         self._writer_lock = threading.RLock()
         """A node does not call its state machine during a checkpoint or a restore, but the application may."""
-        self.readers = Readers(path, self._configuration.set_up_reader)
-        self.copies = Copies(path, self.readers)
-        self.scanner = RowScanner(path, self.readers)
         provide_temporary_directory(path.parent)
         with contextlib.ExitStack() as opened:
+            set_up_reader = self._configuration.set_up_reader
+            if not runtime.has_real_clock:
+                clock = SimulatedClock(set_up_reader)
+                opened.callback(clock.close)
+                set_up_reader = clock.set_up_reader
+            self.readers = Readers(path, set_up_reader)
+            self.copies = Copies(path, self.readers)
+            self.scanner = RowScanner(path, self.readers)
             writer = self._writer = connect(path, Writer)
             opened.callback(writer.close_for_good)
             opened.callback(self.readers.close)

@@ -39,7 +39,7 @@ class Runtime(threading.local):
     running_loop = staticmethod(running_loop)
     lock_file = staticmethod(files.lock)
     random: random.Random = random.SystemRandom()  # leaves the application's seeded sequence alone
-    has_threads = has_sockets = True
+    has_threads = has_sockets = has_real_clock = True
     _host: Final = socket.gethostname()
 
     def steady(self) -> float:

@@ -73,7 +73,7 @@ class Listening(contextlib.AbstractContextManager["Listening"]):
 class _SimulatedRuntime:
     """Each public attribute replaces that of `Runtime`."""
 
-    has_threads = has_sockets = False
+    has_threads = has_sockets = has_real_clock = False
 
     def __init__(self, site: Site) -> None:
         self._site, self._scheduler = site, site.scheduler
