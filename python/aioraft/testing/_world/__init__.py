@@ -5,6 +5,7 @@
 | `_world` | `World`: a run from its start to its report |
 | `_machines` | `Machine` and `Process`: how they start, fail and end |
 | `_faults` | the faults and deployments that a seed draws |
+| `_readiness`, `_sql_migrations` | the check that each deployed build starts, and that its migrations run |
 | `_rollbacks` | which builds a version upgrade has ruled out |
 | `_snapshot_exchange`, `_templates` | the check that builds restore each other's snapshots, and its scratch instances |
 | `_calls`, `_places`, `_call_faults` | the application's calls, where it makes them, and the faults that strike there |

@@ -15,13 +15,17 @@ from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from typing import Final
 
 from ._machines import Machine, Main
+from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
+from ._verdict import LIMIT_S
 
 _MEAN_PAUSES_S: Final = (2.0, 4.0, 8.0)
 _LONGEST_S: Final = (1.0, 4.0, 4.0, 15.0)
 _READY_S: Final = 20.0
 """How long a deployment waits for a node to start, before it goes on without."""
+_HALF_WAY_S: Final = 5.0
+"""How long a partial deployment waits for its build to become ready, before it continues to the other machines."""
 
 
 @contextlib.contextmanager
@@ -45,11 +49,17 @@ def cut_off(
 
 class BadDay:
     def __init__(
-        self, scheduler: Scheduler, machines: Sequence[Machine], spares: Sequence[Machine], rollbacks: Rollbacks
+        self,
+        scheduler: Scheduler,
+        machines: Sequence[Machine],
+        spares: Sequence[Machine],
+        rollbacks: Rollbacks,
+        readiness: Readiness,
     ) -> None:
         self.counts = collections.Counter[str]()
         self._scheduler, self._machines, self._spares = scheduler, machines, spares
         self._rollbacks = rollbacks
+        self._readiness = readiness
         self._random = random.Random(scheduler.random.getrandbits(64))
         self._turns = {machine: asyncio.Lock() for machine in machines}
         """Held by the one fault that keeps a machine's processes down."""
@@ -69,10 +79,17 @@ class BadDay:
                 tasks.create_task(self._come_and_go(spare))
             while await self._sleep(rng.expovariate(1 / mean_s)):
                 tasks.create_task(self._strike())
-        for spare in self._spares:
-            if spare in self._away and self._is_member(spare):  # it could not leave, and others may need its vote
-                spare.start()
+        self._recall_spares()
         self._scheduler.tell("all faults have ended")
+        if builds:
+            await self._require_readiness(builds[-1], [])
+
+    def _recall_spares(self) -> None:
+        """Start the spares that could not leave, because the others may need their votes."""
+        for spare in self._spares:
+            if spare in self._away and not self._turns[spare].locked() and self._is_member(spare):
+                self._away.remove(spare)
+                spare.start()
 
     def _left_s(self) -> float:
         return max(0.0, self._end_s - self._scheduler.director.time())
@@ -159,13 +176,22 @@ class BadDay:
 
     async def _deploy(self, builds: Sequence[Main]) -> None:
         rng, history = self._random, [self._machines[0].main, *builds]
+        skipped: list[Machine] = []
         for number, build in enumerate(builds):
             await self._sleep(rng.uniform(0.2, 0.8) * self._left_s() / (len(builds) - number))
-            machines = [it for it in rng.sample(self._machines, len(self._machines)) if it.main is not build]
             previous = history[number]
+            # This includes the initial build: an edited migration fails only if the original has run.
+            await self._require_readiness(previous, skipped)
+            # The checks after the faults cover the startup of the last build.
+            is_last = number == len(builds) - 1
+            self._readiness.follow(build, must_start=not is_last and build not in history[: number + 1])
+            skipped = []
+            machines = [it for it in rng.sample(self._machines, len(self._machines)) if it.main is not build]
             needs_rollback = history[number + 2 : number + 3] == [previous]
             if needs_rollback and rng.random() < 0.5:
-                del machines[rng.randint(1, len(machines) or 1) :]  # it is rolled back half-way
+                count = rng.randint(1, len(machines) or 1)  # it is rolled back half-way
+                skipped = machines[count:]
+                del machines[count:]
             for machine in machines:
                 await self._replace(machine, build)
                 await self._sleep(rng.uniform(0, 3))
@@ -175,6 +201,22 @@ class BadDay:
                     await self._replace(machine, previous)
                     await self._sleep(rng.uniform(0, 3))
                     await self._replace(machine, build)
+
+    async def _require_readiness(self, build: Main, skipped: Sequence[Machine]) -> None:
+        """Wait until the build is ready. Only the time after the last fault counts against it."""
+        if await self._wait_for_build(build, _HALF_WAY_S):
+            return
+        # It may have reached no running node yet, or its startup may wait until all nodes have it.
+        for machine in skipped:
+            await self._replace(machine, build)
+        if await self._wait_for_build(build, self._left_s() + LIMIT_S / 2):
+            return
+        self._recall_spares()
+        if not await self._wait_for_build(build, LIMIT_S / 2):
+            self._readiness.fail_if_broken()
+
+    async def _wait_for_build(self, build: Main, seconds: float) -> bool:
+        return self._rollbacks.is_outdated(build) or await self._readiness.wait(seconds, self._end_s)
 
     async def _replace(self, machine: Machine, build: Main) -> None:
         async with self._turns[machine]:
@@ -190,6 +232,7 @@ class BadDay:
         if not machine.is_client:
             with contextlib.suppress(TimeoutError, ProcessLookupError):
                 await asyncio.wait_for(machine.call(id), _READY_S)
+        self._readiness.note_startup()
         # A new build has the most to settle with its peers in its first moments.
         if self._random.random() < 0.5 and await self._sleep(self._random.expovariate(20)):
             self._tasks.create_task(self._strike())

@@ -35,6 +35,11 @@ _GRACE_S: Final = 60.0
 """From SIGTERM to SIGKILL."""
 
 
+def build_name(main: Main) -> str:
+    function = getattr(main, "func", main)  # of `functools.partial`
+    return getattr(function, "__name__", "its build")
+
+
 @dataclasses.dataclass
 class Site:
     """What the machines of one run share."""
@@ -165,8 +170,7 @@ class Process:
         self._is_retired = False
         self._ended = scheduler.director.create_future()
         site.processes[self.pid] = self
-        build = getattr(machine.main, "func", machine.main)  # of `functools.partial`
-        scheduler.tell(f"{self} starts {getattr(build, '__name__', 'its build')}")
+        scheduler.tell(f"{self} starts {build_name(machine.main)}")
         self._task = self._loop.create_task(self._run(machine.main), context=contextvars.Context())
         self._task.add_done_callback(lambda _: self._end())
 

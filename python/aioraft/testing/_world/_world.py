@@ -24,6 +24,7 @@ from ._call_faults import CALL_FAULTS
 from ._calls import Calls
 from ._faults import FAULTS, BadDay, cut_off
 from ._machines import Machine, Main, Site
+from ._readiness import Readiness
 from ._rollbacks import Rollbacks
 from ._scheduler import Scheduler
 from ._snapshot_exchange import SnapshotExchange
@@ -121,6 +122,7 @@ class World:
         self._faults: Mapping[str, int] = {}
         self._calls: Calls
         self._rollbacks: Rollbacks
+        self._readiness: Readiness
 
     def run(
         self,
@@ -138,6 +140,7 @@ class World:
         - `deploy`: builds that replace `main` during the run, in this order, as rolling deployments. A build that is
           followed by its predecessor may be rolled back halfway. Until a state machine's version is upgraded, the
           builds must restore each other's snapshots. After that, a rollback to an older version is skipped.
+          Each new build must start, and its SQL migrations must succeed, even if it is rolled back later.
         - `check`: a function or coroutine function with assertions, called at the end. If it takes an argument, it is
           called with each `Node`, in that node's process. It also fails by returning False.
         - `faults`: the kinds from which the seed chooses; by default all.
@@ -161,7 +164,7 @@ class World:
 
         async def script() -> None:
             spares = self.machines[self._founders + self._clients :]
-            day = BadDay(self._site.scheduler, self.machines, spares, self._rollbacks)
+            day = BadDay(self._site.scheduler, self.machines, spares, self._rollbacks, self._readiness)
             visits = None if visitor is None else Visits(self._site.scheduler, self.machines, visitor)
             self._calls.faults.begin(self.seed, seconds, kinds)
             await day.run(seconds, kinds & FAULTS.keys(), builds)
@@ -254,15 +257,18 @@ class World:
                 modules = stack.enter_context(own_modules(list(self._applications.values()), self._environment))
                 scheduler.on_enter = modules.enter
             self._calls, self._rollbacks = Calls(site), Rollbacks(site, self.machines)
+            self._readiness = Readiness(site, self.machines)
             with simulated(site, self.seed, held_datetime_methods()), self._calls.watched():
                 with contextlib.ExitStack() as watchers:
                     if deploys:
+                        watchers.enter_context(self._readiness.migrations.watched())
                         watchers.enter_context(self._rollbacks.watched())
                         watchers.enter_context(SnapshotExchange(site).watched())
                     scheduler.run(directing := scheduler.director.create_task(self._direct(script, timeout)))
                 failure, story, seconds = scheduler.failure, scheduler.story.events(), scheduler.now_ns / 1e9
                 trace, applied, leaders, restored = scheduler.machines.summary()
-                del self._calls, self._rollbacks  # what they refer to must be freed inside the simulation
+                # What these refer to must be freed inside the simulation.
+                del self._calls, self._rollbacks, self._readiness
                 if failure is None:
                     directing.result()
         if failure is not None:
