@@ -68,6 +68,7 @@ site_map = {
         "docs/advanced/own-objects",
         "docs/advanced/state-machines",
         "docs/advanced/sqlite-state-machines",
+        "docs/advanced/sql-recipes",
         "docs/advanced/changing-types",
         "docs/advanced/changing-code",
         "docs/advanced/groups",
