@@ -3,6 +3,7 @@
 | runs | module | what |
 |---|---|---|
 | in the caller | `_connection`, `_values` | the calls; their arguments and results |
+| | `_row_types` | converts rows for `row=` |
 | | `_requests` | checks statements, and converts their parameters |
 | | `_migrations`, `_migrator`, `_backoff` | reads a build's migrations; runs the pending ones; delays retries |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |

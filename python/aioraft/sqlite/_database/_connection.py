@@ -18,7 +18,8 @@ from ._format import Table, decode_answer
 from ._migrations import Plan
 from ._migrator import Migrator
 from ._requests import RequestBuilder
-from ._values import Parameters, Result, Row, Statement, convert_rows
+from ._row_types import convert_rows
+from ._values import Parameters, Result, Row, Statement
 
 T = TypeVar("T")
 
@@ -162,7 +163,9 @@ class Connection:
         stale: bool = False,
         timeout: Timeout = DEFAULT_TIMEOUT,
     ) -> list[Any]:
-        """Return the rows of a query: dicts, or instances of the dataclass or pydantic model `row`.
+        """Return the rows of a query: dicts, or instances of `row`, such as a dataclass, pydantic model or named tuple.
+
+        Fields are matched by column name. A `dict` or `list` field is filled from JSON text.
 
         The read is linearizable. With `stale`, this node serves a stale read from its local state, even without a
         quorum. A slow query runs in a thread, and is interrupted when it is cancelled, or after `timeout`: in seconds,

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Generic, TypeAlias, TypeVar
 
 from ._row_types import Row as Row
-from ._row_types import convert_rows as convert_rows
+from ._row_types import convert_rows
 
 T = TypeVar("T")
 V = TypeVar("V")

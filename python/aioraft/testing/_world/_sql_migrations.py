@@ -66,7 +66,7 @@ class SQLMigrations:
     def _owner(self, connection: Connection) -> Process | None:
         """Return the current process, unless it runs another build or the connection has no migrations."""
         process = self._site.processes.get(self._site.scheduler.current.pid)
-        if process is None or process._main is not self._build or not connection._migrations:
+        if process is None or process._main is not self._build or not connection._migrations.migrations:
             return None
         return process
 
