@@ -7,6 +7,7 @@ use raft::eraftpb::{ConfState, Entry, Message};
 use super::clock::Time;
 use super::network::MachineId;
 use super::objects::{Answer, Operation};
+use crate::engine::formation::Identity;
 use crate::engine::membership::{Change, Membership};
 use crate::engine::{AppliedCommand, EngineProgress, GroupId, NodeId, Token};
 use crate::node::impairments::Impairment;
@@ -225,6 +226,8 @@ pub enum ChangeOutcome {
 #[derive(Clone, Copy, Debug)]
 pub struct NodeView<'a> {
     pub id: NodeId,
+    /// The identity of its data directory.
+    pub identity: Identity,
     /// Its term and role, and its commit and applied indexes.
     pub cursors: EngineProgress,
     /// Ticks since its process started.

@@ -73,7 +73,9 @@ impl World {
         }
         process.reported.cursors = Some(cursors);
         let (id, ticks, conf) = (process.id, process.node.ticks(), process.node.first().engine.conf_state());
-        let view = NodeView { id, ticks, cursors, conf: &conf, membership: process.node.first().engine.membership() };
+        let identity = process.node.members.borrow().record.identity;
+        let membership = process.node.first().engine.membership();
+        let view = NodeView { id, identity, ticks, cursors, conf: &conf, membership };
         self.report(machine, &MachineEvent::Members(view));
     }
 

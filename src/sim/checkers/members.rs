@@ -77,7 +77,17 @@ impl MembersChecker {
         state
             .map_or(Ok(()), |state| state.compare(conf, membership))
             .map_err(|why| format!("through {applied}, {why}"))?;
+        Self::check_own_identity(view)?;
         self.check_identities(membership)
+    }
+
+    /// An initial member takes part only with the data directory with which the cluster was formed (rule M1).
+    fn check_own_identity(view: &NodeView) -> Verdict {
+        let Some(member) = view.membership.members.get(&view.id) else { return Ok(()) };
+        if view.membership.version <= BOOTSTRAP.0 && member.identity != view.identity {
+            return Err(format!("node {} takes part with another data directory", view.id));
+        }
+        Ok(())
     }
 
     fn commit(&mut self, context: &EventContext, index: u64, effect: EntryEffect) -> Verdict {
