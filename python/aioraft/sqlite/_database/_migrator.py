@@ -136,8 +136,8 @@ class Migrator:
         self._has_warned = True
         for defect in self._plan.defects:
             _log.warning(
-                "%s. This database was migrated that way, so check its schema and rows. A new database would reject "
-                "these migrations",
+                "%s. Check this database's schema and rows. It keeps working, but a new one would reject these "
+                "migrations: see docs/reference/database.md#migration-directories",
                 defect.problem,
             )
 

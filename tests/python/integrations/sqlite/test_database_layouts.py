@@ -58,6 +58,7 @@ async def applied(node):
         "01_a.postgres.up.sql 01_a.sqlite.up.sql",
         "02_b.sql.sqlite 01_a.sql",
         "01_a.sql.sqlite",
+        "02_b 01_a.sql",
         "02_b.go 01_a.sql 03_c.sql",
         "02_b.sql.j2 01_a.sql",
         "02_b.py 01_a/up.sql",
@@ -72,7 +73,7 @@ async def test_a_directory_that_would_be_misread_is_rejected_with_the_file(names
         accepted(directory(tmp_path_factory.mktemp("m"), names))
 
 
-@pytest.mark.parametrize("name", ["001_remove_rollback.sql", "rollback_all.sql"])
+@pytest.mark.parametrize("name", ["001_remove_rollback.sql", "rollback_all.sql", "001.prev.sql", "reset.sql"])
 async def test_a_doubtful_name_is_judged_by_its_sql(name, tmp_path):
     assert len(accepted(write_files(tmp_path, {"001_init.sql": CREATE, name: INSERT}))) == 2
     with pytest.raises(aioraft.ConfigError, match="undo script"):
@@ -97,6 +98,13 @@ async def test_a_doubtful_name_is_judged_by_its_sql(name, tmp_path):
 async def test_a_sound_directory_is_read_in_order(names, ignored, tmp_path):
     found = accepted(directory(tmp_path, f"{names} {ignored}", DROP))
     assert [migration.name for migration in found] == re.sub(r"/\S+|\.sql", "", names).split()
+
+
+async def test_only_a_migration_of_its_own_may_undo_another(tmp_path):
+    sound = {"1_t_up.sql": CREATE, "2_revert_t.sql": DROP, "20240101_add_t.sql": CREATE, "20240101_drop_t.sql": DROP}
+    assert len(accepted(write_files(tmp_path, sound))) == 4
+    with pytest.raises(aioraft.ConfigError, match="3_t_down"):
+        accepted(write_files(tmp_path, {"3_t_down.sql": DROP}))
 
 
 async def test_nothing_runs_before_a_directory_is_rejected(tmp_path):
@@ -186,6 +194,8 @@ async def test_exactly_the_up_sections_run(script, newline):
     [
         f"-- +goose Up\nINSERT INTO t VALUES ('Download\n-- +goose Down\n');{DROP}",
         f"-- Rollback\n{DROP}",
+        f"{CREATE} INSERT INTO u SELECT * FROM t;\n-- tear down the scratch table\n{DROP}",
+        f"{CREATE}\n-- roll back if this fails\n{INSERT}{DROP}",
         f"{INSERT}\n-- Rollback:\n-- {CREATE}\n{DROP}",
     ],
 )
@@ -208,6 +218,8 @@ async def test_a_migration_may_drop_a_table_after_text_that_resembles_a_marker(s
         f"-- migrate:up\n{DROP} -- migrate:down\n{CREATE}",
         f"-- migrate:up\n{CREATE}\n-- migrate:down\n-- migrate:up has created it\n{DROP}",
         f"{CREATE}\n-- =====\n-- ROLLBACK\n-- =====\n{DROP}",
+        f"{CREATE}{INSERT}\n-- To roll back, run:\n{DROP}",
+        'ALTER TABLE t ADD y;\n-- name: down\nALTER TABLE "T" DROP COLUMN y',
         f"/* Up */ {DROP} /* Down */ {CREATE}",
     ],
 )

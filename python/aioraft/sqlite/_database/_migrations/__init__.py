@@ -6,6 +6,7 @@
 | `_directory` | finds the scripts of a directory, and the files that would be skipped |
 | `_names` | what names say about order, undo scripts and other databases |
 | `_sections` | separates a script's up section from its down section |
+| `_effects` | whether SQL undoes other SQL |
 | `_plan` | compares the migrations with those that a database has run |
 """
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bisect
 import contextlib
+import os
 import pathlib
 import re
 import unicodedata
@@ -21,7 +22,7 @@ _IGNORED_UNDO_SCRIPT: Final = re.compile(r"(?i:.*\.(down|rollback|undo))|U\d[\d.
 _SCRIPTS_OF_FOLDERS: Final = frozenset({"up.sql", "migration.sql"})
 """The names that diesel and Prisma use."""
 
-_OTHER_SQL_SUFFIXES: Final = frozenset({".sqlite", ".sqlite3", ".ddl"})
+_OTHER_SQL_SUFFIXES: Final = frozenset({"", ".sqlite", ".sqlite3", ".ddl"})
 _PROGRAM_SUFFIXES: Final = frozenset(
     {".py", ".go", ".js", ".cjs", ".mjs", ".ts", ".rb", ".rs", ".php", ".java", ".kt", ".sh"}
     | {".j2", ".jinja", ".tmpl", ".tpl", ".gz"}  # these need a program to become SQL
@@ -99,13 +100,13 @@ def _read_folder(folder: pathlib.Path) -> ScriptFile:
 def _skipped_folders(folders: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -> Iterator[Defect]:
     for folder in folders:
         if any(map(_is_sql, folder.glob("*"))):
-            reason = f"it is a folder beside files such as {files[0].path.name!r}"
+            reason = f"folders are not read beside a file such as {files[0].path.name!r}"
             yield _skipped(folder, files, reason, "use either files or folders for all migrations")
 
 
 def _skipped_files(paths: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -> Iterator[Defect]:
     versions = {version_of(file.name) for file in files}
-    for path in paths:
+    for path in filter(os.path.isfile, paths):
         suffix = path.suffix.lower()
         has_inner_suffix = path.stem.lower().endswith(".sql")
         if suffix in _OTHER_SQL_SUFFIXES and (has_inner_suffix or is_numbered(path.name)):
@@ -118,7 +119,7 @@ def _skipped_files(paths: Sequence[pathlib.Path], files: Sequence[ScriptFile]) -
 def _skipped(path: pathlib.Path, files: Sequence[ScriptFile], reason: str, remedy: str) -> Defect:
     position = bisect.bisect(files, file_order(path.name), key=lambda file: file_order(file.name))
     successors = tuple(file.name for file in files[position : position + 1])
-    return Defect(path.name, f"{path.name!r} looks like a migration, but does not run ({reason})", remedy, successors)
+    return Defect(path.name, f"{path.name!r} looks like a migration, but is skipped ({reason})", remedy, successors)
 
 
 # File access

@@ -9,8 +9,8 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
+from ._effects import removes_data, undoes
 from ._plan import Defect
-from ._sections import removes_data
 
 Version: TypeAlias = tuple[int, ...]
 
@@ -81,13 +81,32 @@ def _undo_scripts(files: Sequence[ScriptFile]) -> Iterator[Defect]:
     for file in files:
         by_version[version_of(file.name)].append(file)
     for file in files:
-        if has_undo_word(file.name) and _is_undo_script(file, by_version[version_of(file.name)]):
-            remedy = "remove it, or end its name in .down.sql. If it is an ordinary migration, give it another name"
-            yield _defect(file, "looks like an undo script, but runs as a migration", remedy)
+        same_version = by_version[version_of(file.name)]
+        if _is_named_as_undo_script(file, same_version) or _undoes_its_partner(file, same_version, files):
+            remedy = "remove it, or end its name in .down.sql. If it is an ordinary migration, give it a new version"
+            yield _defect(file, "looks like an undo script, but counts as a migration", remedy)
 
 
-def _is_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile]) -> bool:
+def _undoes_its_partner(file: ScriptFile, same_version: Sequence[ScriptFile], files: Sequence[ScriptFile]) -> bool:
+    """Recognize any naming scheme, such as `1.next` and `1.prev`. A later version may undo an earlier one."""
+    version = version_of(file.name)
+    if not version:  # drop_all
+        partners = files
+    elif "down" in _words(file.name):  # 002_tags_up and 003_tags_down
+        up_words = (_words(file.name) - {"down"}) | {"up"}
+        partners = [other for other in files if _words(other.name) == up_words]
+    elif len(version) == 1 and len(str(version[0])) == _DATE_DIGITS:
+        return False
+    else:
+        partners = same_version
+    originals = [other.text for other in partners if other is not file]
+    return bool(originals) and undoes(file.text, "\n;".join(originals))
+
+
+def _is_named_as_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile]) -> bool:
     """A word such as "down" is not enough: `004_add_cool_down` and `005_revert_tags` are ordinary migrations."""
+    if not has_undo_word(file.name):
+        return False
     if not _UNDO_WORDS.isdisjoint(_inner_suffixes(file.name)):  # 001.undo.init
         return True
     if not _UP_WORDS.isdisjoint(_inner_suffixes(file.name)):  # 004_add_cool_down.up
@@ -108,7 +127,11 @@ def _is_undo_script(file: ScriptFile, same_version: Sequence[ScriptFile]) -> boo
 def _scripts_for_other_databases(files: Sequence[ScriptFile]) -> Iterator[Defect]:
     for file in files:
         if not _OTHER_DATABASES.isdisjoint(_inner_suffixes(file.name)):
-            yield _defect(file, "is for another database, but runs too", "keep only SQLite's scripts in the directory")
+            yield _defect(
+                file,
+                "is for another database, but counts as a migration",
+                "keep only SQLite's scripts in the directory",
+            )
 
 
 def _special_scripts_of_flyway(files: Sequence[ScriptFile]) -> Iterator[Defect]:
@@ -116,7 +139,7 @@ def _special_scripts_of_flyway(files: Sequence[ScriptFile]) -> Iterator[Defect]:
         return
     for file in files:
         if _FLYWAY_SPECIAL.match(file.name):
-            problem = "is a repeatable migration, baseline or callback of Flyway, but runs once, before all versions"
+            problem = "is a repeatable migration, baseline or callback of Flyway, but sorts before all versions"
             yield _defect(file, problem, "make it a versioned migration, or remove it")
 
 
@@ -127,9 +150,9 @@ def _misordered_versions(files: Sequence[ScriptFile]) -> Iterator[Defect]:
         if is_same_series and version_of(earlier.name) > version_of(later.name):
             yield Defect(
                 earlier.name,
-                f"{earlier.path.name!r} runs before {later.path.name!r}, which has a lower version",
-                "write both versions in the same form, such as V1_0 and V1_1",
-                passed_with=(earlier.name, later.name),
+                f"{earlier.path.name!r} sorts before {later.path.name!r}, which has a lower version",
+                "write both in the same form, as in V1_0 and V1_1. Rename only a migration that has not run anywhere",
+                passed_with=(earlier.name,),
             )
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ...._binding._errors import ConfigError
-from .._analysis import TOKEN, tokens_of
+from .._analysis import TOKEN
+from ._effects import removes_data, undoes
 from ._plan import Defect
 
 _DIRECTIVE: Final = re.compile(
@@ -27,6 +27,8 @@ _HEADING: Final = re.compile(
     r"\W*((goose|migrate|migration)\W+)?(?P<word>\w+)( migration| script| section|( \w+:\w+)+)?\W*", re.IGNORECASE
 )
 """Also matches informal headings such as `-- === ROLLBACK ===`, which release 0.4.0 does not notice."""
+
+_UNDO_WORD: Final = re.compile(r"\b(down|downgrade|roll ?back|undo|revert|reverse)\b", re.IGNORECASE)
 
 _STATEMENT_NEXT: Final = re.compile(r"\W*^[ \t]*\w", re.MULTILINE)
 """Matches unless another comment with words comes first, such as an undo statement that is commented out."""
@@ -81,13 +83,9 @@ def defects_in_script(name: str, sql: str) -> Iterator[Defect]:
             problem = f"migration {name!r} uses ENVSUB, but environment variables are not substituted"
             yield Defect(name, problem, "write their values into the SQL", passed_with=(name,))
         elif _is_informal_marker(comment, sql):
-            problem = f"migration {name!r} seems to have a down section after {comment.text[:80]!r}, which runs too"
-            yield Defect(name, problem, "remove that section, or reword the comment", passed_with=(name,))
-
-
-def removes_data(sql: str) -> bool:
-    words = [token.upper() for token in tokens_of(sql)]
-    return "DROP" in words or ("DELETE", "FROM") in itertools.pairwise(words)
+            problem = f"migration {name!r} seems to have a down section after {comment.text[:80]!r}"
+            remedy = "remove that section. If it should run, or has run in another database, remove only the comment"
+            yield Defect(name, problem, remedy, passed_with=(name,))
 
 
 def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
@@ -105,10 +103,14 @@ def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
 
 
 def _is_informal_marker(comment: _Comment, sql: str) -> bool:
-    word = _heading_word(comment)
-    if word not in ("down", "downgrade", "rollback", "undo", "revert"):
+    if not _UNDO_WORD.search(comment.text):
         return False
     rest = sql[comment.end :]
+    if undoes(rest, sql[: comment.start]):
+        return True
+    word = _heading_word(comment)
+    if not _UNDO_WORD.fullmatch(word):
+        return False
     if word.startswith("down") and not comment.continues_prose and _has_up_heading(sql):
         return _has_sql(rest)
     return _has_sql(sql[: comment.start]) and _STATEMENT_NEXT.match(sql, comment.end) is not None and removes_data(rest)

@@ -1,0 +1,49 @@
+"""Estimates from its text whether SQL undoes other SQL. This decides where names and comments leave doubt."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from .._analysis import TOKEN, tokens_of
+from .._schema_rules import unquoted
+
+# These match the result of `_outline`. A table is (name, ""), and a column is (table, name).
+_CREATES_TABLE: Final = re.compile(r"; create (?:virtual )?table (?:if not exists )?(\S+)()")
+_ADDS_COLUMN: Final = re.compile(r"; alter table (\S+) add (?:column )?(\S+)")
+_DROPS_TABLE: Final = re.compile(r"; drop table (?:if exists )?(\S+)()")
+_DROPS_COLUMN: Final = re.compile(r"; alter table (\S+) drop (?:column )?(\S+)")
+_REMOVES: Final = re.compile(r"; (drop|delete|alter table \S+ drop) ")
+_BUILDS: Final = re.compile(r"; (create|insert|replace|update|with|alter table \S+ (add|rename)) ")
+
+
+def removes_data(sql: str) -> bool:
+    return _REMOVES.search(_outline(sql)) is not None
+
+
+def undoes(sql: str, original: str) -> bool:
+    """Whether `sql` only removes things, including a table or column that `original` creates but does not read."""
+    # This is asked for many comments of a script, so it must not read all of a long one each time.
+    first_word = next((token[1].lower() for token in TOKEN.finditer(sql) if token[1]), "")
+    if first_word not in ("drop", "delete", "alter", "begin", "pragma"):
+        return False
+    outline = _outline(sql)
+    dropped = {*_DROPS_TABLE.findall(outline), *_DROPS_COLUMN.findall(outline)}
+    if not dropped or _BUILDS.search(outline):
+        return False
+    original = _outline(original)
+    created = {*_CREATES_TABLE.findall(original), *_ADDS_COLUMN.findall(original)}
+    return any(not _is_read(table, column, original) for table, column in dropped & created)
+
+
+def _is_read(table: str, column: str, outline: str) -> bool:
+    """A scratch table or column is read before it is dropped."""
+    if column:
+        return outline.count(f" {column} ") > 1
+    return f" from {table} " in outline or f" join {table} " in outline
+
+
+def _outline(sql: str) -> str:
+    """Return the tokens in lower case and without quotes, between spaces. A semicolon precedes each statement."""
+    words = [re.sub(r"\s", "_", unquoted(token)) for token in tokens_of(sql)]
+    return " ".join([";", *words, ";"])
