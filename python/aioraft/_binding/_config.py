@@ -355,6 +355,13 @@ class TLS:
             raise ConfigError(f"TLS.anonymous = {safe_repr(self.anonymous)}: it must be 'client', 'read-only' or None")
         self._base_directory()
 
+    def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
+        """Releases up to 0.4.0 pickle a list of the fields' values."""
+        if isinstance(state, list):
+            state = dict(zip((field.name for field in dataclasses.fields(self)), state, strict=False))
+        for name, value in state.items():
+            object.__setattr__(self, name, value)
+
     def _base_directory(self) -> str:
         """Return the base of the relative paths, and fix it as soon as one of them exists. Until then it is empty."""
         relative = [path for path in (self.ca, self.cert, self.key) if path is not None and not os.path.isabs(path)]

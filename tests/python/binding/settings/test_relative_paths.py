@@ -82,3 +82,8 @@ async def test_the_directory_of_a_test_cluster(elsewhere, monkeypatch):
     monkeypatch.chdir(elsewhere)
     async with cluster:
         assert (elsewhere.parent / "data").exists()
+
+
+async def test_settings_that_the_previous_release_pickled_still_load():
+    pickled = b"\x80\x04\x8c\x0faioraft._config\x8c\x03TLS\x93)\x81](\x8c\x01a\x8c\x01b\x8c\x01cNeb."
+    assert pickle.loads(pickled) == aioraft.TLS(ca="a", cert="b", key="c")
