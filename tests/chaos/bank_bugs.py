@@ -40,7 +40,7 @@ BUGS: dict[str, Any] = {
     "phantom": mock.patch.object(Attempt, "_result_of", _read_only_listed_keys),
     "half-transaction": mock.patch.object(Ledger, "_apply_steps", _apply_half),
     # The grant is still checked when the call begins, but not at its entry.
-    "early-fence": mock.patch.object(_log, "fence_of", lambda *_: (0, 0, 0)),
+    "early-fence": mock.patch.object(_log, "fence_of", lambda *_: (None, None)),
 }
 
 
