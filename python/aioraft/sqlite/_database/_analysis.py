@@ -126,8 +126,13 @@ def statements_in(script: str) -> Iterator[str]:
     if re.search("[\0\ud800-\udfff]", script):
         raise sqlite3.ProgrammingError("the SQL contains a null character or a lone surrogate: check its encoding")
     for statement in split_script(script) if ";" in script else [script]:
-        if any(token[1] not in (None, ";") for token in TOKEN.finditer(statement)):
+        if has_sql(statement):
             yield statement
+
+
+def has_sql(text: str) -> bool:
+    """Whether the text has anything but comments and semicolons."""
+    return any(token[1] not in (None, ";") for token in TOKEN.finditer(text))
 
 
 def tokens_of(sql: str) -> list[str]:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from ...._binding._errors import ConfigError
-from .._analysis import TOKEN
+from .._analysis import TOKEN, has_sql
 from ._effects import removes_data, undoes
 from ._plan import Defect
 
@@ -99,7 +99,7 @@ def _is_down_marker(comment: _Comment, sql: str, *, is_expected: bool) -> bool:
         return False
     if may_be_prose and not is_expected:
         return removes_data(sql[comment.end :])
-    return _has_sql(sql[comment.end :])
+    return has_sql(sql[comment.end :])
 
 
 def _is_informal_marker(comment: _Comment, sql: str) -> bool:
@@ -112,8 +112,8 @@ def _is_informal_marker(comment: _Comment, sql: str) -> bool:
     if not _UNDO_WORD.fullmatch(word):
         return False
     if word.startswith("down") and not comment.continues_prose and _has_up_heading(sql):
-        return _has_sql(rest)
-    return _has_sql(sql[: comment.start]) and _STATEMENT_NEXT.match(sql, comment.end) is not None and removes_data(rest)
+        return has_sql(rest)
+    return has_sql(sql[: comment.start]) and _STATEMENT_NEXT.match(sql, comment.end) is not None and removes_data(rest)
 
 
 def _has_up_heading(sql: str) -> bool:
@@ -125,15 +125,14 @@ def _heading_word(comment: _Comment) -> str:
     return "" if heading is None else heading["word"].lower()
 
 
-def _has_sql(text: str) -> bool:
-    return any(token[1] not in (None, ";") for token in TOKEN.finditer(text))
-
-
 def _comments(script: str) -> Iterator[_Comment]:
     """Yield the comments outside parentheses. The others describe a column or a value."""
     depth = previous_end = 0
     prose_end: int | None = None
+    last_comment_start = max(script.rfind("--"), script.rfind("/*"))
     for token in TOKEN.finditer(script):
+        if token.start() > last_comment_start:  # a dump may have megabytes without a comment
+            return
         text = token[0]
         if text in ("#", "\ufeff"):  # Play's markers begin with #
             continue
