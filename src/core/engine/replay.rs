@@ -110,6 +110,15 @@ impl Stop {
         self.index.max(self.batch_end)
     }
 
+    /// The indexes of the entries that may be at fault.
+    pub fn suspects(&self) -> std::ops::RangeInclusive<u64> {
+        if self.batch_end == 0 && !self.is_exact() {
+            // Release 0.3.0 does not store the end of the batch, which may span many indexes without a command.
+            return self.index..=self.index.saturating_add(1 << 16);
+        }
+        self.index..=self.last_suspect()
+    }
+
     /// Whether `index` is the entry at fault, and not just the first one of its batch.
     pub fn is_exact(&self) -> bool {
         !self.reason.contains(IN_BATCH)

@@ -33,8 +33,9 @@ pub struct Replay {
     row_checks: Option<Py<PyAny>>,
     /// The index at which the replay is checked; 0 if it is not, or has passed.
     pending: AtomicU64,
-    /// The entry at which the application has stopped or stalled in its last run; 0 for none.
-    stopped_at: AtomicU64,
+    /// The application has stopped or stalled at one of these entries in its last run. Both are 0 if it has not.
+    first_suspect: AtomicU64,
+    last_suspect: AtomicU64,
     /// The sum of a digest of each entry's result or exception, with its index.
     results: AtomicU64,
     /// Whether Python knows that the state has changed since it last stored a check.
@@ -61,12 +62,11 @@ impl Replay {
     /// How many of `entries` the next call of `apply_batch` may get. If it raises or stalls, the entry at fault may be
     /// unknown. So the next run applies that batch one entry at a time.
     pub fn batch_len(&self, entries: &[AppliedCommand]) -> usize {
-        let (stopped_at, most) = (self.stopped_at.load(Relaxed), entries.len().min(BATCH));
-        if stopped_at == 0 {
+        let most = entries.len().min(BATCH);
+        let suspects = self.first_suspect.load(Relaxed)..=self.last_suspect.load(Relaxed);
+        if entries.first().is_none_or(|first| first.index > *suspects.end()) {
             return most;
         }
-        // The batch may have spanned many indexes without a command.
-        let suspects = stopped_at..stopped_at.saturating_add(1 << 16);
         let first_suspect = entries[..most].iter().position(|applied| suspects.contains(&applied.index));
         first_suspect.map_or(most, |position| position.max(1))
     }
@@ -74,7 +74,9 @@ impl Replay {
     /// Handles [`Completion::Replay`](crate::port::Completion::Replay).
     pub fn begin(&self, py: Python<'_>, record: ReplayRecord, snapshot: u64) -> Result<(), ApplyFailed> {
         let ReplayRecord { check, stop, source, is_in_doubt, memos, .. } = record;
-        self.stopped_at.store(stop.filter(|stop| !stop.is_check).map_or(0, |stop| stop.index), Relaxed);
+        let suspects = stop.filter(|stop| !stop.is_check).map_or(0..=0, |stop| stop.suspects());
+        self.first_suspect.store(*suspects.start(), Relaxed);
+        self.last_suspect.store(*suspects.end(), Relaxed);
         let (index, digests) = check.map_or((0, Vec::new()), |check| (check.index, check.digests));
         // A node that takes another's state gets no entry before it, so any index makes it wait for that.
         let index = if source == 0 { index } else { index.max(1) };
