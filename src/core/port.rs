@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub use self::activity::{Activity, ActivitySample, Work};
+pub use self::activity::{Activity, ActivitySample, Pause, Work};
 pub(crate) use self::counters::message_with_counters;
 pub use self::counters::{EngineCounters, LogCounters};
 pub use self::messages::{

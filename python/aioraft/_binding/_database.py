@@ -37,6 +37,18 @@ class PinnedRead(Protocol):
         """End `run` at its current or next statement. Call this from any thread, at any time."""
 
 
+class SlowWrite(Protocol):
+    """One entry that is applied in a thread. Only `run` is called there."""
+
+    def run(self, request_commit: Callable[[], None]) -> None:
+        """Execute the entry, call `request_commit`, wait for `allow_commit`, and commit. Raises nothing."""
+
+    def allow_commit(self) -> None: ...
+
+    def interrupt(self) -> None:
+        """End `run` without a change, unless its commit was allowed. The database can then only be closed."""
+
+
 UNREADABLE: Final = -1
 """The digest of a corrupt table. It equals no digest, not even itself."""
 
@@ -98,11 +110,18 @@ class EmbeddedDatabase(Protocol):
     def scanner(self) -> RowScanner: ...
 
     def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
-        """Apply entries for about 10 ms, at least one, without an fsync. Return their outcomes.
+        """Apply entries for about 10 ms, without an fsync. Return their outcomes.
 
-        Raises `DescriptorShortage` after rolling them all back.
+        If there are none, the first entry needs `begin_slow_write`. Raises `DescriptorShortage` after a rollback.
         """
         ...
+
+    def begin_slow_write(self, entry: Entry) -> SlowWrite:
+        """Until `finish_slow_write`, only queries may run beside it."""
+        ...
+
+    def finish_slow_write(self) -> object:
+        """Call this after `SlowWrite.run`. Return the entry's outcome, or raise as `apply_step` does."""
 
     def size_bytes(self) -> int: ...
 

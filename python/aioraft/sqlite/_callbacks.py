@@ -26,11 +26,11 @@ class RecordingConnection(sqlite3.Connection):
         self.callback_count = 0
 
     def create_function(self, name: str, narg: int, func: Any, *, deterministic: bool = False) -> None:
-        super().create_function(name, narg, self._recording(func), deterministic=deterministic)
+        super().create_function(name, narg, self.recording(func), deterministic=deterministic)
 
     def create_cached_function(self, name: str, function: Callable[[], object]) -> Callable[[], None]:
         """Register a function without arguments, and return what clears its cache. A hit runs no Python code."""
-        super().create_function(name, 0, cached := functools.cache(self._recording(function)))
+        super().create_function(name, 0, cached := functools.cache(self.recording(function)))
         return cached.cache_clear
 
     def create_aggregate(self, name: str, n_arg: int, aggregate_class: Any) -> None:
@@ -40,15 +40,15 @@ class RecordingConnection(sqlite3.Connection):
         super().create_window_function(name, num_params, self._recording_aggregate(aggregate_class))
 
     def create_collation(self, name: str, callback: Any, /) -> None:
-        super().create_collation(name, self._recording(callback))
+        super().create_collation(name, self.recording(callback))
 
     def set_authorizer(self, authorizer_callback: Any) -> None:
-        super().set_authorizer(self._recording(authorizer_callback))
+        super().set_authorizer(self.recording(authorizer_callback))
 
     def set_progress_handler(self, progress_handler: Any, n: int) -> None:
-        super().set_progress_handler(self._recording(progress_handler), n)
+        super().set_progress_handler(self.recording(progress_handler), n)
 
-    def _recording(self, callback: Callable[..., object] | None) -> Any:
+    def recording(self, callback: Callable[..., object] | None) -> Any:
         self.callback_count += 1
         return None if callback is None else RecordingCallback(callback, self.callback_errors)
 
@@ -59,6 +59,6 @@ class RecordingConnection(sqlite3.Connection):
         def create() -> types.SimpleNamespace:
             aggregate = aggregate_class()
             names = [name for name in _AGGREGATE_METHODS if hasattr(aggregate, name)]
-            return types.SimpleNamespace(**{name: self._recording(getattr(aggregate, name)) for name in names})
+            return types.SimpleNamespace(**{name: self.recording(getattr(aggregate, name)) for name in names})
 
-        return self._recording(create)
+        return self.recording(create)

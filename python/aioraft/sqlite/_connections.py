@@ -83,6 +83,17 @@ class InterruptedWrite(OSError):
         )
 
 
+class NeedsThread(Exception):
+    """An entry must not run on the event loop. It is rolled back with the earlier ones of its step (rule C12)."""
+
+    def __init__(self, *, was_interrupted: bool = False) -> None:
+        super().__init__()
+        self.was_interrupted = was_interrupted
+        """Whether a statement was stopped half-way."""
+        self.position = 0
+        """The entry's position in its step."""
+
+
 def own_statement(sql: str) -> str:
     return sql + _UNCHECKED_MARK
 
@@ -350,12 +361,14 @@ class Writer(_Connection, RecordingConnection):
     # These are used for each statement. Python reads a slot much faster than the dict of a built-in type's subclass.
     __slots__ = (
         "_of_entry",
+        "before_commit",
         "callback_errors",
         "current_sql",
         "errors",
         "functions",
         "has_changed_schema",
         "is_checking",
+        "must_be_quick",
         "refusal",
         "run_own",
         "schema_epoch",
@@ -372,6 +385,10 @@ class Writer(_Connection, RecordingConnection):
         """As `own.execute`, without a Python call. It takes the result of `own_statement`."""
         self.is_checking = False
         """Whether the user's code runs."""
+        self.must_be_quick = False
+        """Whether the entry runs on the event loop, and could run in a thread instead."""
+        self.before_commit: Callable[[], None] | None = None
+        """If it raises, the transaction is rolled back."""
         self.errors: list[Exception] = []
         """Those of the user's statements, also if the user's code has caught them."""
         self.refusal: str | None = None
@@ -419,6 +436,16 @@ class Writer(_Connection, RecordingConnection):
         """Run a pragma of our own, and return its first value, if any."""
         rows = self.own.execute(f"PRAGMA {text}").fetchall()
         return rows[0][0] if rows else None
+
+    def require_thread(self) -> None:
+        """Call this in an entry, before work that may be slow and cannot be interrupted."""
+        if self.must_be_quick:
+            error = NeedsThread()
+            self.callback_errors.append(error)
+            raise error
+
+    set_own_progress_handler = sqlite3.Connection.set_progress_handler
+    """Only for a `Database`, whose application cannot have one. It takes the result of `recording`."""
 
     def set_progress_handler(self, progress_handler: Any, n: int) -> None:
         def stop_node_if_interrupted() -> None:

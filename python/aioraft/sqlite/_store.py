@@ -8,7 +8,7 @@ import logging
 import pathlib
 import sqlite3
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
@@ -21,6 +21,7 @@ from ._copies import Copies, content_of, replace_content
 from ._readers import PinnedRead, Readers, decode_text
 from ._row_scans import RowScanner
 from ._simulated_clock import SimulatedClock
+from ._slow_writes import LoopWrites, SlowWrite
 from ._statements import normalised, recomputes_date
 from ._transactions import Isolation, Transactions
 from ._wal import Wal
@@ -63,7 +64,8 @@ class Store:
         self._configuration = Configuration(configure)
         self._watchdog = Watchdog(_QUERY_BUDGET_S if query_threads else _DEADLINE_TICK_S)
         self._writer_lock = threading.RLock()
-        """A node does not call its state machine during a checkpoint or a restore, but the application may."""
+        """A node does not call its state machine while a thread has the writer, but the application may."""
+        self._slow_write: SlowWrite | None = None
         provide_temporary_directory(path.parent)
         with contextlib.ExitStack() as opened:
             set_up_reader = self._configuration.set_up_reader
@@ -80,6 +82,8 @@ class Store:
             opened.callback(self.scanner.close)
             self._configuration.set_up_writer(writer)
             self._transactions = Transactions(machine, path, writer, self.readers, isolation_of)
+            # Only a `Database` has `isolation_of`. Any other `apply` is the user's code, and may not be thread-safe.
+            self._loop_writes = None if isolation_of is None else LoopWrites(writer, self._transactions)
             self._create_or_check()
             self._warn_of_indexed_dates()
             self._enable_auto_vacuum()
@@ -92,6 +96,9 @@ class Store:
 
     def close(self) -> None:
         self._watchdog.close()
+        if self._slow_write is not None:
+            self._slow_write.interrupt()
+            self._slow_write = None
         with self._writer_lock:
             self._opened.close()
 
@@ -167,7 +174,22 @@ class Store:
     def apply_step(self, entries: Sequence[Entry]) -> list[Any]:
         with self._writer_lock:
             self._prepare_write()
+            if self._loop_writes is not None:
+                return self._loop_writes.apply(entries, STEP_S)
             return self._transactions.apply(entries, runtime.monotonic() + STEP_S)
+
+    def begin_slow_write(self, entry: Entry) -> SlowWrite:
+        self._slow_write = SlowWrite(entry, self._writer, self._writer_lock, self._transactions)
+        return self._slow_write
+
+    def finish_slow_write(self) -> object:
+        write = self._slow_write
+        if write is None or self._loop_writes is None:
+            raise sqlite3.ProgrammingError("the database was closed during a write")
+        self._slow_write = None
+        self._loop_writes.expects_slow_write = write.was_slow
+        self.readers.of_node().end_reads()
+        return write.outcome()
 
     def apply_all(self, entries: Sequence[Entry]) -> list[Any]:
         """For a caller without an event loop, such as the replay of a backup. It waits for the checkpoints."""
@@ -266,8 +288,8 @@ class Store:
         return self.readers.pin(self._machine.query)
 
     def position(self) -> tuple[int, int] | None:
-        with self._writer_lock:
-            rows = self._writer.own.execute("SELECT entry_index, entry_term FROM aioraft_position").fetchall()
+        with self._committed_state() as cursor:
+            rows = cursor.execute("SELECT entry_index, entry_term FROM aioraft_position").fetchall()
         return (rows[0][0], rows[0][1]) if rows else None
 
     def size_bytes(self) -> int:
@@ -278,11 +300,20 @@ class Store:
         return self.copies.space.trouble()
 
     def content(self) -> bytes:
+        with self._committed_state() as cursor:
+            return content_of(cursor)
+
+    @contextlib.contextmanager
+    def _committed_state(self) -> Generator[sqlite3.Cursor]:
+        if self._slow_write is not None:  # it holds the writer's lock, and waits for the event loop before its commit
+            with self.readers.for_maintenance(self._path) as cursor:
+                yield cursor.execute("BEGIN")
+            return
         writer = self._writer
         with self._writer_lock:
             text_factory, writer.text_factory = writer.text_factory, decode_text
             try:
-                return content_of(writer.own)
+                yield writer.own
             finally:
                 writer.text_factory = text_factory
 

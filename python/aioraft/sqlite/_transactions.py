@@ -19,7 +19,7 @@ from .._binding._runtime import runtime
 from .._binding._shortages import repeat_or_raise, run_repeatable
 from .._binding._state_machine import fault_check
 from .._core import TrackedEntries
-from ._connections import InterruptedWrite, Writer, own_statement
+from ._connections import InterruptedWrite, NeedsThread, Writer, own_statement
 from ._readers import Readers
 from ._statements import drops_table
 
@@ -42,6 +42,8 @@ _LOCAL_CODES: Final = frozenset(
     {sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_INTERRUPT, sqlite3.SQLITE_PERM, sqlite3.SQLITE_PROTOCOL}
 )
 """These add to those of `StateMachine.is_fault`: no statement that the writer accepts can cause them on every node."""
+
+_LOCAL_ERRORS: Final = (MemoryError, InterruptedWrite, NeedsThread)
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -89,6 +91,8 @@ class _Transaction:
         writer, self._readers.of_thread.lent = self._writer, None
         try:
             if raised is None:
+                if writer.before_commit is not None:
+                    writer.before_commit()
                 writer.run_own(_COMMIT)
             else:
                 writer.errors.clear()  # the entry may run again
@@ -117,7 +121,7 @@ class Transactions:
     def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
         """Apply the first entries in one transaction, at least one. Return their results or exceptions.
 
-        Raises `DescriptorShortage` after a rollback, even if `apply` has caught the error of its statement.
+        Raises `DescriptorShortage` and `NeedsThread` after a rollback, even if `apply` has caught its statement's error.
         """
         if self._isolation_of is not None and (isolation := self._isolation_of(entries[0].data)):
             return self._apply_alone(entries[0], isolation)
@@ -127,19 +131,22 @@ class Transactions:
             return repeat_or_raise(error, functools.partial(self._apply, entries, until_s))
 
     def _apply_alone(self, entry: Entry, isolation: Isolation) -> list[Any]:
+        if self._writer.must_be_quick:  # a schema change, such as DROP TABLE, may call no progress handler
+            raise NeedsThread
+
         def attempt() -> list[Any]:
-            self._forget_schema()
+            self.forget_schema()
             with self._pragma_set("foreign_keys", "ON" if isolation is Isolation.ALONE else "OFF", afterwards="ON"):
                 return self._apply([entry])
 
         outcomes = run_repeatable(attempt)
         try:
-            self._forget_schema()
+            self.forget_schema()
         except Exception as error:
             raise FailedAfterCommit("the schema could not be reloaded", error) from error
         return outcomes
 
-    def _forget_schema(self) -> None:
+    def forget_schema(self) -> None:
         """Disconnect all virtual tables. `PRAGMA writable_schema = RESET` would need SQLite 3.35."""
         for statement in ("BEGIN IMMEDIATE", "CREATE VIEW aioraft_reset AS SELECT 1", "ROLLBACK"):
             self._writer.own.execute(statement)
@@ -149,6 +156,9 @@ class Transactions:
         try:
             self._apply_into(outcomes, entries, until_s)
             return outcomes
+        except NeedsThread as needs_thread:
+            needs_thread.position = len(outcomes)
+            raise
         except _Full as full:
             error = full.error
         if outcomes:
@@ -283,12 +293,12 @@ class Transactions:
     # Local failures
 
     def _raise_fault_of_callback(self) -> None:
-        """Stop the node if SQLite has hidden an exception that only this process may have got."""
+        """End the transaction if SQLite has hidden an exception that only this process may have got."""
         errors = self._writer.callback_errors.copy()
         self._writer.callback_errors.clear()
         is_fault = fault_check(self._machine, str(self._path.parent))
         for error in errors:
-            is_local = not isinstance(error, Exception) or isinstance(error, MemoryError | InterruptedWrite)
+            is_local = not isinstance(error, Exception) or isinstance(error, _LOCAL_ERRORS)
             if is_local or (is_fault and is_fault(error)):
                 raise error
 

@@ -14,9 +14,10 @@ use super::groups::health::label;
 use super::{Node, Routes};
 use crate::engine::replay::Stop;
 use crate::engine::NodeId;
+use crate::ids::{GroupId, FIRST_GROUP};
 use crate::messages::wire::printable;
 use crate::mutants::{self, Mutant};
-use crate::port::{ActivitySample, Work};
+use crate::port::{ActivitySample, Pause, Work};
 
 /// An application is stalled after this many election timeouts without progress, and at least as many seconds.
 const STALL_PERIODS: u32 = 10;
@@ -34,8 +35,8 @@ pub(super) struct Stalls {
     pub activity: ActivitySample,
     /// The tick of its last progress; `None` before the first.
     progress_tick: Option<u64>,
-    /// The tick at which the running checkpoint began. Heartbeats continue meanwhile, although no entry is applied.
-    checkpoint_tick: Option<u64>,
+    /// The tick at which the current [`Pause`] began. Heartbeats continue meanwhile, although no entry is applied.
+    pause_tick: Option<u64>,
     pace: Pace,
     /// The stalled members, which may include this node, with a description of what each is running.
     members: BTreeMap<NodeId, String>,
@@ -90,8 +91,8 @@ impl Pace {
 impl Node {
     /// Takes a new reading of what the application is running.
     pub fn handle_activity(&mut self, activity: ActivitySample) {
-        if activity.checkpoint != self.stalls.activity.checkpoint {
-            self.stalls.checkpoint_tick = activity.checkpoint.map(|_| self.ticks());
+        if activity.pause != self.stalls.activity.pause {
+            self.stalls.pause_tick = activity.pause.map(|_| self.ticks());
         }
         if std::mem::replace(&mut self.stalls.activity, activity).progress != activity.progress {
             self.note_application_progress();
@@ -117,9 +118,13 @@ impl Node {
         duration.div_duration_f64(self.settings.tuning.tick_interval()).ceil() as u64
     }
 
-    fn is_checkpoint_stalled(&self) -> bool {
-        let limit = self.stall_period() * STALL_PERIODS;
-        self.stalls.checkpoint_tick.is_some_and(|tick| self.ticks() - tick > self.ticks_in(limit))
+    /// Only the event loop can end a pause. So the pause counts until the loop's last progress, and is not blamed for
+    /// other code that blocks the loop.
+    fn is_pause_stalled(&self) -> bool {
+        let (Some(pause_tick), Some(progress_tick)) = (self.stalls.pause_tick, self.stalls.progress_tick) else {
+            return false;
+        };
+        progress_tick.saturating_sub(pause_tick) > self.ticks_in(self.stall_period() * STALL_PERIODS)
     }
 
     fn is_application_stalled(&self) -> bool {
@@ -131,6 +136,16 @@ impl Node {
         self.stalls.progress_tick.is_some_and(|tick| self.ticks() - tick > self.ticks_in(limit))
     }
 
+    /// The work in which this node's application is stalled, on its event loop or in a thread, with its group.
+    fn stalled_work(&self) -> Option<(Work, GroupId)> {
+        let ActivitySample { work, group, pause, .. } = self.stalls.activity;
+        match pause {
+            _ if self.is_application_stalled() => Some((work, group)),
+            Some(Pause::SlowWrite(index)) if self.is_pause_stalled() => Some((Work::entry(index), FIRST_GROUP)),
+            _ => None,
+        }
+    }
+
     pub(super) fn tick_stalls(&mut self) {
         if self.closing.has_begun() {
             return;
@@ -139,8 +154,8 @@ impl Node {
         let (committed, applied) = (self.replica.engine.committed(), self.replica.application_applied);
         self.stalls.pace.tick(self.ticks(), committed, applied, self.ticks_in(self.stall_period()));
 
-        let own = self.is_application_stalled().then(|| (self.id, self.describe_work()));
-        let own = own.or_else(|| self.is_checkpoint_stalled().then(|| (self.id, CHECKPOINT.to_owned())));
+        let own = self.stalled_work().map(|(work, group)| (self.id, self.describe_work(work, group)));
+        let own = own.or_else(|| self.is_pause_stalled().then(|| (self.id, CHECKPOINT.to_owned())));
         let of_peers = self.groups.survey.stalled_peers().map(|(id, work)| (id, printable(work)));
         let members = of_peers.chain(own).collect::<BTreeMap<_, _>>();
         if members != self.stalls.members {
@@ -152,8 +167,7 @@ impl Node {
         self.wake_groups_for_successors();
     }
 
-    fn describe_work(&self) -> String {
-        let ActivitySample { work, group, .. } = self.stalls.activity;
+    fn describe_work(&self, work: Work, group: GroupId) -> String {
         let running = match work {
             Work::Other => return "other code on its event loop".to_owned(),
             Work::Entries { first, last } if first == last => format!("entry {first}"),
@@ -201,7 +215,7 @@ impl Node {
     /// Stores the stalled entry, so that `aioraft inspect` can name it after the process was killed. The engine removes
     /// the record once the entry is applied. If the entry is interrupted instead, as by Ctrl-C, it stays.
     fn record_stall(&mut self) {
-        let ActivitySample { work, group, .. } = self.stalls.activity;
+        let Some((work, group)) = self.stalled_work() else { return };
         let stop = match work {
             Work::Entries { first, last } => Stop::stalled("apply", first, last),
             Work::Upgrade(index) => Stop::stalled("upgrade", index, index),

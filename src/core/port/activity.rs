@@ -77,6 +77,15 @@ impl Work {
     }
 }
 
+/// Why entries wait for the application's database, while its event loop keeps running (rule C10).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pause {
+    /// A checkpoint, or a wait for file descriptors. The number distinguishes it from the previous one.
+    Checkpoint(u64),
+    /// A thread applies the entry at this index (rule C12).
+    SlowWrite(u64),
+}
+
 /// One reading of an [`Activity`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ActivitySample {
@@ -86,8 +95,8 @@ pub struct ActivitySample {
     pub group: GroupId,
     /// A counter that grows with each progress. It stays 0 for an application that reports no activity.
     pub progress: u64,
-    /// The number of the checkpoint for which entries are waiting (rule C10), if there is one.
-    pub checkpoint: Option<u64>,
+    /// What entries are waiting for.
+    pub pause: Option<Pause>,
 }
 
 #[derive(Default)]
@@ -95,8 +104,10 @@ struct Shared {
     work: [AtomicU64; 3],
     group: AtomicU64,
     progress: AtomicU64,
-    /// Counts the beginnings and ends of checkpoints, so it is odd during one.
-    checkpoint_events: AtomicU64,
+    /// Counts the beginnings and ends of pauses, so it is odd during one.
+    pause_events: AtomicU64,
+    /// The index in [`Pause::SlowWrite`]; 0 for a checkpoint.
+    slow_write: AtomicU64,
 }
 
 /// A group's handle of the node's activity. All groups share one event loop, so there is one writer, and no lock.
@@ -146,17 +157,32 @@ impl Activity {
         self.begin(Work::Other);
     }
 
-    /// Called by the application when a checkpoint of its database begins or ends.
-    pub fn set_checkpointing(&self, is_checkpointing: bool) {
-        if is_checkpointing != self.checkpoint().is_some() {
-            self.shared.checkpoint_events.fetch_add(1, Release);
+    /// Called by the application when entries begin to wait: for the slow write at this index, or else for a checkpoint.
+    pub fn begin_pause(&self, slow_write: Option<u64>) {
+        self.shared.slow_write.store(slow_write.unwrap_or(0), Release);
+        if self.pause().is_none() {
+            self.shared.pause_events.fetch_add(1, Release);
         }
     }
 
-    /// See [`ActivitySample::checkpoint`]. Only the first group can have a database.
+    /// Called by the application when it can apply entries again.
+    pub fn end_pause(&self) {
+        if self.pause().is_some() {
+            self.shared.pause_events.fetch_add(1, Release);
+        }
+    }
+
+    /// What entries are waiting for. Only the main log can have a database.
     #[inline]
-    pub fn checkpoint(&self) -> Option<u64> {
-        Some(self.shared.checkpoint_events.load(Acquire)).filter(|events| events % 2 == 1 && self.group == FIRST_GROUP)
+    pub fn pause(&self) -> Option<Pause> {
+        let events = self.shared.pause_events.load(Acquire);
+        if events % 2 == 0 || self.group != FIRST_GROUP {
+            return None;
+        }
+        match self.shared.slow_write.load(Acquire) {
+            0 => Some(Pause::Checkpoint(events)),
+            index => Some(Pause::SlowWrite(index)),
+        }
     }
 
     /// Called by the driver.
@@ -164,6 +190,6 @@ impl Activity {
         // The counter is written first and read last.
         let work = Work::from_words(self.shared.work.each_ref().map(|slot| slot.load(Acquire)));
         let group = self.shared.group.load(Acquire);
-        ActivitySample { work, group, progress: self.shared.progress.load(Acquire), checkpoint: self.checkpoint() }
+        ActivitySample { work, group, progress: self.shared.progress.load(Acquire), pause: self.pause() }
     }
 }

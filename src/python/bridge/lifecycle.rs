@@ -53,6 +53,8 @@ pub struct Lifecycle {
     pub close_waiters: Vec<Future>,
     /// When the `drain` timeout of `close` expires. From then on committed entries are not applied.
     pub drain_until: Option<Instant>,
+    /// Whether the remaining entries are left to the next start, even before that timeout.
+    pub has_abandoned_entries: bool,
     /// Until when to wait for the end of the driver's thread.
     pub join_until: Option<Instant>,
     /// Why the node stopped by itself, and the exception.

@@ -539,6 +539,15 @@ class Core:
         """
         For clients: why no node serves this client now, as a short text; None while one does. Never waits.
         """
+    def pause_entries(self, /, slow_write: "Entry | None" = None) -> None:
+        """
+        For nodes: entries wait from now on (rule C10), because a thread applies `slow_write`. Without one, the database
+        runs a checkpoint, or lacks file descriptors.
+        """
+    def pause_queries(self, /) -> None:
+        """
+        For nodes: the slow write is about to commit. Clients' queries wait until `resume_entries` (rule C12).
+        """
     def peers_below(self, /, level: "int") -> list[int]:
         """
         The peers that are not known to run a release of this level or a higher one.
@@ -635,6 +644,10 @@ class Core:
         """
         Report the size of the state for which a bookmark is being taken (rule P6).
         """
+    def resume_entries(self, /) -> None:
+        """
+        For nodes: end `pause_entries` and `pause_queries`.
+        """
     def roam(self, /, lineage: "int", peers: "list[str]", member: "int", question: "bytes") -> None:
         """
         For the client of a `client_socket`, and its groups: while that node cannot serve, use one of `peers` that has
@@ -649,11 +662,6 @@ class Core:
         Make the leader append an entry when replicated time (the timestamps that leaders write into entries) reaches
         `at` seconds, even if nothing is proposed. None cancels this. `apply` may call it. The replicated objects have
         one alarm, and the state machine's scheduled command has another, `of_schedule`.
-        """
-    def set_checkpointing(self, /, is_checkpointing: "bool") -> None:
-        """
-        For nodes: the state machine's database begins or ends a checkpoint, or a wait for file descriptors. Entries
-        wait meanwhile (rule C10).
         """
     def set_difference(self, /, peer: "int", difference: "str | None") -> None:
         """

@@ -1,15 +1,17 @@
-"""`DatabaseMachine`: the `Applier` of a state machine with an `EmbeddedDatabase` (rule C10)."""
+"""`DatabaseMachine`: the `Applier` of a state machine with an `EmbeddedDatabase` (rules C10, C12)."""
 
 from __future__ import annotations
 
 import asyncio
+import functools
+import logging
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
-from ..._core import Core, Entry
+from ..._core import Core, Entry, TrackedEntries
+from .._database import SlowWrite
 from .._errors import FailedAfterCommit
 from .._log._route import Route
-from .._runtime._threads import run_in_thread
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
 from ._checks._raised import RaisedEntries
@@ -17,10 +19,16 @@ from ._checks._replay import ReplayCheck
 from ._checks._row_checks import RowChecks
 from ._compared_machine import ComparedMachine, _entry_kind
 from ._site import CopySite
+from ._writer_thread import WriterThread
+
+_FIRST_WAIT_S: Final = 0.01
+"""Many writes that begin in a thread are quick. The loop waits this long for them, so that they need no further turn."""
+
+_log: Final = logging.getLogger("aioraft.sqlite")
 
 
 class DatabaseMachine(ComparedMachine):
-    """Applies entries in short steps, and runs the checkpoints between them in a thread."""
+    """Applies entries in short steps, and runs slow writes and checkpoints between them in a thread."""
 
     # The core looks for this, and for `_restore_in_steps`, only in an object's own class.
     _APPLIES_IN_STEPS = True
@@ -30,6 +38,15 @@ class DatabaseMachine(ComparedMachine):
 
     _row_checks: RowChecks | None = None
     """Also used by the core."""
+
+    _has_slow_write = False
+    """Whether the next entry was given to a thread, and the core has yet to take its outcome."""
+    _is_paused_for_write = False
+    _is_committing = False
+
+    @property
+    def is_midway(self) -> bool:
+        return self._is_committing or self.restored is not None
 
     def open(self, route: Route, replay: ReplayCheck | None, raised: RaisedEntries | None) -> ComparedMachine:
         self._database = self._machine.__embedded_database__()
@@ -67,9 +84,15 @@ class DatabaseMachine(ComparedMachine):
             self._receive(entries[0])
             return [None]
         try:
-            outcomes = self._database.apply_step(self._commands_through_comparison(entries))
+            if self._has_slow_write:
+                outcomes = self._finish_slow_write(entries[0])
+            else:
+                commands = self._commands_through_comparison(entries)
+                outcomes = self._database.apply_step(commands) or self._begin_slow_write(entries[0])
         except DescriptorShortage as shortage:
             self.wait_for_descriptors(shortage)
+            return []
+        if not outcomes:
             return []
         try:
             self._note_raised(entries, outcomes)
@@ -88,10 +111,10 @@ class DatabaseMachine(ComparedMachine):
             if self._core.is_applying and is_out_of_descriptors():
                 loop.call_later(RETRY_S, poll)
             else:
-                self._core.set_checkpointing(False)
+                self._core.resume_entries()
 
         ShortageWarning("a write to the database").log(shortage)
-        self._core.set_checkpointing(True)
+        self._core.pause_entries()
         loop.call_later(RETRY_S, poll)
 
     def after_upgrade(self) -> None:
@@ -110,16 +133,6 @@ class DatabaseMachine(ComparedMachine):
                 checks.scan.give_up()
             self._begin_checkpoint()
 
-    def _begin_checkpoint(self) -> None:
-        try:
-            self.checkpoint = run_in_thread("aioraft-checkpoint", self._database.checkpoint)
-        except ThreadShortage as shortage:  # the WAL grows, and the next write tries again
-            self._checkpoint_warning.log(shortage)
-            return
-        self._checkpoint_warning.reset()
-        self.checkpoint.add_done_callback(self._end_checkpoint)
-        self._core.set_checkpointing(True)
-
     def _commands_through_comparison(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the leading commands, through the first one after which the replicas compare their states."""
         due_ns = self.copies.due_ns
@@ -132,6 +145,72 @@ class DatabaseMachine(ComparedMachine):
                 return entries[: position + 1]
         return entries
 
-    def _end_checkpoint(self, _: object) -> None:
+    # Checkpoints
+
+    def _begin_checkpoint(self) -> None:
+        ended: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+        thread = WriterThread(on_end=functools.partial(self._end_checkpoint, ended))
+        try:
+            thread.start("aioraft-checkpoint", self._database.checkpoint)
+        except ThreadShortage as shortage:  # the WAL grows, and the next write tries again
+            self._checkpoint_warning.log(shortage)
+            return
+        self._checkpoint_warning.reset()
+        self.checkpoint = ended
+        self._core.pause_entries()
+
+    def _end_checkpoint(self, ended: asyncio.Future[object]) -> None:
         self.checkpoint = None
-        self._core.set_checkpointing(False)
+        ended.set_result(None)
+        self._core.resume_entries()
+
+    # Slow writes
+
+    def _begin_slow_write(self, entry: Entry) -> list[object]:
+        """Return its outcome if it ends soon. Otherwise the core passes the entry again once the thread has ended."""
+        write = self._database.begin_slow_write(entry)
+        self._has_slow_write = True
+        thread = WriterThread(on_end=self._resume, on_tick=functools.partial(self._interrupt_if_closing, write))
+        request_commit = functools.partial(thread.call_on_loop, functools.partial(self._allow_commit, write))
+        try:
+            thread.start("aioraft-write", functools.partial(write.run, request_commit))
+        except ThreadShortage as shortage:
+            _log.warning("entry %d may be slow, but runs on the event loop, because %s", entry.index, shortage)
+            _mark_as_running(entry)
+            write.run(write.allow_commit)
+            return self._finish_slow_write(entry)
+        thread.wait(_FIRST_WAIT_S)
+        if thread.has_ended:
+            return self._finish_slow_write(entry)
+        self._is_paused_for_write = True
+        self._core.pause_entries(entry)
+        return []
+
+    def _interrupt_if_closing(self, write: SlowWrite) -> None:
+        if not self._core.is_applying:
+            write.interrupt()
+
+    def _allow_commit(self, write: SlowWrite) -> None:
+        """Reads wait from now until the entry counts as applied. Otherwise the statements of one read could see
+        different states, and an answer could be newer than its index.
+        """
+        self._is_committing = True
+        self._core.pause_queries()
+        write.allow_commit()
+
+    def _resume(self) -> None:
+        self._core.resume_entries()
+        if self._is_paused_for_write:
+            self._is_paused_for_write = False
+            self._core._drain()  # reads are waiting, and the next turn of a busy loop may be far away
+
+    def _finish_slow_write(self, entry: Entry) -> list[object]:
+        self._has_slow_write = False
+        self._is_committing = False
+        _mark_as_running(entry)
+        return [self._database.finish_slow_write()]
+
+
+def _mark_as_running(entry: Entry) -> None:
+    """Have the core attribute an exception or a stall to this entry, and not to its whole batch."""
+    next(TrackedEntries([entry]))

@@ -302,12 +302,19 @@ class Replica(Route):
             raise CopyMovedError(f"this node's replica of {self.name} was replaced", False)
 
     async def _wait_until_whole(self, seconds: float | None) -> None:
-        is_upgrading = self.started_core().has_unconfirmed_upgrade
+        if self.started_core().has_unconfirmed_upgrade:
+            cause = "waiting for the outcome of an upgrade"
+        elif self.applier.restored is not None:
+            cause = "restoring a snapshot"
+        elif self.database_queries is not None:
+            cause = "committing a slow write"
+        else:  # a paused entry waits for nothing but the event loop
+            await self.entry_ended()
+            return
         try:
-            async with asyncio.timeout(seconds if is_upgrading or self.applier.restored is not None else None):
+            async with asyncio.timeout(seconds):
                 await self.entry_ended()
         except TimeoutError:
-            cause = "waiting for the outcome of an upgrade" if is_upgrading else "restoring a snapshot"
             raise ReadTimeoutError(f"{self.name} is {cause}: retry, or read from another node") from None
 
     @property
@@ -315,7 +322,7 @@ class Replica(Route):
         return self.applier.is_midway or (self.core is not None and self.core.has_unconfirmed_upgrade)
 
     async def entry_ended(self) -> None:
-        """Wait until no entry (rule C8), snapshot (rule C9) or upgrade (rule E19) is applied only in part."""
+        """Wait until no entry (rules C8, C12), snapshot (rule C9) or upgrade (rule E19) is applied only in part."""
         while self.is_midway:
             core = self.started_core()
             if self.applier.restored is None:

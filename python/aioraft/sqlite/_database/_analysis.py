@@ -70,6 +70,8 @@ class Analysis(msgspec.Struct, frozen=True):
     is_upsert: bool
     is_ordinary_change: bool
     """Whether it changes rows of a table that cannot be internal to a virtual table."""
+    may_truncate: bool
+    """Whether it is a DELETE without WHERE, which SQLite runs as a single step that cannot be interrupted."""
     index_command: str | None
     """The text in `INSERT INTO t (t) VALUES ('optimize')`, in lower case."""
     isolation: Isolation
@@ -113,6 +115,7 @@ def _analyze(sql: str) -> Analysis:
         is_read=_is_read(sql, verb, words),
         is_upsert=("DO", "UPDATE") in itertools.pairwise(words),
         is_ordinary_change=verb in ROW_CHANGES and bool(written_tables) and not may_be_internal,
+        may_truncate=verb == "DELETE" and "WHERE" not in words,
         index_command=_index_command(words),
         isolation=_isolation(sql, verb, words),
     )

@@ -107,6 +107,8 @@ class Writes(Reads):
             if statement.verb not in ROW_CHANGES or not statement.written_tables:
                 return self._execute(statement, all_bindings)
         writer, target, previous = self._db, statement.written_tables[0], self._last_rowid
+        if statement.may_truncate:
+            writer.require_thread()
         changes_before = writer.changed_rows
         was_taken = statement.is_upsert and self._has_row(target, previous)
         if statement.index_command is not None and may_run_unlimited(writer, target, statement.index_command):

@@ -35,6 +35,9 @@ from ._trigger_targets import TriggerTargets
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
 """Other virtual tables read files, or the state of one node."""
 
+_QUICK_COMMAND_BYTES_MAX: Final = 1 << 20
+"""Decoding a command cannot be interrupted, and takes up to about 50 ms at this size."""
+
 _RECORD_MIGRATION: Final = "INSERT INTO aioraft_migration VALUES (?, ?, ?) -- by Database"
 
 _MEMORY_ADVICE: Final = (
@@ -101,7 +104,10 @@ class Database(
         """Run the statements of a write or a migration."""
         reject_adapters()
         writer: Any = self.db
-        request = decode_request(entry.data)
+        command = entry.data
+        if len(command) > _QUICK_COMMAND_BYTES_MAX:
+            writer.require_thread()
+        request = decode_request(command)
         writes = Writes(writer, self.__trigger_targets)
         self.__index_sizes.check_if_due()
         writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, SQLITE_LIMITS[sqlite3.SQLITE_LIMIT_LENGTH])
@@ -168,6 +174,7 @@ def _migrate(writes: Writes, request: Request, entry: Entry, name: str, digest: 
     writer = writes.writer
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
+    writer.require_thread()
     began = runtime.monotonic()
     try:
         _write(writes, request, entry)

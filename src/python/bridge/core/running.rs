@@ -9,6 +9,7 @@ use super::checks::refusal_error;
 use super::Core;
 use crate::bridge::clock::{instant, now_ns};
 use crate::bridge::drain;
+use crate::bridge::entry::Entry;
 use crate::bridge::errors::{self, RaftError};
 use crate::bridge::groups;
 use crate::bridge::lifecycle::{Phase, Refusal};
@@ -140,21 +141,35 @@ impl Core {
         core.check_owner()?;
         let length = core.state.lock().share.begin(now_ns());
         let (first_group, other_groups) = (drain::run(slf, length), groups::drain(slf, length));
-        // The time of a checkpoint is not that of other tasks, so it must not lengthen the next slice.
-        let is_checkpointing = core.port.get().is_some_and(|port| port.activity.checkpoint().is_some());
-        if core.groups.has_work() || !is_checkpointing && !core.state.lock().backlog.is_empty() {
+        // The time of a pause is not that of other tasks, so it must not lengthen the next slice.
+        let is_paused = core.port.get().is_some_and(|port| port.activity.pause().is_some());
+        if core.groups.has_work() || !is_paused && !core.state.lock().backlog.is_empty() {
             core.state.lock().share.leave_work(now_ns());
         }
         // Join the driver's thread even after an error, because this may be the event loop's last call of `_drain`.
         first_group.and(other_groups).and(Self::reap_if_stopped(slf))
     }
 
-    /// For nodes: the state machine's database begins or ends a checkpoint, or a wait for file descriptors. Entries
-    /// wait meanwhile (rule C10).
-    #[pyo3(signature = (is_checkpointing: "bool"))]
-    fn set_checkpointing(&self, is_checkpointing: bool) {
+    /// For nodes: entries wait from now on (rule C10), because a thread applies `slow_write`. Without one, the database
+    /// runs a checkpoint, or lacks file descriptors.
+    #[pyo3(signature = (slow_write: "Entry | None" = None))]
+    fn pause_entries(&self, slow_write: Option<&Entry>) {
         if let Some(port) = self.port.get() {
-            port.activity.set_checkpointing(is_checkpointing);
+            port.activity.begin_pause(slow_write.map(Entry::plain_index));
+            self.waker.wake();
+        }
+    }
+
+    /// For nodes: the slow write is about to commit. Clients' queries wait until `resume_entries` (rule C12).
+    fn pause_queries(&self) {
+        self.state.lock().is_committing_slow_write = true;
+    }
+
+    /// For nodes: end `pause_entries` and `pause_queries`.
+    fn resume_entries(&self) {
+        self.state.lock().is_committing_slow_write = false;
+        if let Some(port) = self.port.get() {
+            port.activity.end_pause();
             self.waker.wake();
         }
     }

@@ -26,14 +26,15 @@ Frequent = configured("PRAGMA wal_autocheckpoint = 50")
 
 @contextlib.contextmanager
 def hanging_checkpoints(node):
-    """Those of `node` end with this block, and those of the other nodes at once."""
+    """Those of `node` end with this block."""
 
-    def begin(_, checkpoint):
-        checkpoint()
-        return ended if checkpoint.__self__ is node.state_machine.__embedded_database__() else asyncio.gather()
+    def end_later(*arguments):
+        ended.add_done_callback(lambda _: end(*arguments))
 
+    applier = node._log.route.applier
+    end = applier._end_checkpoint
     ended = asyncio.get_running_loop().create_future()
-    with mock.patch("aioraft._binding._replica._database_machine.run_in_thread", begin):
+    with mock.patch.object(applier, "_end_checkpoint", end_later):
         try:
             yield
         finally:
@@ -140,7 +141,7 @@ async def test_a_checkpoint_that_cannot_begin_is_no_failure_of_its_migration(tmp
     async with Deployment(1, Statements, tmp_path) as cluster:
         await cluster.nodes[0].propose(sql())
         await cluster.deploy(with_versions(fill(5000)))
-        no_thread = mock.patch("aioraft._binding._replica._database_machine.run_in_thread", side_effect=RuntimeError)
+        no_thread = mock.patch("aioraft._binding._replica._writer_thread.WriterThread.start", side_effect=RuntimeError)
         with no_thread, pytest.raises(aioraft.FatalError, match="checkpoint could not begin"):
             await cluster.nodes[0].upgrade_to(2)
         assert await (await cluster.restart(1)).query(COUNT, needs=2) == [(5000,)]

@@ -1,0 +1,98 @@
+"""`WriterThread`: owns the write connection of a database for one checkpoint or slow write (rules C10, C12).
+
+`sqlite3` takes the GIL again after each statement and row, and for each date function. Beside a busy event loop, a
+thread waits milliseconds for it each time, which makes such a write hundreds of times slower. So a busy loop regularly
+sleeps for as long as the thread has not run, up to half of its time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import queue
+from collections.abc import Callable
+from typing import Final
+
+from .._runtime import runtime
+from .._system.thread_clock import ThreadClock
+
+_TICK_S: Final = 0.01
+
+_YIELD_MIN_S: Final = 0.001
+_YIELD_MAX_S: Final = 0.05
+
+
+class WriterThread:
+    """Both callbacks run on the event loop: `on_tick` regularly, and `on_end` once the work has returned."""
+
+    def __init__(self, on_end: Callable[[], None], on_tick: Callable[[], None] = lambda: None) -> None:
+        self.has_ended = False
+        self._on_end = on_end
+        self._on_tick = on_tick
+        self._loop = asyncio.get_running_loop()
+        self._calls = queue.SimpleQueue[Callable[[], None]]()
+        """From the thread to the loop, which also takes them while it sleeps in `wait`."""
+        self._clock: ThreadClock | None = None
+
+    def start(self, name: str, work: Callable[[], None]) -> None:
+        """Raises `ThreadShortage`."""
+        runtime.start_thread(name, contextvars.copy_context().run, self._run, work)
+        self._schedule_tick()
+
+    # In the thread
+
+    def _run(self, work: Callable[[], None]) -> None:
+        try:
+            self._clock = ThreadClock()
+            work()
+        finally:
+            self._send(self._end)
+
+    def call_on_loop(self, function: Callable[[], None]) -> None:
+        if runtime.has_threads:
+            self._send(function)
+        else:  # a simulated thread runs on the loop, and cannot wait for it
+            function()
+
+    def _send(self, function: Callable[[], None]) -> None:
+        self._calls.put(function)
+        with contextlib.suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self.wait, _YIELD_MIN_S)
+
+    # On the event loop
+
+    def wait(self, seconds: float) -> None:
+        """Sleep until the thread has ended, for `seconds` at most, and run the calls that it sends."""
+        until_s = runtime.monotonic() + seconds
+        while not self.has_ended:
+            try:
+                function = self._calls.get(block=runtime.has_threads, timeout=max(0, until_s - runtime.monotonic()))
+            except queue.Empty:
+                return
+            function()
+
+    def _end(self) -> None:
+        self.has_ended = True
+        self._timer.cancel()
+        self._on_end()
+
+    def _schedule_tick(self) -> None:
+        clocks = runtime.monotonic(), runtime.work_time(), self._thread_cpu_s()
+        self._timer = self._loop.call_later(_TICK_S, self._tick, *clocks)
+
+    def _tick(self, since_s: float, earlier_loop_cpu_s: float, earlier_thread_cpu_s: float) -> None:
+        self._on_tick()
+        loop_busy_s = runtime.work_time() - earlier_loop_cpu_s
+        thread_busy_s = self._thread_cpu_s() - earlier_thread_cpu_s
+        thread_idle_s = runtime.monotonic() - since_s - thread_busy_s
+        yield_s = min(loop_busy_s, thread_idle_s, _YIELD_MAX_S)
+        try:
+            if yield_s >= _YIELD_MIN_S:
+                self.wait(yield_s)
+        finally:  # after a KeyboardInterrupt, the node still needs `on_tick` to close
+            if not self.has_ended:
+                self._schedule_tick()
+
+    def _thread_cpu_s(self) -> float:
+        return 0.0 if self._clock is None else self._clock.read()

@@ -1,0 +1,24 @@
+"""`ThreadClock`: the CPU time of another thread."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+import time
+
+
+class ThreadClock:
+    """Measures the thread that creates it. Except on Linux, it stays at zero."""
+
+    def __init__(self) -> None:
+        self._seconds = 0.0
+        if sys.platform == "linux":
+            self._id = time.pthread_getcpuclockid(threading.get_ident())
+
+    def read(self) -> float:
+        """Call this from any thread."""
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # the thread has ended
+                self._seconds = time.clock_gettime(self._id)
+        return self._seconds
