@@ -15,6 +15,7 @@ use crate::bridge::groups;
 use crate::bridge::lifecycle::{Phase, Refusal};
 use crate::bridge::loop_waker::LoopWakerHandle;
 use crate::bridge::settings::duration;
+use crate::bridge::share::SliceEnd;
 use crate::bridge::start::start;
 use crate::exit::PythonCall;
 use crate::hints::{FutureOf, Nothing};
@@ -141,11 +142,7 @@ impl Core {
         core.check_owner()?;
         let length = core.state.lock().share.begin(now_ns());
         let (first_group, other_groups) = (drain::run(slf, length), groups::drain(slf, length));
-        // The time of a pause is not that of other tasks, so it must not lengthen the next slice.
-        let is_paused = core.port.get().is_some_and(|port| port.activity.pause().is_some());
-        if core.groups.has_work() || !is_paused && !core.state.lock().backlog.is_empty() {
-            core.state.lock().share.leave_work(now_ns());
-        }
+        core.end_slice();
         // Join the driver's thread even after an error, because this may be the event loop's last call of `_drain`.
         first_group.and(other_groups).and(Self::reap_if_stopped(slf))
     }
@@ -191,5 +188,23 @@ impl Core {
         let _call = PythonCall::begin();
         slf.get().check_owner()?;
         Self::reap(slf)
+    }
+}
+
+impl Core {
+    /// Records what a call of `_drain` has left, which determines the length of the next one.
+    fn end_slice(&self) {
+        let Some(port) = self.port.get() else { return };
+        let groups_have_work = self.groups.has_work();
+        let backlog_bytes = port.completions.unapplied_bytes() + port.completions.unapplied_bytes_of_groups();
+        let mut state = self.state.lock();
+        let end = if !groups_have_work && port.activity.pause().is_some() {
+            SliceEnd::Paused
+        } else if groups_have_work || !state.backlog.is_empty() {
+            SliceEnd::WorkLeft { at_ns: now_ns(), backlog_bytes, is_backlog_full: port.completions.has_withheld() }
+        } else {
+            SliceEnd::Finished
+        };
+        state.share.end(end);
     }
 }
