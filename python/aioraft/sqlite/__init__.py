@@ -10,6 +10,7 @@ logic that must run inside the log (docs/advanced/sqlite-state-machines.md).
 # | `_machine` | `SQLiteStateMachine` |
 # | `_store` | its open database, which combines the following parts |
 # | `_transactions` | runs commands and migrations, and tells their results from local failures |
+# | `_slow_writes` | moves a slow write of `Database` from the event loop to a thread |
 # | `_configuration` | adapts the statements of `configure` |
 # | `_wal` | checkpoints and syncs |
 # | `_readers`, `_watchdog` | the read-only connections of all threads; interrupts a query on the event loop |

@@ -17,6 +17,7 @@ import weakref
 from collections.abc import Callable, Generator, Iterable
 from typing import Any, Final, Literal, NoReturn, Self, TypeVar, cast
 
+from .._binding._runtime._fork_gate import fork_gate
 from ._blobs import RecordingBlob
 from ._callbacks import RecordingConnection
 from ._functions import EqualFunctions
@@ -192,6 +193,7 @@ class Reader(_Connection):
     """Returns that connection if it exists, even then: a transaction that stays open keeps its thread's reads stale."""
 
     _progress: tuple[Any, int] = None, 0
+    _pauses_for_forks = False
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._pid = os.getpid()  # noqa: TID251 - a simulated process does not fork
@@ -232,6 +234,23 @@ class Reader(_Connection):
     def set_progress_handler(self, progress_handler: Any, n: int) -> None:
         super().set_progress_handler(progress_handler, n)
         self._progress = progress_handler, n
+        self._pauses_for_forks = False
+
+    def pause_for_forks(self, opcodes: int) -> None:
+        """Have statements pause while the process forks. The application's progress handler keeps its interval."""
+        if self._pauses_for_forks:
+            return
+        handler, handler_opcodes = self._progress
+
+        def pause_and_call_handler() -> object:
+            fork_gate.pause_if_forking()
+            return handler()
+
+        if handler is None or handler_opcodes < 1:
+            self.set_progress_handler(fork_gate.pause_if_forking, opcodes)
+        else:
+            self.set_progress_handler(pause_and_call_handler, handler_opcodes)
+        self._pauses_for_forks = True
 
     def __enter__(self) -> Self:
         return self
@@ -485,6 +504,9 @@ class Writer(_Connection, RecordingConnection):
 
     def close_for_good(self) -> None:
         self.functions.close()
+        # While a cursor has a statement, SQLite defers the close, and keeps the lock of an interrupted transaction.
+        self.finish_entry()
+        self.own.close()
         super().close_for_good()
 
     def _refuse(self, reason: str) -> NoReturn:

@@ -11,6 +11,7 @@ import tempfile
 from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Final
 
+from .._binding._runtime._fork_gate import fork_gate
 from .._binding._shortages import raise_if_out_of_descriptors
 from ._connections import closed_on_error, connect
 from ._integrity import ABOUT_VALUE, ABOUT_VIRTUAL_TABLE, complaints, is_corruption
@@ -24,7 +25,7 @@ SCRATCH_NAME: Final = "scratch"
 _CHUNK_BYTES: Final = 1 << 20
 
 _COPY_STEP_BYTES: Final = 8 << 20
-"""The free space is checked after each step. Smaller steps would wait for the GIL more often."""
+"""After each step, a copy checks the free space and pauses for a fork. Each step also waits for the GIL."""
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -46,9 +47,10 @@ class Copies:
 
         def chunks() -> Iterator[bytes]:
             with contextlib.ExitStack() as scratch:
-                with contextlib.closing(reader):
-                    copy = scratch.enter_context(self._copied(reader))
-                self._check(copy)
+                with fork_gate.inside():
+                    with contextlib.closing(reader):
+                        copy = scratch.enter_context(self._copied(reader))
+                    self._check(copy)
                 written_bytes = copy.stat().st_size
                 with copy.open("rb") as file:
                     while chunk := file.read(_CHUNK_BYTES):
@@ -65,13 +67,14 @@ class Copies:
         [(page_count,)] = reader.execute("PRAGMA page_count").fetchall()
         self.space.begin(page_count * page_bytes)
 
-        def check_space(_status: int, remaining_pages: int, total_pages: int) -> None:
+        def after_step(_status: int, remaining_pages: int, total_pages: int) -> None:
+            fork_gate.pause_if_forking()
             self.space.check((total_pages - remaining_pages) * page_bytes)
 
         with self._scratch_file() as copy:
             with contextlib.closing(sqlite3.connect(copy)) as target:
                 target.executescript("PRAGMA synchronous = OFF; PRAGMA journal_mode = OFF")
-                reader.backup(target, pages=_COPY_STEP_BYTES // page_bytes, progress=check_space)
+                reader.backup(target, pages=_COPY_STEP_BYTES // page_bytes, progress=after_step)
             yield copy
 
     def _check(self, copy: pathlib.Path) -> None:
@@ -164,12 +167,14 @@ def replace_content(target: sqlite3.Connection, source: pathlib.Path) -> None:
     To rename the file would be quicker. But another program may have the old one open, and the two would share a WAL.
     """
 
-    def refuse_lock(status: int, *_: int) -> None:
+    def after_step(status: int, *_: int) -> None:
+        fork_gate.pause_if_forking()
         if status == sqlite3.SQLITE_BUSY:  # `backup` would try for ever
             raise sqlite3.OperationalError("database is locked")
 
     with contextlib.closing(sqlite3.connect(source)) as opened:
-        opened.backup(target, progress=refuse_lock)
+        [(page_bytes,)] = opened.execute("PRAGMA page_size").fetchall()
+        opened.backup(target, pages=_COPY_STEP_BYTES // page_bytes, progress=after_step)
     # The WAL now has the size of the database, and each start would read all of it.
     sqlite3.Cursor(target).execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
 

@@ -16,10 +16,15 @@ from collections.abc import Callable, Generator
 from typing import Final
 
 from .._binding._database import UNFINISHED
+from .._binding._runtime._fork_gate import fork_gate
 from .._binding._shortages import run_repeatable
 from ._connections import Reader, closed_on_error, connect
 
 decode_text: Final = functools.partial(bytes.decode, errors="replace")
+
+_QUERY_OPCODES_PER_PAUSE: Final = 100_000
+_MAINTENANCE_OPCODES_PER_PAUSE: Final = 1_000_000
+"""How often a statement checks for a fork. Each check waits for the GIL."""
 
 
 class _ThreadEnd:
@@ -95,6 +100,8 @@ class Readers:
     @contextlib.contextmanager
     def for_maintenance(self, path: pathlib.Path, *, is_read_only: bool = True) -> Generator[sqlite3.Cursor]:
         reader = self.open_unlimited(path, is_read_only=is_read_only)
+        if fork_gate.is_inside():  # in the main thread, a progress handler would swallow a KeyboardInterrupt
+            reader.pause_for_forks(_MAINTENANCE_OPCODES_PER_PAUSE)
         try:
             with contextlib.closing(sqlite3.Cursor(reader)) as cursor:
                 yield cursor
@@ -176,8 +183,14 @@ class PinnedRead:
         self._pin = reader.pin_state()
 
     def run(self, question: bytes) -> object:
+        with fork_gate.inside(self.interrupt):
+            return self._run(question)
+
+    def _run(self, question: bytes) -> object:
         try:
             with self._readers.lending(self._reader):
+                if fork_gate.has_interrupted:  # frequent forks would keep a long query from ever finishing
+                    self._reader.pause_for_forks(_QUERY_OPCODES_PER_PAUSE)
                 answer = run_repeatable(functools.partial(self._query, question))
         except Exception:
             if not self._reader.is_aborted:

@@ -16,6 +16,7 @@ from typing import Final
 
 from .. import Entry
 from .._binding._runtime import runtime
+from .._binding._runtime._fork_gate import fork_gate
 from ._connections import NeedsThread, Writer
 from ._transactions import Transactions
 
@@ -105,11 +106,12 @@ class SlowWrite:
         def before_commit() -> None:
             self.was_slow = runtime.monotonic() - began_s > LOOP_BUDGET_S
             request_commit()
-            self._decided.wait()
+            with fork_gate.outside():
+                self._decided.wait()
             self._raise_if_interrupted()
 
         try:
-            with self._writer_lock:
+            with self._writer_lock, fork_gate.inside():
                 self._raise_if_interrupted()
                 self._apply(before_commit)
         except BaseException as error:
@@ -126,8 +128,8 @@ class SlowWrite:
             writer.set_own_progress_handler(None, 0)
 
     def _on_progress(self) -> bool:
-        """SQLite ignores an interrupt that arrives between two statements."""
-        return self._is_interrupted
+        fork_gate.pause_if_forking()
+        return self._is_interrupted  # SQLite ignores an interrupt that arrives between two statements
 
     def _raise_if_interrupted(self) -> None:
         if self._is_interrupted:

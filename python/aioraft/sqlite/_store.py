@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from .. import ConfigError, Entry, FatalError, RaftError, StateMachine
 from .._binding._runtime import runtime
+from .._binding._runtime._fork_gate import fork_gate
 from .._binding._shortages import DescriptorShortage, run_repeatable
 from .._core import inspect
 from ._configuration import Configuration, provide_temporary_directory
@@ -221,7 +222,7 @@ class Store:
 
     def checkpoint(self) -> None:
         try:
-            with self._writer_lock:
+            with self._writer_lock, fork_gate.inside():
                 self.wal.checkpoint()
         except Exception as error:
             _log.error("a checkpoint of %s failed, so the next entry stops the node: %s", self._path, error)
@@ -236,7 +237,8 @@ class Store:
         # Each of these steps must succeed only once: the first consumes the chunks, and the second deletes their file.
         @functools.cache
         def receive() -> pathlib.Path:
-            return scratch.enter_context(self.copies.received(chunks))
+            with fork_gate.outside():
+                return scratch.enter_context(self.copies.received(chunks))
 
         @functools.cache
         def replace() -> None:
@@ -244,7 +246,7 @@ class Store:
             scratch.close()
 
         def restore() -> None:
-            with self._writer_lock:
+            with self._writer_lock, fork_gate.inside():
                 try:
                     run_repeatable(replace)
                 except BaseException as error:

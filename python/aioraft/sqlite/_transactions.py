@@ -121,7 +121,7 @@ class Transactions:
     def apply(self, entries: Sequence[Entry], until_s: float = math.inf) -> list[Any]:
         """Apply the first entries in one transaction, at least one. Return their results or exceptions.
 
-        Raises `DescriptorShortage` and `NeedsThread` after a rollback, even if `apply` has caught its statement's error.
+        Raises `DescriptorShortage` and `NeedsThread` after a rollback, even if `apply` has caught the SQL error.
         """
         if self._isolation_of is not None and (isolation := self._isolation_of(entries[0].data)):
             return self._apply_alone(entries[0], isolation)

@@ -6,6 +6,7 @@
 | `_applier` | the interface of what applies the entries |
 | `_compared_machine` | the applier of an application's state machine |
 | `_database_machine`, `_database_queries` | keep the loop responsive if it has a database: for writes, for reads |
+| `_writer_thread` | runs that database's checkpoints and slow writes |
 | `_result_copies` | encodes its results in time, if it runs beside objects |
 | `_upgrades` | calls its `upgrade`, and says whether the members allow an upgrade |
 | `_schedule` | proposes its scheduled commands |

@@ -12,6 +12,8 @@ from ..._core import Core, Entry, TrackedEntries
 from .._database import SlowWrite
 from .._errors import FailedAfterCommit
 from .._log._route import Route
+from .._runtime import runtime
+from .._runtime._fork_gate import fork_gate
 from .._shortages import RETRY_S, DescriptorShortage, ShortageWarning, ThreadShortage, is_out_of_descriptors
 from .._wire._entries import APPLICATION
 from ._checks._raised import RaisedEntries
@@ -22,7 +24,7 @@ from ._site import CopySite
 from ._writer_thread import WriterThread
 
 _FIRST_WAIT_S: Final = 0.01
-"""Many writes that begin in a thread are quick. The loop waits this long for them, so that they need no further turn."""
+"""Many writes that begin in a thread are quick. The loop waits this long for them, which saves them a turn."""
 
 _log: Final = logging.getLogger("aioraft.sqlite")
 
@@ -60,6 +62,8 @@ class DatabaseMachine(ComparedMachine):
     def connect(self, core: Core) -> None:
         """Call this before the core starts."""
         self._core = core
+        if runtime.has_threads:
+            fork_gate.add_running_loop()
 
     def attach(self, site: CopySite) -> None:
         if self._row_checks is not None:

@@ -168,7 +168,7 @@ class DatabaseQueries:
             await asyncio.sleep(RETRY_S)
 
     async def _run_until_finished(self, question: bytes) -> LateAnswer:
-        """A restore or the WAL's limit interrupts all reads. They begin again on the newer state."""
+        """A restore, the WAL's limit or a fork can interrupt all reads. They begin again on the newer state."""
         may_be_blameless = True
         while True:
             read, index, run = await self._start(question)

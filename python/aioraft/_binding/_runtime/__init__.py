@@ -4,7 +4,7 @@ seed decides all that they do in `aioraft.testing.World`. ruff checks that (`ban
 | module | what |
 |---|---|
 | `_process` | `runtime`: clocks, randomness, threads, file locks, the environment |
-| `_forks` | the imports of other threads at a fork |
+| `_forks`, `_fork_gate` | other threads at a fork: their imports; their use of SQLite |
 | `_clock` | the clock of leases |
 | `_threads` | work in a thread that no task owns |
 | `_tasks` | tasks that begin later, also under an eager task factory |
