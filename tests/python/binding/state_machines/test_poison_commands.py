@@ -95,6 +95,21 @@ async def test_sqlite_blames_no_entry_for_a_failed_commit(tmp_path, statement):
     assert not (await poison(FailingCommit, tmp_path))["is_exact"]
 
 
+async def test_only_the_suspect_entries_are_applied_one_at_a_time(tmp_path):
+    class Fixed(Names):
+        def apply_batch(self, entries):
+            batches.append([entry.data for entry in entries])
+            return [None] * len(entries)
+
+    batches = []
+    await poison(Names, tmp_path)
+    async with make_node(Fixed, tmp_path) as node:
+        await node.read_barrier()
+        assert batches == [[b"ann"], [b"bob"], [b"bad"], [b"eve"]]
+        await node.propose_many([b"later"] * 50)
+    assert len(batches) < 10
+
+
 async def test_the_first_entry_of_a_batch_is_refused_and_the_next_start_finds_the_right_one(tmp_path, capsys):
     typed, skip = Typed(capsys), ("replay", str(tmp_path), "--skip")
     first = (await poison(Names, tmp_path))["index"]

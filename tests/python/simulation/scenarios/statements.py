@@ -2,6 +2,8 @@
 
 Each batch adds its number to a journal. Plain `sqlite3` then runs the batches in that order, and must get the same
 results, errors and tables. A read never lacks a batch that was acknowledged or seen before.
+
+The simulation interrupts writes at random points, as if they were slow, so the faults also hit their second run.
 """
 
 import contextlib
@@ -10,12 +12,29 @@ from unittest import mock
 
 import aioraft
 from aioraft.sqlite import Database, RowCountError, Statement, connect
+from aioraft.sqlite._transactions import Transactions
 from aioraft.testing import World
 
 from . import Outcomes, config_of, despite_faults
 
+_raise_fault_of_callback = Transactions._raise_fault_of_callback
+
+
+def _hide_interruption_of_read(transactions):
+    """SQLite rolls the transaction back for an interrupted change, but not for an interrupted SELECT."""
+    writer = transactions._writer
+    if writer.in_transaction and any(error.was_interrupted for error in writer.callback_errors):
+        writer.callback_errors.clear()
+        writer.errors.clear()
+    _raise_fault_of_callback(transactions)
+
+
 BUGS = {
     "rebuild-cascades": (mock.patch.object(Database, "__isolation_of__", None), "from plain sqlite3"),
+    "interruption-becomes-outcome": (
+        mock.patch.object(Transactions, "_raise_fault_of_callback", _hide_interruption_of_read),
+        "from plain sqlite3|diverge",
+    ),
     "equal-rowid-not-reported": (
         mock.patch("aioraft.sqlite._database._execution.Writes._has_row", return_value=False),
         "from plain sqlite3",
