@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ..._binding._runtime import runtime
 from .._connections import NO_LIMIT, ROWID_MAX, Writer
 from .._statements import quoted
 from .._tables import SHADOW_SUFFIXES, folded, shadow_tables
@@ -30,12 +31,14 @@ _encode_into: Final = msgspec.msgpack.Encoder().encode_into
 class Reads:
     """Runs one request. Rows are encoded as they arrive, so that an endless result fails before it fills the memory."""
 
-    __slots__ = ("_bytes_left", "_db", "_row_position", "_rows_left")
+    __slots__ = ("_bytes_left", "_db", "_row_position", "_rows_left", "times_s")
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._db, self._bytes_left, self._rows_left = db, RESULT_BYTES_MAX, RESULT_ROWS_MAX
         self._row_position: int | None = None
         """The bindings with which a write is running."""
+        self.times_s = [runtime.monotonic()]
+        """When the request began, and when each successful step ended. Only `SlowLog` may depend on these."""
 
     def run(self, steps: Sequence[Step]) -> list[Table]:
         """Raises `SQLError`."""
@@ -46,6 +49,7 @@ class Reads:
                 if step.expect is not None and step.expect != table.rowcount:
                     raise RowCountError(len(tables), step.expect, table.rowcount)
                 tables.append(table)
+                self.times_s.append(runtime.monotonic())
         except sqlite3.Error as error:
             raise SQLError.of(self._explained(error), len(tables), self._row_position) from error
         except (OverflowError, UnicodeError) as error:  # SQLite's own message may quote text that is not UTF-8
