@@ -30,6 +30,7 @@ from ._format import (
 )
 from ._fts3_indexes import IndexSizeMonitor
 from ._json_aggregates import guarding_memory
+from ._slow_log import SLOW_S, SlowLog
 from ._trigger_targets import TriggerTargets
 
 MODULES: Final = frozenset({"fts3", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"})
@@ -72,6 +73,8 @@ class Database(
     __writer: Writer
     __trigger_targets: TriggerTargets
     __index_sizes: IndexSizeMonitor
+    __slow_reads: SlowLog
+    __slow_writes: SlowLog
 
     def __init_subclass__(cls, **options: Any) -> None:
         for name in ("schema", "apply", "query"):
@@ -91,6 +94,8 @@ class Database(
             self.__writer = db
             self.__trigger_targets = TriggerTargets(db)
             self.__index_sizes = IndexSizeMonitor(db)
+            self.__slow_reads = SlowLog("read")
+            self.__slow_writes = SlowLog("write")
         else:
             super().__configure__(db)
         db.row_factory, db.text_factory = None, str
@@ -122,29 +127,35 @@ class Database(
         finally:
             # The next savepoint or commit writes the FTS3 and FTS4 indexes, which the limit would corrupt.
             writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
+            if runtime.monotonic() - writes.times_s[0] > SLOW_S:
+                self.__slow_writes.report(request, writes.times_s, entry.index)
 
     @final
     def query(self, question: bytes) -> bytes:
         """Run the statements of a read."""
         reader: Any = self.db
-        steps = decode_request(question).steps
+        request = decode_request(question)
+        reads = Reads(reader)
         try:
             if not reader.is_confined:
-                return encode_answer(_read_in_thread(reader, steps))
+                return encode_answer(_read_in_thread(reader, reads, request.steps))
             schema_epoch = self.__writer.schema_epoch
             if reader.schema_epoch != schema_epoch:
                 reader.reload_schema()
                 reader.schema_epoch = schema_epoch
-            return encode_answer(Reads(reader).run(steps))
+            return encode_answer(reads.run(request.steps))
         except MemoryError as error:
             failure = sqlite3.DataError(f"the query needs more memory than the node has. {_MEMORY_ADVICE}")
             raise SQLError.of(failure) from error
+        finally:
+            if runtime.monotonic() - reads.times_s[0] > SLOW_S:
+                self.__slow_reads.report(request, reads.times_s)
 
 
-def _read_in_thread(reader: Reader, steps: list[Step]) -> list[Table]:
+def _read_in_thread(reader: Reader, reads: Reads, steps: list[Step]) -> list[Table]:
     reader.reload_schema()  # its pinned state may be from an earlier epoch than the writer's
     with guarding_memory(reader, steps):
-        return Reads(reader).run(steps)
+        return reads.run(steps)
 
 
 def _write(writes: Writes, request: Request, entry: Entry) -> list[Table]:
