@@ -117,3 +117,10 @@ async def test_a_bad_build_is_unready_beside_a_majority_of_the_previous_release(
     await run(1, "await until(lambda: calls.status().machine.readiness_trouble)")
     await run.tool("repair", "--from", "2", release=FORMER, node=2)
     assert await run(1, "await readiness(calls), await calls.query(b'')") == [None, 7]
+
+
+@pytest.mark.skipif(not HAS_HEALTH_CHECKS, reason="needs 0.4.0")
+async def test_log_shows_the_sql_in_nodes_of_the_previous_release(run):
+    await run.start(NODES, FORMER, "database of statements")
+    await run(1, "(await aioraft.sqlite.connect(calls).execute('CREATE TABLE t (a DEFAULT 7)')).rowcount")
+    assert "proposal: CREATE TABLE t (a DEFAULT ?)" in await run.tool("log", "--sql")

@@ -17,7 +17,7 @@ use self::groups::SnapshotsByGroup;
 pub use self::report::{EntryCounts, GroupReport, GuardReport, LogReport, Report};
 use super::replay::record_of;
 use super::start::StartError;
-use crate::engine::command::{self, CommandKind};
+use crate::engine::command::{self, Command, CommandKind};
 use crate::engine::formation::{FormationStage, Identities};
 use crate::engine::snapshot::Meta;
 use crate::engine::{
@@ -178,6 +178,7 @@ impl Report {
         // `read_snapshots` reports the damage that keeps a record from being read.
         self.replays = log.groups.iter().filter_map(|(id, state)| Some((*id, record_of(state).ok()?))).collect();
         self.log = Some(self.read_log(&log, FIRST_GROUP, &state));
+        self.suspect_command = self.read_suspect_command(&log, &state);
         let mut snapshots = self.read_snapshots(&snapshots, &log)?;
         let snapshot = snapshots.remove(&FIRST_GROUP);
         self.snapshot_members = snapshot.as_ref().map(|(name, meta)| (name.index, meta.conf_state.clone()));
@@ -224,6 +225,18 @@ impl Report {
             bytes: log.bytes,
             entries,
         }
+    }
+
+    /// Reads [`Self::suspect_command`]. If its entry cannot be read, `read_log` reports the damage.
+    fn read_suspect_command(&self, log: &LogContents, state: &GroupState) -> Option<Command> {
+        let stop = self.replays.get(&FIRST_GROUP)?.stop.as_ref()?;
+        let is_in_log = state.truncated.0 < stop.index && stop.index <= state.last_index;
+        if stop.is_check || !stop.is_exact() || !is_in_log {
+            return None;
+        }
+        let mut entries = log.reader.entries(FIRST_GROUP, stop.index, stop.index.saturating_add(1), READ_BYTES).ok()?;
+        let command = Command::from_bytes(entries.pop()?.data).ok()?;
+        command.header().kind.is_for_application().then_some(command)
     }
 
     /// Checks the snapshots of all groups, and returns those to which the log refers.

@@ -212,7 +212,7 @@ impl AdminClient {
 
     /// Read at least one entry of a log after the index `after`, and none beyond `through`. Return the index of the last,
     /// and a row for each that has a time: its index, its wall time in nanoseconds, its node, the session of its client
-    /// or None, its kind, whether it had no effect, and its payload if that is a command of an object.
+    /// or None, its kind, whether it had no effect, and its payload if that is for an object or the state machine.
     #[pyo3(signature = (group: "int | None", after: "int", through: "int", timeout: "float"))]
     fn entries<'py>(
         &self,

@@ -8,6 +8,7 @@ use raft::eraftpb::{ConfState, HardState};
 
 use super::dicts::AsDict;
 use super::errors::{ConfigError, FatalError, RaftError};
+use super::payload::to_bytes;
 use crate::driver::inspect::{GroupName, GroupReport, GuardReport, Report};
 use crate::driver::start::StartError;
 use crate::engine::formation::{FormationStage, Identity};
@@ -114,6 +115,8 @@ fn to_dict<'py>(py: Python<'py>, report: &Report) -> PyResult<Bound<'py, PyDict>
         bookmark: report.bookmark.filter(|_| shown.is_none()),
         sqlite: report.replays.get(&FIRST_GROUP).is_some_and(|record| record.first_sql != 0),
         replays: replays.collect::<PyResult<Vec<_>>>()?,
+        // It contains the application's data, so `read_report` removes it before anything is printed.
+        suspect_command: report.suspect_command.as_ref().map(|command| to_bytes(py, command.payload())).transpose()?,
         guard: report.guard.as_ref().map(|guard| guard_to_dict(py, guard)).transpose()?,
     }))
 }

@@ -61,7 +61,7 @@ class AdminClient:
         """
         Read at least one entry of a log after the index `after`, and none beyond `through`. Return the index of the last,
         and a row for each that has a time: its index, its wall time in nanoseconds, its node, the session of its client
-        or None, its kind, whether it had no effect, and its payload if that is a command of an object.
+        or None, its kind, whether it had no effect, and its payload if that is for an object or the state machine.
         """
     def find_entries(self, /, group: "int | None", since_ns: "int", timeout: "float") -> tuple[str, int, int, int | None]:
         """

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import functools
 import json
 import math
 from collections.abc import Iterator
@@ -15,6 +16,7 @@ from aioraft._binding._wire._contents import ListedObject
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument, add_node_arguments, admin_client_factory, call_cluster, exit_status_of_admin
+from .._logged_sql import LoggedSQL, describe_sql, has_sqlite, sql_in
 from .._output import exact_time, printable, write_lines, write_notice
 from .._parser import wall_time_ns
 from ._logged_commands import CommandReader, LoggedCommand
@@ -44,6 +46,8 @@ class LoggedEntry(TypedDict):
     is_skipped: bool
     """Whether the nodes have passed over it, as over a repeat. A transaction that has conflicted is not marked."""
     commands: list[LoggedCommand]
+    sql: LoggedSQL | None
+    """None without `--sql`, and for an entry that is not a write to a `Database`."""
 
 
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -56,6 +60,7 @@ def _add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--until", metavar="TIME", type=wall_time_ns, help="end time, in the same format (default: now)"
     )
+    parser.add_argument("--sql", action="store_true", help="show the SQL of each write to a Database, without values")
     add_node_arguments(parser, timeout=30, json=False)
     parser.add_argument("--json", action="store_true", help="print one line of JSON per entry")
     add_group_argument(parser)
@@ -67,6 +72,13 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     until_ns: float = arguments.until or math.inf
     if since_ns > until_ns:
         raise CommandError("--since is later than --until", ExitStatus.USAGE)
+    if arguments.sql and not has_sqlite():
+        raise CommandError("--sql needs the sqlite3 module: use a Python that was built with it", ExitStatus.USAGE)
+
+    @functools.cache
+    def command_reader() -> CommandReader:
+        """Only commands of objects need it. A stalled node serves its log, but cannot list its objects."""
+        return CommandReader(_objects_by_name(arguments))
 
     def find(client: _core.AdminClient, timeout: float) -> tuple[int | None, tuple[str, int, int, int | None]]:
         group = None if arguments.group is None else _id_of_group(client, arguments.group, timeout)
@@ -75,7 +87,8 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
     group, (address, after, end, oldest_ns) = call_cluster(arguments, find, changes=False)
     if oldest_ns is not None and arguments.since is not None:
         write_notice("aioraft log", f"the log only reaches back to {exact_time(oldest_ns)}: see Config.log_retention")
-    reader, client = CommandReader(_objects_by_name(arguments)), admin_client_factory(arguments)(address)
+    # A node serves entries only to an admin, who can also read all data through a backup.
+    client = admin_client_factory(arguments)(address)
     while after < end:
         try:
             after, rows = client.entries(group, after, end, arguments.timeout)
@@ -86,7 +99,12 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
             if wall_ns > until_ns:  # `aioraft backup --at` cuts here too, even if a later entry has an earlier time
                 end = after
                 break
-            kind, commands = (kind, []) if payload is None else reader.read(payload)
+            commands: list[LoggedCommand] = []
+            sql = None
+            if payload is not None and kind == "command":
+                kind, commands = command_reader().read(payload)
+            elif payload is not None and arguments.sql:
+                sql = sql_in(payload)
             entries.append(
                 LoggedEntry(
                     index=index,
@@ -96,6 +114,7 @@ def _run(arguments: argparse.Namespace) -> ExitStatus:
                     kind=cast("Kind", kind),
                     is_skipped=is_skipped,
                     commands=commands,
+                    sql=sql,
                 )
             )
         write_lines(map(json.dumps if arguments.json else _describe_entry, entries))
@@ -125,6 +144,8 @@ def _describe_entry(entry: LoggedEntry) -> str:
     if entry["client"] is not None:
         sender += f" for client {entry['client']}"
     what = "; ".join(" ".join(_describe_command(command)) for command in entry["commands"])
+    if entry["sql"] is not None:
+        what = "; ".join(describe_sql(entry["sql"]))
     if entry["kind"] != "command":
         what = f"{entry['kind']}: {what}" if what else f"({entry['kind']})"
     skipped = "  (had no effect)" if entry["is_skipped"] else ""
@@ -146,6 +167,8 @@ COMMANDS = (
         description="""\
 Lists the committed entries in a time range, to help you find when a mistake happened. It shows each entry's index, time
 and sender, and for objects the name, the command and its keys. It shows no values, and no elements of a Set.
+
+With --sql, it shows each write to a Database, without parameters, literals, comments and double-quoted strings.
 
 Entries are listed regardless of their outcome, including commands that raised and transactions that conflicted. Without
 Config.log_retention, the log only retains entries since about the last snapshot.

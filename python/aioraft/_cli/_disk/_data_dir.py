@@ -6,7 +6,6 @@ With `inspect --json`, later versions may print more keys; existing ones keep th
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import json
 import os
 import sys
@@ -19,6 +18,7 @@ from aioraft._binding._errors import RaftError, format_bytes
 
 from .._command import CommandError, ExitStatus, Subcommand
 from .._connect import add_group_argument
+from .._logged_sql import LoggedSQL, describe_sql, has_sqlite, sql_in
 from .._output import columns, is_confirmed, plural, sections, write_result
 from .._parser import did_you_mean
 from ._owner import keeping_owner
@@ -35,12 +35,25 @@ def _inspect_arguments(parser: argparse.ArgumentParser) -> None:
 def read_report(data_dir: str, group: tuple[str, str] | None) -> Report:
     """Raises CommandError if the directory cannot be read, or has no such group."""
     try:
-        report = cast("Report", _core.inspect(data_dir, group))
+        contents = _core.inspect(data_dir, group)
     except RaftError as error:
         raise CommandError(str(error), ExitStatus.UNREADABLE) from error
+    suspect_command = contents.pop("suspect_command")  # it contains the application's data
+    report = cast("Report", contents)
+    _add_sql_to_stops(report, suspect_command)
     if group is not None and report["group"] is None:
         raise CommandError(_unknown_group_message("/".join(group), report), ExitStatus.REFUSED)
     return report
+
+
+def _add_sql_to_stops(report: Report, suspect_command: bytes | None) -> None:
+    """The command is that of the main log's stop. A group cannot have a `Database`."""
+    sql = None
+    if suspect_command is not None and has_sqlite():
+        sql = sql_in(suspect_command)
+    for replay in report["replays"]:
+        if (stop := replay["stop"]) is not None:
+            stop["sql"] = sql if replay["group"] is None else None
 
 
 def _run_inspect(arguments: argparse.Namespace) -> ExitStatus:
@@ -55,7 +68,7 @@ def _database_damage(report: Report, *, has_peers: bool) -> str | None:
     """Check the SQLite database of a stopped node. `read_report` does not, because `replay --from` is the remedy."""
     data_dir = report["data_dir"]
     may_have_database = report["sqlite"] or os.path.isdir(os.path.join(data_dir, "state-machine"))
-    if report["locked"] or not may_have_database or importlib.util.find_spec("_sqlite3") is None:
+    if report["locked"] or not may_have_database or not has_sqlite():
         return None
     from ._database_damage import describe_damage  # it loads asyncio and sqlite3
 
@@ -78,6 +91,8 @@ Shows the contents of a data directory: node identity, hard state, log, members,
 any damage. Every byte of the log and of complete snapshots is read and verified, as at node startup. A torn,
 unacknowledged log tail, as after a crash, does not count as damage. If the node is stopped, its SQLite database is
 checked too: it must not be corrupt, nor lack entries that the log no longer has.
+
+If a write to a Database has stalled or stopped the node, its SQL is shown without values, as by `aioraft log --sql`.
 
 More entries may be committed than the directory records. The output also does not show whether the other nodes still
 accept this node.
@@ -127,6 +142,8 @@ def _replay_lines(report: Report) -> Iterator[str]:
         if stop is not None:
             event = "stalled" if stop["is_stall"] else "stopped"
             yield f"{event} at entry {stop['index']} of {log}: {stop['reason']}"
+            if stop["sql"] is not None:
+                yield from (f"  {line}" for line in describe_sql(stop["sql"]))
             if not stop["is_exact"]:
                 yield FINDING_THE_ENTRY
         if it["skips"]:
@@ -478,6 +495,8 @@ class Stop(TypedDict):
     is_stall: bool
     """Whether the entry was still running when the node ended. It might have finished later."""
     reason: str
+    sql: LoggedSQL | None
+    """The SQL of the entry at fault, if that is known and is a write to a `Database`."""
 
 
 class Replay(TypedDict):

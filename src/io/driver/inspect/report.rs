@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use raft::eraftpb::{ConfState, HardState};
 
 use super::GroupName;
+use crate::engine::command::Command;
 use crate::engine::replay::ReplayRecord;
 use crate::engine::{GroupId, ReplicatedState};
 use crate::node::identity::NodeRecord;
@@ -43,6 +44,8 @@ pub struct Report {
     pub snapshots: Vec<FileView>,
     /// What the node remembers for the next replay of each group, the first one included.
     pub replays: BTreeMap<GroupId, ReplayRecord>,
+    /// The command at which the first group's state machine has stopped or stalled, if the exact entry is known.
+    pub suspect_command: Option<Command>,
     /// The guard file, which records how much of the log was synced (rule D3).
     pub guard: Option<GuardReport>,
     /// The errors with which a node would refuse to start from this directory; empty if it would start.

@@ -338,4 +338,5 @@ async def test_the_keys_are_the_documented_ones(raft_cluster: Any, tmp_path: pat
             await cluster.nodes[0].propose(b"%d" % POISON)
     report["replays"] = looked(tmp_path / "stopped/node-1")["replays"]
     of_group = looked(data_dir, "--group", "sums/total")
-    assert keys_in(report) | keys_in(of_group) == set(keys_of(Report))
+    of_database = {"replays.stop.sql.migration", "replays.stop.sql.statements"}  # see test_cli_logged_sql.py
+    assert keys_in(report) | keys_in(of_group) | of_database == set(keys_of(Report))
