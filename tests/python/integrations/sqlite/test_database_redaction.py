@@ -81,7 +81,8 @@ def test_the_output_ends_at_doubtful_text(rest):
 
 def test_long_statements_are_neither_shown_nor_scanned_in_full():
     for unit in ("a", "a, ", "7, ", "'a', "):
-        assert len(redact(unit * 2**20)) == SHOWN_CHARS_MAX + len("...")
+        for count in (SHOWN_CHARS_MAX + 1, 2**20):
+            assert len(redact(unit * count)) == SHOWN_CHARS_MAX + len("...")
     for unit in ("/**/", " ", "[", "''", "7"):
         assert redact(f"SELECT {unit * 2**20} FROM t").endswith("...")
     assert redact(f"SELECT '{'a' * (SCANNED_CHARS_MAX // 2)}' FROM t") == "SELECT ? FROM t"

@@ -88,6 +88,12 @@ def test_a_migration_is_named_with_its_slowest_statement(machine, caplog):
     assert warning.endswith(r"'in\ndex') took 5.0 s, with 3.0 s in statement 2 of 3: CREATE INDEX i ON t (a)")
 
 
+def test_a_long_migration_name_is_shortened(machine, caplog):
+    write(machine, "SELECT 1 -- 2 s", migration=("n" * 1000, ""))
+    [warning] = warnings_in(caplog)
+    assert len(warning) < 300
+
+
 def test_a_batch_can_be_slow_only_in_sum(machine, caplog):
     write(machine, "SELECT 1 -- 0.3 s", *["DELETE FROM t -- 0.1 s"] * 9)
     [warning] = warnings_in(caplog)
