@@ -24,6 +24,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any
 
 import aioraft
+import aioraft.sqlite
 from aioraft.sqlite import SQLiteStateMachine
 from aioraft.testing._cluster import reserved_port
 from report import table
@@ -58,6 +59,13 @@ STATEMENTS = {
     b"count": "SELECT count(*), ? FROM account",
     b"balance": "SELECT cents FROM account WHERE id = ?",
     b"report": f"{NUMBERS} SELECT sum(cents + instr(note, i)) FROM n CROSS JOIN account",
+}
+LARGE_WRITES = {
+    "UPDATE of all rows": "UPDATE account SET cents = id * 7919 % 100003",
+    "CREATE INDEX": "CREATE INDEX by_cents ON account (cents)",
+    "date() of 100,000 rows": "UPDATE account SET note = date(cents, 'unixepoch') WHERE id <= 100000",
+    "DROP INDEX": "DROP INDEX by_cents",
+    "DELETE of all rows": "DELETE FROM account WHERE id > 0",
 }
 HAS_THREADS = hasattr(SQLiteStateMachine, "__embedded_database__")  # 0.3.0 has none
 KEYWORDS: dict[str, Any] = {"query_threads": 2} if HAS_THREADS else {}
@@ -163,7 +171,32 @@ async def measure_queries(node: aioraft.Node[None], rows: int) -> Figures:
     }
 
 
+async def measure_large_writes(node: aioraft.Node[Any], rows: int) -> Figures:
+    """`turns_ms` keeps the loop busy, so the durations show what a write's thread loses to the GIL."""
+    db = aioraft.sqlite.connect(node)
+    figures: Figures = {}
+
+    async def time_write(name: str, write: Awaitable[object]) -> None:
+        began = time.monotonic()
+        turns = await turns_ms(write)
+        figures[f"Database, {name}: seconds"] = time.monotonic() - began
+        turns += await turns_ms(db.execute("SELECT 1", timeout=None))  # it waits for the checkpoint
+        figures[f"Database, {name}: longest turn, ms"] = max(turns)
+
+    await db.execute(Bank.schema[1], timeout=None)
+    await db.execute(STATEMENTS[b"fill"], [rows], recursive=True, timeout=None)
+    await db.execute("SELECT 1", timeout=None)
+    for name, sql in LARGE_WRITES.items():
+        await time_write(name, db.execute(sql, timeout=None))
+    inserting = db.executemany("INSERT INTO account (cents) VALUES (?)", [[1]] * 20_000, timeout=None)
+    await time_write("executemany of 20,000 rows", inserting)
+    await db.execute("DROP TABLE account", timeout=None)
+    return figures
+
+
 async def measure(what: str, node: aioraft.Node[None], rows: int, data_dir: pathlib.Path) -> Figures:
+    if what == "large writes":
+        return await measure_large_writes(node, rows)
     if what in UPDATES:
         in_flight, hot_rows = UPDATES[what]
         return {
@@ -181,10 +214,15 @@ async def measure(what: str, node: aioraft.Node[None], rows: int, data_dir: path
     return {}
 
 
-async def run_node(number: int, has_threads: bool, members: list[str], folder: str, rows: int) -> None:
+async def run_node(number: int, kind: str, members: list[str], folder: str, rows: int) -> None:
     """Answer each line of the input. A follower, or an empty line, only waits until the node has caught up."""
     data_dir, config = pathlib.Path(folder, str(number)), aioraft.Config(election_timeout=3)
-    machine = ThreadedBank() if has_threads else Bank()
+    machine: aioraft.StateMachine[Any]
+    if kind == "Database":
+        data_dir = data_dir.with_suffix(".statements")
+        machine = aioraft.sqlite.Database()
+    else:
+        machine = ThreadedBank() if kind == "ThreadedBank" else Bank()
     async with aioraft.Node(
         id=number, members=dict(enumerate(members, 1)), data_dir=data_dir, state_machine=machine, config=config
     ) as node:
@@ -229,20 +267,24 @@ async def cluster(
         await asyncio.gather(*(node.wait() for node in nodes))
 
 
-async def compare(builds: list[dict[str, str]], folder: str, rounds: int, rows: int) -> None:
+async def compare(builds: list[dict[str, str]], folder: str, rounds: int, rows: int, only: str | None) -> None:
     plans = {
-        False: ["fill", *(it for it in (READS, *UPDATES) for _ in range(TURNS_PER_ROUND * rounds))],
-        True: [THREADED_READS] * TURNS_PER_ROUND * rounds + ["queries", "writes"] * rounds,
+        "Bank": ["fill", *(it for it in (READS, *UPDATES) for _ in range(TURNS_PER_ROUND * rounds))],
+        "ThreadedBank": [THREADED_READS] * TURNS_PER_ROUND * rounds + ["queries", "writes"] * rounds,
     }
+    if only == "Database":
+        plans.clear()
+    if only != "SQLiteStateMachine":
+        plans["Database"] = ["large writes"] * rounds
     results = collections.defaultdict[str, list[list[float]]](lambda: [[] for _ in builds])
     with contextlib.ExitStack() as ports:
         members = [
             [f"127.0.0.1:{ports.enter_context(reserved_port()).getsockname()[1]}" for _ in range(3)] for _ in builds
         ]
-        for has_threads, plan in plans.items():
+        for kind, plan in plans.items():
             async with contextlib.AsyncExitStack() as stack:
                 clusters = [
-                    await stack.enter_async_context(cluster(build, has_threads, members[at], f"{folder}/{at}", rows))
+                    await stack.enter_async_context(cluster(build, kind, members[at], f"{folder}/{at}", rows))
                     for at, build in enumerate(builds)
                 ]
                 for what in plan:
@@ -266,6 +308,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--mb", type=int, default=300, help="the size of the database")
     parser.add_argument("--beside", metavar="FOLDER", help="a folder into which another build is installed")
+    parser.add_argument("--only", choices=["Database", "SQLiteStateMachine"], help="0.3.0 has only the latter")
     parser.add_argument("--node", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.node is not None:
@@ -277,7 +320,7 @@ def main() -> None:
             ["cc", "-shared", "-fPIC", "-xc", "-", "-o", own["LD_PRELOAD"]], input=SLOW_DISK.encode(), check=True
         )
         builds = [own] if options.beside is None else [own, own | {"PYTHONPATH": options.beside}]
-        asyncio.run(compare(builds, folder, options.rounds, options.mb * 10**6 // ROW_BYTES))
+        asyncio.run(compare(builds, folder, options.rounds, options.mb * 10**6 // ROW_BYTES, options.only))
 
 
 if __name__ == "__main__":
