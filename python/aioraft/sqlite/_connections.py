@@ -463,6 +463,10 @@ class Writer(_Connection, RecordingConnection):
             self.callback_errors.append(error)
             raise error
 
+    def is_leaving_loop(self) -> bool:
+        """Whether the current entry is going to run again in a thread."""
+        return any(isinstance(error, NeedsThread) for error in self.callback_errors)
+
     set_own_progress_handler = sqlite3.Connection.set_progress_handler
     """Only for a `Database`, whose application cannot have one. It takes the result of `recording`."""
 

@@ -10,6 +10,7 @@ import warnings
 from unittest import mock
 
 import aioraft
+from aioraft._binding._runtime._fork_gate import fork_gate
 from aioraft.sqlite import Database, connect
 from aioraft.sqlite._readers import PinnedRead
 from aioraft.sqlite._slow_writes import SlowWrite
@@ -49,9 +50,11 @@ async def query(db):
 
 
 async def write(db):
-    with counting_runs(SlowWrite) as run:
+    counting_pauses = mock.patch.object(fork_gate, "_wait_for_forks", wraps=fork_gate._wait_for_forks)
+    with counting_runs(SlowWrite) as run, counting_pauses as pause:
         result = await fork_during(db.execute(f"INSERT INTO result {ALLOCATING} RETURNING value", timeout=None))
     assert (result.rows, run.call_count) == ([{"value": 1500**2}], 1)
+    assert pause.call_count > 3, "the children were only lucky"
 
 
 async def loop_in_another_thread(db):

@@ -1,6 +1,6 @@
 """The cluster's backoff after a slow migration has failed.
 
-Each attempt blocks every node, and a bad release often restarts in a loop, so the backoff is stored in the database. A
+Each attempt delays all writes, and a bad release often restarts in a loop, so the backoff is stored in the database. A
 caller writes it, because each node measures another duration.
 """
 

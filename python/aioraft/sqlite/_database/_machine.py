@@ -127,7 +127,7 @@ class Database(
         finally:
             # The next savepoint or commit writes the FTS3 and FTS4 indexes, which the limit would corrupt.
             writer.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, NO_LIMIT)
-            if runtime.monotonic() - writes.times_s[0] > SLOW_S:
+            if runtime.monotonic() - writes.times_s[0] > SLOW_S and not writer.is_leaving_loop():
                 self.__slow_writes.report(request, writes.times_s, entry.index)
 
     @final

@@ -120,7 +120,7 @@ def test_what_cannot_be_interrupted_begins_in_a_thread(database, data, in_thread
         assert apply_as_node(machine, entries) == (plain.apply_batch(entries), in_thread)
 
 
-def test_only_the_first_of_several_slow_writes_runs_twice(database):
+def test_only_the_first_of_several_slow_writes_runs_twice(database, caplog):
     machine = database()
     slow = command(f"UPDATE child SET at = (SELECT count(*) FROM {', '.join(['parent'] * 8)})")
     with (
@@ -129,8 +129,20 @@ def test_only_the_first_of_several_slow_writes_runs_twice(database):
     ):
         assert apply_as_node(machine, entries_of([slow] * 3))[1] == [0, 1, 2]
     assert apply.call_count == 4
+    assert "a slow SQL write" in caplog.text
+    assert "did not finish" not in caplog.text
     with clock_that_jumps_after(10**9):
         assert apply_as_node(machine, entries_of([QUICK] * 3))[1] == [0]
+
+
+def test_the_second_run_connects_its_virtual_tables_again(database):
+    machine, traced = database(), []
+    write(machine, "INSERT INTO five VALUES ('ant')")
+    machine.__embedded_database__()._writer.set_trace_callback(traced.append)
+    slow = command(f"INSERT INTO five SELECT 'bee' FROM {', '.join(['parent'] * 6)}")
+    with clock_that_jumps_after(1):
+        assert apply_as_node(machine, entries_of([slow]))[1] == [0]
+    assert any("five_config" in statement for statement in traced)
 
 
 def test_the_apply_of_a_user_stays_on_the_loop(opened):

@@ -33,7 +33,7 @@ BUGS = {
     "rebuild-cascades": (mock.patch.object(Database, "__isolation_of__", None), "from plain sqlite3"),
     "interruption-becomes-outcome": (
         mock.patch.object(Transactions, "_raise_fault_of_callback", _hide_interruption_of_read),
-        "from plain sqlite3|diverge",
+        "from plain sqlite3|diverge|a read is stale",
     ),
     "equal-rowid-not-reported": (
         mock.patch("aioraft.sqlite._database._execution.Writes._has_row", return_value=False),
