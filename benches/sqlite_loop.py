@@ -194,7 +194,7 @@ async def measure_large_writes(node: aioraft.Node[Any], rows: int) -> Figures:
     return figures
 
 
-async def measure(what: str, node: aioraft.Node[None], rows: int, data_dir: pathlib.Path) -> Figures:
+async def measure(what: str, node: aioraft.Node[Any], rows: int, data_dir: pathlib.Path) -> Figures:
     if what == "large writes":
         return await measure_large_writes(node, rows)
     if what in UPDATES:
