@@ -559,15 +559,20 @@ class _OwnCursor(sqlite3.Cursor):
         return self
 
 
-def _recording_errors(fetch: Callable[..., Any]) -> Any:
+def _record_fetch_error(cursor: Any, error: Exception) -> None:
     """A statement can also fail at a later row."""
+    if cursor.connection.is_checking and cursor.connection.refusal is None:
+        cursor.connection.errors.append(error)
 
-    def recorded(cursor: Any, *arguments: Any, **options: Any) -> Any:
+
+def _recording_errors(fetch: Callable[[sqlite3.Cursor], Any]) -> Any:
+    """Only for methods without arguments: forwarding any would double the cost of each row."""
+
+    def recorded(cursor: sqlite3.Cursor) -> Any:
         try:
-            return fetch(cursor, *arguments, **options)
+            return fetch(cursor)
         except (sqlite3.Error, MemoryError) as error:
-            if cursor.connection.is_checking and cursor.connection.refusal is None:
-                cursor.connection.errors.append(error)
+            _record_fetch_error(cursor, error)
             raise
 
     return recorded
@@ -577,9 +582,15 @@ class _CheckedCursor(sqlite3.Cursor):
     __slots__ = ()
 
     fetchone = _recording_errors(sqlite3.Cursor.fetchone)
-    fetchmany = _recording_errors(sqlite3.Cursor.fetchmany)
     fetchall = _recording_errors(sqlite3.Cursor.fetchall)
     __next__ = _recording_errors(sqlite3.Cursor.__next__)
+
+    def fetchmany(self, *arguments: Any, **options: Any) -> list[Any]:
+        try:
+            return super().fetchmany(*arguments, **options)
+        except (sqlite3.Error, MemoryError) as error:
+            _record_fetch_error(self, error)
+            raise
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         return self.execute(sql, parameters, sqlite3.Cursor.executemany)

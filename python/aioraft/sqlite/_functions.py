@@ -32,6 +32,8 @@ _LOCAL_TIME: Final = "'localtime' and 'utc' depend on the time zone of each node
 _FRACTION_MODIFIERS: Final = frozenset({"subsec", "subsecond"})
 """In the place of a time value, these mean 'now' too."""
 
+_SPECIAL_PREFIXES: Final = frozenset(word[:3] for word in {"now", *_LOCAL_MODIFIERS, *_FRACTION_MODIFIERS})
+
 # Values that are derived from the entry would be equal, but anyone could compute a token that is made of them.
 _RANDOM: Final = "would be another value on each node: draw it before propose(), and put it into the command"
 _OF_BUILD: Final = "depends on the SQLite of each node: call it in query()"
@@ -63,6 +65,7 @@ class EqualFunctions:
         """That of the entry that is applied, in seconds since 1970. None if there is no entry."""
         self._refuse = refuse
         self._unchanged = sqlite3.connect(":memory:", check_same_thread=False)
+        self._cursor = self._unchanged.cursor()
         for name in DATE_FUNCTIONS:
             # Indexes and generated columns take only deterministic functions.
             connection.create_function(name, -1, functools.partial(self._call_date, name), deterministic=True)
@@ -90,6 +93,8 @@ class EqualFunctions:
         self._refuse(reason)
 
     def _call_date(self, name: str, *given: Any) -> Any:
+        if len(given) > DATE_FUNCTIONS[name][0] and _are_ordinary(given):  # a WHERE clause gets here for each row
+            return self._cursor.execute(_call_of(name, len(given)), given).fetchone()[0]
         if name in _OF_WHOLE_SECONDS and (not given or (len(given) == 1 and _as_word(given[0]) == "now")):
             return self._current(name)
         return self._evaluate(name, *given)
@@ -118,7 +123,20 @@ def call_date_function(db: sqlite3.Connection, name: str, given: Sequence[Any], 
         elif place in places and word in _FRACTION_MODIFIERS:
             arguments[place] = now()
             arguments += [word] * (len(places) == 1)
-    return db.execute(f"SELECT {name}({', '.join('?' * len(arguments))})", arguments).fetchone()[0]
+    return db.execute(_call_of(name, len(arguments)), arguments).fetchone()[0]
+
+
+@functools.lru_cache(maxsize=64)
+def _call_of(name: str, argument_count: int) -> str:
+    return f"SELECT {name}({', '.join('?' * argument_count)})"
+
+
+def _are_ordinary(arguments: Iterable[object]) -> bool:
+    """A quick test, which most calls pass: no argument can refer to the clock or the time zone."""
+    for value in arguments:
+        if type(value) is bytes or (type(value) is str and value[:3].lower() in _SPECIAL_PREFIXES):
+            return False
+    return True
 
 
 def date_text(date_s: float) -> str:

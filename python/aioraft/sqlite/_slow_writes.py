@@ -22,8 +22,8 @@ from ._transactions import Transactions
 
 LOOP_BUDGET_S: Final = 0.02
 
-_OPCODES_PER_CLOCK_READ: Final = 1000
-"""About 60 rows of an UPDATE. A write exceeds its budget by their time at most."""
+_OPCODES_PER_CLOCK_READ: Final = 2000
+"""About 100 rows of an UPDATE. A write exceeds its budget by their time at most."""
 
 _OPCODES_PER_CHECK_IN_THREAD: Final = 100_000
 """Each check waits for the GIL."""

@@ -110,7 +110,9 @@ class Writes(Reads):
                 return self._alter(statement, all_bindings)
             if statement.verb not in ROW_CHANGES or not statement.written_tables:
                 return self._execute(statement, all_bindings)
-        writer, target, previous = self._db, statement.written_tables[0], self._last_rowid
+        writer = self._db
+        target = statement.written_tables[0]
+        previous = self._last_rowid
         if statement.may_truncate:
             writer.require_thread()
         changes_before = writer.changed_rows
@@ -124,10 +126,12 @@ class Writes(Reads):
             self._last_rowid != previous or (table.rowcount and not was_taken and self._has_row(target, previous))
         ):
             table.lastrowid = self._last_rowid
-        self._reject_highest_rowid(target)
+        if self._has_row(target, ROWID_MAX):
+            raise _highest_rowid_error(target)
         if writer.changed_rows - changes_before != table.rowcount:
             for name in self._trigger_targets.current():
-                self._reject_highest_rowid(name)
+                if self._has_row(name, ROWID_MAX):
+                    raise _highest_rowid_error(name)
         return table
 
     def _check(self, statement: Analysis) -> None:
@@ -136,12 +140,6 @@ class Writes(Reads):
             # A node caches parts of such a table until it restarts, so later outcomes would differ.
             if name.endswith(SHADOW_SUFFIXES) and name in shadow_tables(self._db.cursor()):
                 raise sqlite3.NotSupportedError(f"{name} is internal to a virtual table: change that table instead")
-
-    def _reject_highest_rowid(self, name: str) -> None:
-        if self._has_row(name, ROWID_MAX):
-            raise sqlite3.NotSupportedError(
-                f"{name} would have the rowid {ROWID_MAX}, after which SQLite chooses at random: use a lower one"
-            )
 
     def _alter(self, statement: Analysis, all_bindings: list[Bindings]) -> Table:
         """SQLite reads "x" as a string until the table has a column x. An index that uses it would then be corrupt."""
@@ -186,6 +184,12 @@ class Writes(Reads):
             return bool(self._cursor.execute(_row_lookup(table), (rowid,)).fetchall())
         except (sqlite3.OperationalError, sqlite3.NotSupportedError):  # it has no rowids; a fault still stops the node
             return False
+
+
+def _highest_rowid_error(table: str) -> sqlite3.Error:
+    return sqlite3.NotSupportedError(
+        f"{table} would have the rowid {ROWID_MAX}, after which SQLite chooses at random: use a lower one"
+    )
 
 
 @functools.lru_cache(maxsize=256)
