@@ -110,6 +110,9 @@ def test_names_stay_text_and_the_panel_needs_a_state_machine(cluster: Cluster, o
     for selector in (".detail", "#nodes", "#schedule", "#machine table"):
         expect(page.locator(selector)).to_contain_text(text, timeout=DEADLINE_MS)
     expect(page.locator("#machine")).to_be_visible()
+    for width in (1120, 800, 390):
+        page.set_viewport_size({"width": width, "height": 800})
+        assert page.locator("#nodes .health.bad").first.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
 
     page.evaluate("delete state.node.machine")
     expect(page.locator("#machine")).to_be_hidden()

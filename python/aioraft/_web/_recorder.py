@@ -135,13 +135,15 @@ class Recorder:
         self._leaderships.append({"at": _steady_s(), **dataclasses.asdict(leadership)})
 
     def _record_sample(self, node: Calls[Any]) -> None:
-        """Record the commit index, the groups' rate, and how long this node's proposals took since the last time."""
+        """Record the commit index, the number of writes, the groups' rate, and this node's latest latencies."""
         status, latency = node.status(), _own_metrics(node).proposals.latency
         if (node_id := 0 if status.role == "client" else status.id) != self._node_id:  # these are other counters
             self._node_id, self._latency = node_id, Histogram()
         took = latency.since(self._latency)
         self._latency = latency
         sample = {"at": _steady_s(), "commit": status.commit, "latencies": took.counts}
+        if (writes := node._core.metrics()["writes"]) is not None:
+            sample["writes"] = writes
         if status.group_health is not None:
             sample["group_commits_per_s"] = status.group_health.commits_per_s
         self._samples.append(sample)

@@ -417,6 +417,7 @@ impl<C: Connection> Client<C> {
         status.group_health = from.group_health;
         (status.memory, status.memory_trouble) = (from.memory, from.memory_trouble);
         status.commit = from.commit;
+        status.writes = from.writes;
         status.applied = from.application_applied;
         status.first_index = from.first_index;
         status.retained_since_ns = from.retained_since_ns;

@@ -515,6 +515,9 @@ crate::counter_table!(message_with_counters {
         /// Only in the answer to a client's heartbeat: a query that the application is running now (rule H5).
         #[prost(oneof = "RunningQuery", tags = "55, 56")]
         pub running_query: Option<RunningQuery>,
+        /// See [`port::Status::writes`](crate::port::Status::writes).
+        #[prost(uint64, optional, tag = "57")]
+        pub writes: Option<u64>,
         /// Which voters do not count although they are connected, and why.
         #[prost(string, optional, tag = "45")]
         pub voters_trouble: Option<String>,

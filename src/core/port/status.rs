@@ -110,6 +110,9 @@ pub struct Status {
     pub pending_proposals: u64,
     /// The counters of the engine.
     pub engine_counters: EngineCounters,
+    /// The application's commands and lock operations that have taken effect since the node started. A client has the
+    /// count of its host, or `None` if that runs release 0.4.0.
+    pub writes: Option<u64>,
     /// The counters of the log.
     pub log_counters: LogCounters,
     /// Counts removals of members, and recoveries of the cluster (rule M3).

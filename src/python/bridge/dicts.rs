@@ -17,14 +17,14 @@ pub struct AsDict<T>(pub T);
 /// Implements the conversion of a struct. A field that is not listed is an error of the compiler. `field => value`
 /// replaces a field's value, and `field as key` its key. `without field` leaves one out.
 macro_rules! as_dict {
-    ($type:ident { $($field:ident $(as $key:ident)? $(=> $value:expr)?),* $(,)? } $(without $omitted:ident)?) => {
+    ($type:ident { $($field:ident $(as $key:ident)? $(=> $value:expr)?),* $(,)? } $(without $omitted:ident)*) => {
         impl<'py> IntoPyObject<'py> for AsDict<$type> {
             type Target = PyDict;
             type Output = Bound<'py, PyDict>;
             type Error = PyErr;
 
             fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
-                let $type { $($field,)* $($omitted: _)? } = self.0;
+                let $type { $($field,)* $($omitted: _,)* } = self.0;
                 $($(let $field = $value;)?)*
                 let dict = PyDict::new(py);
                 $(dict.set_item([$(stringify!($key),)? stringify!($field)][0], $field)?;)*
@@ -82,7 +82,7 @@ as_dict!(MemoryReport {
 
 macro_rules! status_as_dict {
     ({ $($fields:tt)* } $($source:ident { $($(#[$meta:meta])* $counter:ident = $tag:tt,)* })*) => {
-        as_dict!(Status { $($fields)* $($($counter,)*)* } without running_query);
+        as_dict!(Status { $($fields)* $($($counter,)*)* } without running_query without writes);
     };
 }
 

@@ -32,6 +32,8 @@ pub struct ApplicationMetrics {
 }
 
 /// All metrics, in the shape of `aioraft.Metrics`. A histogram is (bounds, counts, sum), in seconds.
+///
+/// The additional key `writes` is for the dashboard.
 pub fn to_dict<'py>(
     py: Python<'py>,
     status: &Status,
@@ -83,6 +85,7 @@ pub fn to_dict<'py>(
             calls: driver.client_calls,
         }),
         limits: limits,
+        writes: status.writes,
     }))
 }
 

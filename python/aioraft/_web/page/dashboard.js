@@ -70,7 +70,8 @@ function showNodes({ nodes, names }) {
   fill(byId("nodes"), nodes.map((node) => [
     nodeCell(node.id, names),
     { text: ROLES[node.role] ?? node.role ?? "–", className: node.role === "leader" ? "leader" : "" },
-    { text: node.health[1], title: node.health[1], className: `health ${node.health[0]}` },
+    // The end of a stall's reason names the entry. Other states stay on one line, so that a failover moves nothing.
+    { text: node.health[1], title: node.health[1], className: `health ${node.health[0]}${node.isStalled ? " long" : ""}` },
     count(node.lag),
     count(node.applied),
     count(node.commit),

@@ -15,16 +15,17 @@ export function series(received, span_s, until_s) {
   const nodes = [...received.values()].map(({ samples }) => samples);
   const bounds_s = [...received.values()].find(({ state }) => state.latency_bounds_s.length)?.state.latency_bounds_s ?? [];
   const counts = latencies(nodes, bounds_s, first, last, width_s);
-  const commitOf = (at) => highest(nodes.map((samples) => commitAt(samples, at)));
   const window_s = [...received.keys()].every(isClient) ? Math.max(width_s, CLIENT_WINDOW_S) : width_s;
   const groupRates = nodes.map((samples) => ratesOfGroups(samples, width_s));
   const inGroups = (place) => highest(groupRates.map((rates) => rates.get(place) ?? rates.get(place - 1))) ?? 0;
   const points = [];
   for (let place = first; place <= last; place += 1) {
     const at = place * width_s;
-    const [before, commit] = [commitOf(at - window_s), commitOf(at)];
-    const rate = commit == null || before == null ? null : Math.max(0, commit - before) / window_s + inGroups(place);
-    const [p50, p99] = [0.5, 0.99].map((part) => quantile(bounds_s, counts[place - first], part));
+    const writes = writesBetween(nodes, at - window_s, at);
+    const rate = writes == null ? null : writes / window_s + inGroups(place);
+    // Without writes, the latencies are those of internal entries. A sample's latencies can span two points.
+    const isIdle = rate === 0 && !points.at(-1)?.rate;
+    const [p50, p99] = [0.5, 0.99].map((part) => (isIdle ? null : quantile(bounds_s, counts[place - first], part)));
     points.push({ at, rate, p50, p99 });
   }
   return { span_s, until_s, points };
@@ -43,8 +44,23 @@ function ratesOfGroups(samples, width_s) {
   return new Map([...sums].map(([place, [sum, count]]) => [place, sum / count]));
 }
 
-// The commit index that a node knew at some time, interpolated between two samples.
-function commitAt(samples, at) {
+// The application's writes to the main log. Each of two counts can be too high, so the lower one is used. The commit
+// index includes internal entries, such as consistency checks. A node's `writes` include old ones while it catches up.
+function writesBetween(nodes, from_s, until_s) {
+  const commitAt = (at) => highest(nodes.map((samples) => valueAt(samples, "commit", at)));
+  const commits = increase(commitAt(from_s), commitAt(until_s));
+  if (commits == null) return null;
+  const ofNodes = nodes.map((samples) => {
+    const increaseOf = (key) => increase(valueAt(samples, key, from_s), valueAt(samples, key, until_s));
+    return increaseOf("writes") ?? increaseOf("commit"); // release 0.4.0 does not count writes
+  });
+  return Math.min(commits, highest(ofNodes) ?? commits);
+}
+
+const increase = (before, after) => (before == null || after == null ? null : Math.max(0, after - before));
+
+// The value of a node's counter at some time, interpolated between two samples.
+function valueAt(samples, key, at) {
   let low = 0;
   let high = samples.length;
   while (low < high) {
@@ -53,8 +69,8 @@ function commitAt(samples, at) {
     else high = middle;
   }
   const [one, other] = [samples[low - 1], samples[low]];
-  if (!one || !other || other.at - one.at > GAP_S) return null;
-  return one.commit + ((other.commit - one.commit) * (at - one.at)) / (other.at - one.at);
+  if (one?.[key] == null || other?.[key] == null || other.at - one.at > GAP_S) return null;
+  return one[key] + ((other[key] - one[key]) * (at - one.at)) / (other.at - one.at);
 }
 
 // For each point, the number of all nodes' proposals in each bucket of latencies.

@@ -86,6 +86,7 @@ function nodeOf(member, cluster) {
   const unsent = peer?.connected && peer.matched != null ? Math.max(0, reporter.last_index - peer.matched) : null;
   const impairment = impairmentOf(member.id, cluster);
   const impaired = impairment && [impairment.isSevere ? "bad" : "late", impairment.text];
+  const isStalled = impairment?.reason === "stalled";
   if (own) {
     // Entries that its disk lacks, as the leader knows, and entries that its application has not applied.
     const lag = (unsent ?? 0) + Math.max(0, own.commit - own.python_applied);
@@ -105,14 +106,14 @@ function nodeOf(member, cluster) {
       : own.certificates_trouble ? ["late", own.certificates_trouble]
       : streams.live(member.id).is_leaving ? ["late", "shutting down"]
       : ["well", "healthy"];
-    return { id: member.id, role: own.role, term: own.term, commit: own.commit, applied: own.python_applied, lag, health };
+    return { id: member.id, role: own.role, term: own.term, commit: own.commit, applied: own.python_applied, lag, health, isStalled };
   }
   // The node does not answer this page: show what the leader, or another node, knows of it.
   const { health, isUp } = asReported(peer, reporter, cluster);
   const role = member.id === cluster.leader && isUp !== false ? "leader"
     : !isUp || member.votes == null ? null
     : member.votes ? "follower" : "learner";
-  return { id: member.id, role, term: null, commit: null, applied: null, lag: unsent, health: (isUp && impaired) || health };
+  return { id: member.id, role, term: null, commit: null, applied: null, lag: unsent, health: (isUp && impaired) || health, isStalled };
 }
 
 function asReported(peer, reporter, { live, names }) {

@@ -38,6 +38,8 @@ pub struct EngineStatus {
     pub pending_proposals: u64,
     /// The counters that the status of a node shows.
     pub counters: EngineCounters,
+    /// The application's commands and lock operations that have taken effect since the node started.
+    pub writes: u64,
     /// Sessions of clients.
     pub clients: usize,
     /// Proposals of this node that were refused because there was no room for another idempotency key.
@@ -121,6 +123,7 @@ impl Engine {
                 reproposals: self.calls.proposals.reproposals,
                 duplicates_skipped: self.applier.skipped_commands,
             },
+            writes: self.applier.writes,
             clients: self.applier.state.clients.len(),
             key_refusals: self.calls.proposals.key_refusals,
             uncommitted_refusals: self.calls.proposals.uncommitted_refusals,

@@ -32,6 +32,7 @@ impl PortService<'_> {
             trouble: (!trouble.is_empty()).then(|| trouble.join("; ")),
             impairment: status.impairment.map(|impairment| impairment.name().to_owned()),
             stall: status.stall,
+            writes: status.writes,
             machine: status.machine.map(|report| *report),
             voters_trouble: status.voters_trouble,
             commit: status.commit,

@@ -209,6 +209,29 @@ test("the plot of writes counts those of groups", () => {
   assert.deepEqual(new Set(series(streams.received, 20, now_s()).points.map(({ rate }) => Math.round(rate))), new Set([150]));
 });
 
+// The plots' points for nodes that commit 10 entries a second. Each function gives a node's `writes` at some second.
+function plotted(...writesOfNodes) {
+  const received = new Map(writesOfNodes.map((writesAt, place) => {
+    const samples = Array.from({ length: 30 }, (_, at) => ({ at, commit: 10 * at, writes: writesAt(at), latencies: [1, 0] }));
+    return [place + 1, { samples, state: { latency_bounds_s: [0.001] } }];
+  }));
+  return series(received, 20, 25).points;
+}
+
+const distinct = (points, key) => [...new Set(points.map((point) => point[key]))];
+
+test("internal entries appear in neither plot", () => {
+  const idle = plotted(() => 7, () => 500);
+  assert.deepEqual([distinct(idle, "rate"), distinct(idle, "p50")], [[0], [null]]);
+  const busy = plotted((at) => 4 * at, () => 500);
+  assert.deepEqual([distinct(busy, "rate"), distinct(busy, "p50")], [[4], [0.0005]]);
+});
+
+test("a node that catches up, or does not count writes, shows at most the committed entries", () => {
+  assert.deepEqual(distinct(plotted((at) => 9000 * at), "rate"), [10]);
+  assert.deepEqual(distinct(plotted(() => undefined, () => 7), "rate"), [10]);
+});
+
 test("a client that no node serves says so", () => {
   const { verdict } = view(open(client(null, { leader: null, trouble: "no node serves this client: refused" })));
   assert.equal(verdict.kind, "bad");
