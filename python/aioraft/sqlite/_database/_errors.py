@@ -58,6 +58,9 @@ class MigrationError(UpgradeError):
 class SQLError(Exception):
     """What `Database` raises. It is not in `raises=`, because one node's SQLite may lack a function (rule H7)."""
 
+    __is_sql_error__ = True
+    """The core logs it without the advice to declare it, which the user of a `Database` must not do."""
+
     kind: str
     """The name of the class in `sqlite3`."""
     text: str
