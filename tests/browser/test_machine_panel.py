@@ -103,11 +103,12 @@ def test_names_stay_text_and_the_panel_needs_a_state_machine(cluster: Cluster, o
         state = next(state for state in states if state["node"].get("machine") and state["node"]["leader"])
     text = 'entry 7 of group "carts/<i>eve</i>"'
     state["node"]["machine"].update(last_exception=text, schedule_trouble=text)
+    state["node"]["machine"]["migrations"] = {"latest": text, "running": text}
     state["node"]["peers"][0].update(connected=True, impairment="stalled", stall=text)
     page = open_page("about:blank")
     page.add_init_script(f"globalThis.state = {json.dumps(state)};{REPLAY_STATE}")
     page.goto(url)
-    for selector in (".detail", "#nodes", "#schedule", "#machine table"):
+    for selector in (".detail", "#nodes", "#schedule", "#machine table", "#latest-migration", "#pending-migration"):
         expect(page.locator(selector)).to_contain_text(text, timeout=DEADLINE_MS)
     expect(page.locator("#machine")).to_be_visible()
     for width in (1120, 800, 390):

@@ -1,5 +1,7 @@
 """Neither an upgrade nor a downgrade changes which migrations a `Database` runs (rule E28)."""
 
+import asyncio
+
 import pytest
 
 from databases import write_files
@@ -43,3 +45,12 @@ async def test_a_directory_that_the_previous_release_misread_keeps_working(run, 
     await run.start([1], FORMER, BUILD)
     for number in NODES:
         assert await run(number, values(misread)) == ["2.1", "2", "6", "7"]
+
+
+async def test_the_status_shows_a_migration_that_the_previous_release_ran(run):
+    await run.start(NODES, FORMER, BUILD)
+    await run(2, "await aioraft.sqlite.connect(calls, migrations={'one': 'CREATE TABLE t (x)'}).migrate()")
+    await run.start([1], THIS, BUILD)
+    async with asyncio.timeout(30):
+        while await run(1, "calls.status().machine and calls.status().machine.migrations.latest") != "one":
+            pass

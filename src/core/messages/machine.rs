@@ -33,4 +33,24 @@ pub struct MachineReport {
     /// Which member lacks the disk space for a snapshot of its database.
     #[prost(string, optional, tag = "8")]
     pub snapshot_trouble: Option<String>,
+    /// `None` unless the state machine is an `aioraft.sqlite.Database`.
+    #[prost(message, optional, tag = "9")]
+    pub migrations: Option<MigrationReport>,
+}
+
+/// The fields of `aioraft.MigrationStatus`.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct MigrationReport {
+    /// The name of the last migration that has succeeded.
+    #[prost(string, optional, tag = "1")]
+    pub latest: Option<String>,
+    /// The name of the migration that is running.
+    #[prost(string, optional, tag = "2")]
+    pub running: Option<String>,
+    /// The name of the last attempted migration, if it has failed.
+    #[prost(string, optional, tag = "3")]
+    pub failed: Option<String>,
+    /// The qualified index of the running or failed migration.
+    #[prost(uint64, optional, tag = "4")]
+    pub index: Option<u64>,
 }

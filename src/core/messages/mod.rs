@@ -26,6 +26,6 @@ pub use self::client::Address;
 pub use self::events::NetworkEvent;
 pub use self::group_report::{AdmittedStart, GroupReport, Inquiry, LogEnd, ReplicaHealth};
 pub use self::handshake::{DurableState, Gate, Hello, Refusal, RefusalCode, Role};
-pub use self::machine::MachineReport;
+pub use self::machine::{MachineReport, MigrationReport};
 pub use self::memory::MemoryReport;
 pub use self::wire::Rejected;

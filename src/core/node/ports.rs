@@ -189,6 +189,7 @@ impl PortService<'_> {
                     self.node.groups.survey.set_schedule_trouble(report.schedule_trouble.take());
                     self.node.groups.survey.set_snapshot_trouble(report.snapshot_trouble.take());
                     self.node.groups.survey.set_sqlite_release(report.sqlite_releases.remove(&self.node.id));
+                    self.node.stalls.migrations.clone_from(&report.migrations);
                     self.ports.reported.machine = Some(*report);
                 }
                 Request::Client(client) => client.start(),

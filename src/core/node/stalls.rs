@@ -11,11 +11,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::groups::health::label;
+use super::stall_advice::{advice_for, describe_migration};
 use super::{Node, Routes};
 use crate::engine::replay::Stop;
 use crate::engine::NodeId;
 use crate::ids::{GroupId, FIRST_GROUP};
 use crate::messages::wire::printable;
+use crate::messages::MigrationReport;
 use crate::mutants::{self, Mutant};
 use crate::port::{ActivitySample, Pause, Work};
 
@@ -33,6 +35,8 @@ pub const BYPASSES_LOOP: &str = "bypasses_loop";
 pub(super) struct Stalls {
     /// What the application was running at the start of this round.
     pub activity: ActivitySample,
+    /// The application's last report on its migrations; `None` unless its state machine is a `Database`.
+    pub migrations: Option<MigrationReport>,
     /// The tick of its last progress; `None` before the first.
     progress_tick: Option<u64>,
     /// The tick at which the current [`Pause`] began. Heartbeats continue meanwhile, although no entry is applied.
@@ -50,6 +54,18 @@ impl Stalls {
         self.members.get(&member)
     }
 
+    fn advice_for(&self, work: &str) -> &'static str {
+        advice_for(work, self.migrations.is_some())
+    }
+
+    fn describe_entry(&self, index: u64, group: GroupId) -> String {
+        let migration = match &self.migrations {
+            Some(migrations) if group == FIRST_GROUP => describe_migration(migrations, index),
+            _ => None,
+        };
+        migration.unwrap_or_else(|| format!("entry {index}"))
+    }
+
     pub fn members(&self) -> Vec<NodeId> {
         self.members.keys().copied().collect()
     }
@@ -59,8 +75,6 @@ impl Stalls {
         (!self.members.is_empty()).then_some(self.pace.keeps_up)
     }
 }
-
-const ADVICE: &str = "find the blocking code with `py-spy dump` (docs/operations/recovery.md#a-command-hangs)";
 
 const CHECKPOINT: &str = "a checkpoint of its database, or a wait for file descriptors";
 
@@ -105,8 +119,12 @@ impl Node {
 
     /// Names each stalled member; `None` if there is none.
     pub(super) fn describe_stalls(&self) -> Option<String> {
-        let sentences = self.impairments.stalled.iter().map(|(id, work)| describe_stall(*id, work)).collect::<Vec<_>>();
-        (!sentences.is_empty()).then(|| format!("{}: {ADVICE}", sentences.join("; ")))
+        let mut by_advice = BTreeMap::<&str, Vec<String>>::new();
+        for (id, work) in &self.impairments.stalled {
+            by_advice.entry(self.stalls.advice_for(work)).or_default().push(describe_stall(*id, work));
+        }
+        let parts = by_advice.iter().map(|(advice, stalls)| format!("{}: {advice}", stalls.join("; ")));
+        (!by_advice.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
     }
 
     /// An election timeout, and at least a second.
@@ -170,7 +188,7 @@ impl Node {
     fn describe_work(&self, work: Work, group: GroupId) -> String {
         let running = match work {
             Work::Other => return "other code on its event loop".to_owned(),
-            Work::Entries { first, last } if first == last => format!("entry {first}"),
+            Work::Entries { first, last } if first == last => self.stalls.describe_entry(first, group),
             Work::Entries { first, last } => format!("one of the entries {first} to {last}"),
             Work::Upgrade(index) => format!("the upgrade at entry {index}"),
             Work::ClientQuery(_) | Work::WatchedQuery(_) | Work::LocalQuery => "a query".to_owned(),
@@ -186,7 +204,7 @@ impl Node {
     fn set_stalled_members(&mut self, members: BTreeMap<NodeId, String>) {
         let (me, before) = (self.id, std::mem::replace(&mut self.stalls.members, members.clone()));
         for (&peer, work) in members.iter().filter(|(id, _)| !before.contains_key(id)) {
-            let message = format!("{}: {ADVICE}", describe_stall(peer, work));
+            let message = format!("{}: {}", describe_stall(peer, work), self.stalls.advice_for(work));
             if peer == me {
                 tracing::warn!(node = me, { BYPASSES_LOOP } = true, "{message}");
                 self.record_stall();

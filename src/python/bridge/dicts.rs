@@ -9,7 +9,7 @@ use crate::engine::SessionStatus;
 use crate::hints::dict;
 use crate::messages::admin::groups::{GroupCounts, GroupHealth, Revival};
 use crate::messages::admin::{Drain, ListedPeer, Member, Status};
-use crate::messages::{MachineReport, MemoryReport};
+use crate::messages::{MachineReport, MemoryReport, MigrationReport};
 
 /// A value that becomes a dict, with the names of its fields as keys.
 pub struct AsDict<T>(pub T);
@@ -59,8 +59,10 @@ as_dict!(MachineReport {
     schedule_trouble,
     readiness_trouble,
     sqlite_releases,
-    snapshot_trouble
+    snapshot_trouble,
+    migrations => migrations.map(AsDict)
 });
+as_dict!(MigrationReport { latest, running, failed, index });
 as_dict!(SessionStatus { origin, boot, floor, applied_ahead });
 as_dict!(EntryCounts { application, no_op, membership, coordination, unknown });
 as_dict!(LogReport { first_index, last_index, truncated_term, last_term, files, bytes, entries => AsDict(entries) });
@@ -128,5 +130,19 @@ pub fn read_machine(machine: &Bound<'_, PyAny>) -> PyResult<MachineReport> {
         readiness_trouble: machine.getattr("readiness_trouble")?.extract()?,
         sqlite_releases: machine.getattr("sqlite_releases")?.extract()?,
         snapshot_trouble: machine.getattr("snapshot_trouble")?.extract()?,
+        migrations: read_migrations(&machine.getattr("migrations")?)?,
     })
+}
+
+/// Reads an `aioraft.MigrationStatus`, or None.
+fn read_migrations(migrations: &Bound<'_, PyAny>) -> PyResult<Option<MigrationReport>> {
+    if migrations.is_none() {
+        return Ok(None);
+    }
+    Ok(Some(MigrationReport {
+        latest: migrations.getattr("latest")?.extract()?,
+        running: migrations.getattr("running")?.extract()?,
+        failed: migrations.getattr("failed")?.extract()?,
+        index: migrations.getattr("index")?.extract()?,
+    }))
 }

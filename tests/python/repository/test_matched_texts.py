@@ -31,6 +31,7 @@ PHRASES = {
     '"the queue is full, with"': ("python/aioraft/objects/_former/queue_errors.py",),
     '"the call was not applied: the lock given as `holding` had ended before it"': ("src/core/engine/coordination.rs",),
     '", for this entry or a later one of its batch"': ("src/core/engine/replay.rs",),
+    '"migration "': ("src/core/node/stall_advice.rs", "python/aioraft/_web/page/verdict.js"),
     '" was stalled"': ("src/core/engine/replay.rs",),
 }
 """Each phrase, with the files of its writer and its reader, or the one file that defines it for both."""

@@ -14,7 +14,7 @@ from ..._core import Core
 from .._database import EmbeddedDatabase
 from .._runtime import runtime
 from .._state_machine import StateMachine, declared_classes
-from .._wire._status import MachineStatus
+from .._wire._status import MachineStatus, MigrationStatus
 from ._checks._readiness import Readiness
 
 _RECENT_NS: Final = 300 * 10**9
@@ -37,6 +37,8 @@ class MachineHealth:
         self._database: EmbeddedDatabase | None = None
         self._node_id = 0
         self._has_machine = False
+        self._migration_status: Callable[[int], MigrationStatus] | None = None
+        """Takes the applied index. Only an `aioraft.sqlite.Database` has this method."""
         self._folder = None if folder is None else _FolderSize(folder)
         self._exceptions = 0
         self._last_exception: str | None = None
@@ -47,6 +49,8 @@ class MachineHealth:
     def add_machine(self, machine: StateMachine[Any], group: str | None) -> Callable[[BaseException, int, int], None]:
         """Return the `Replica.on_exception` for a state machine of the application."""
         self._has_machine = True
+        if (migration_status := getattr(type(machine), "__migration_status__", None)) is not None:
+            self._migration_status = functools.partial(migration_status, machine)
         return functools.partial(self._count_exception, tuple(declared_classes(type(machine), "__raises__")), group)
 
     def add_database(self, database: EmbeddedDatabase, node_id: int) -> None:
@@ -85,6 +89,7 @@ class MachineHealth:
             readiness_trouble=None if self.readiness is None else self.readiness.review(core),
             sqlite_releases=self._sqlite_releases,
             snapshot_trouble=self._describe_snapshots(),
+            migrations=None if self._migration_status is None else self._migration_status(core.applied),
         )
         if status != self._reported:
             self._reported = status

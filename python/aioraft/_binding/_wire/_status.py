@@ -136,6 +136,20 @@ class MemoryStatus:
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class MigrationStatus:
+    """The schema migrations of an `aioraft.sqlite.Database`, on one node. Names are shortened to 80 characters."""
+
+    latest: str | None = None
+    """The name of the last migration that has succeeded; None if there is none."""
+    running: str | None = None
+    """The name of the migration that the node is running. Later entries wait for it."""
+    failed: str | None = None
+    """The name of a migration that has failed, until the next attempt or migration begins, or the node restarts."""
+    index: int | None = None
+    """The log index of the running or failed migration."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class MachineStatus:
     """The application's state machines on one node, including those of its groups. The values are about a second old,
     and contain no command data.
@@ -161,6 +175,14 @@ class MachineStatus:
     snapshot_trouble: str | None = None
     """Names this node or a connected member if it lacked the disk space to copy its SQLite database for a peer or a
     backup, and says how much it needs. None again once that space is free."""
+    migrations: MigrationStatus | None = None
+    """None unless the state machine is an `aioraft.sqlite.Database`, and from a node that runs aioraft 0.4.0."""
+
+    def __setstate__(self, state: list[Any]) -> None:
+        """A pickle of release 0.4.0 lacks the last fields, whose default is None."""
+        values = iter(state)
+        for field in dataclasses.fields(self):
+            object.__setattr__(self, field.name, next(values, None))
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -312,8 +334,13 @@ def from_core(figures: dict[str, Any]) -> Status:
         groups=None if groups is None else GroupCounts(**groups),
         group_health=None if health is None else GroupHealth(**health),
         memory=None if memory is None else MemoryStatus(**memory),
-        machine=None if machine is None else MachineStatus(**machine),
+        machine=None if machine is None else _machine_from_core(machine),
     )
+
+
+def _machine_from_core(figures: dict[str, Any]) -> MachineStatus:
+    migrations = figures.pop("migrations")
+    return MachineStatus(**figures, migrations=None if migrations is None else MigrationStatus(**migrations))
 
 
 def history_share(retention_ns: int | None, since_ns: int | None, now_ns: int) -> float | None:

@@ -110,6 +110,8 @@ def _status_sections(status: StatusAnswer) -> Iterator[tuple[str, list[str]]]:
         )
     if (machine := status["machine"]) is not None:
         yield "machine", list(_machine_lines(machine))
+        if (migrations := machine["migrations"]) is not None:
+            yield "migration", list(_migration_lines(migrations))
     if (memory := status["memory"]) is not None:
         yield "memory", [_memory_line(memory, has_machine=machine is not None)]
     yield "log", list(_log_lines(status))
@@ -153,6 +155,15 @@ def _machine_lines(machine: NodeMachine) -> Iterator[str]:
         yield machine["schedule_trouble"]
     if machine["readiness_trouble"] is not None:
         yield f"/readyz fails: {machine['readiness_trouble']}"
+
+
+def _migration_lines(migrations: NodeMigrations) -> Iterator[str]:
+    latest = migrations["latest"]
+    yield "none has been applied" if latest is None else f"the latest is {latest!r}"
+    if (running := migrations["running"]) is not None:
+        yield f"{running!r} is running at entry {migrations['index']}; later entries wait for it"
+    if (failed := migrations["failed"]) is not None:
+        yield f"{failed!r} failed at entry {migrations['index']}, and changed nothing: see the application's log"
 
 
 def _voters_line(status: StatusAnswer) -> str:
@@ -309,6 +320,15 @@ class NodeMemory(TypedDict):
     max_state_bytes: int | None
 
 
+class NodeMigrations(TypedDict):
+    """The fields of `aioraft.MigrationStatus`."""
+
+    latest: str | None
+    running: str | None
+    failed: str | None
+    index: int | None
+
+
 class NodeMachine(TypedDict):
     """The fields of `aioraft.MachineStatus`."""
 
@@ -320,6 +340,7 @@ class NodeMachine(TypedDict):
     readiness_trouble: str | None
     sqlite_releases: dict[int, str]
     snapshot_trouble: str | None
+    migrations: NodeMigrations | None
 
 
 class NodeStatus(TypedDict):

@@ -83,6 +83,8 @@ function showMachine({ machine, names }) {
   const panel = byId("machine");
   panel.hidden = !machine.exists;
   text(panel.querySelector(".total"), `version ${machine.version} is in effect`);
+  text(byId("latest-migration"), machine.migrations.latest);
+  text(byId("pending-migration"), machine.migrations.pending);
   text(byId("schedule"), machine.scheduleTrouble ?? "");
   const newestVersion = machine.knownVersions.at(-1);
   fill(panel.querySelector("table"), machine.rows.map(({ id, knownVersion, status }) => [

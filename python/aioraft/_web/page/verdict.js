@@ -15,7 +15,7 @@ const IMPAIRMENTS = {
 
 const SEVERE_IMPAIRMENTS = ["hung disk", "stalled"];
 
-// Returns {reason, text, isSevere} for a connected member that is impaired; otherwise null. The member's own report comes
+// Returns {reason, isMigrating, text, isSevere} for an impaired, connected member; otherwise null. The member's own report comes
 // first. A stalled member cannot send one, so its impairment comes from the node that reports on the cluster.
 export function impairmentOf(id, { streams, reporter }) {
   const known = [streams.live(id)?.node, reporter.node.peers.find((peer) => peer.id === id)];
@@ -23,7 +23,8 @@ export function impairmentOf(id, { streams, reporter }) {
   if (!impaired) return null;
   const { impairment: reason, stall } = impaired;
   const running = reason === "stalled" && stall ? ` in ${stall}` : "";
-  return { reason, text: IMPAIRMENTS[reason] + running, isSevere: SEVERE_IMPAIRMENTS.includes(reason) };
+  const isMigrating = reason === "stalled" && Boolean(stall?.startsWith("migration "));
+  return { reason, isMigrating, text: IMPAIRMENTS[reason] + running, isSevere: SEVERE_IMPAIRMENTS.includes(reason) };
 }
 
 // Returns {kind, headline, detail}; `kind` is "well", "late" or "bad".
@@ -163,7 +164,9 @@ function withLeader(cluster, members, ownDown) {
     ownDown,
   ].join("");
   const voting = `${reached} of ${voters.length} voters`;
+  const isOnlyMigrating = stalled.length > 0 && stalled.every((id) => impairmentOf(id, cluster).isMigrating);
   const headline = differing ? `${voting}, and their replicas have diverged${ofGroups}`
+    : isOnlyMigrating ? `A slow migration is running on ${names.all(stalled)}${ofGroups}`
     : stalled.length ? `${voting}${stalledHeadline(stalled, names)}${ofGroups}`
     : ofGroups ? `${voting}${ofGroups}`
     : shortage && reached === voters.length ? `${voting}, and memory is low`
@@ -172,7 +175,7 @@ function withLeader(cluster, members, ownDown) {
     : `${voting}: one more failure stops ${reached > quorum ? "some groups" : "writes"}`;
   return {
     kind: differing || ofGroups || isSevere ? "bad" : troubles ? "late" : "well",
-    headline: headline + ofMachine.headline + jobsHeadline(failedJobs),
+    headline: headline + (isOnlyMigrating ? "" : ofMachine.headline) + jobsHeadline(failedJobs),
     detail: `${leaderText(cluster, newest.node.term)} Failures tolerated: ${spare}.${troubles}`,
   };
 }
@@ -183,8 +186,11 @@ function stalledHeadline(ids, names) {
 
 // Returns the end of the headline for the state machine's most urgent problem, and a detail sentence for each problem.
 // Both are "" if there is none.
-function machineTrouble({ scheduleTrouble, recentException, knownVersions, rows }, names) {
+function machineTrouble({ isMigrating, scheduleTrouble, recentException, knownVersions, rows }, names) {
   const problems = [];
+  if (isMigrating) {
+    problems.push({ headline: ", and a migration is running", detail: " Calls wait for the migration, and a restart begins it again." });
+  }
   if (scheduleTrouble) problems.push({ headline: ", and the schedule is failing", detail: sentence(scheduleTrouble) });
   if (recentException) {
     problems.push({

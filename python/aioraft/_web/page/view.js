@@ -24,7 +24,7 @@ export function view(streams) {
   const history = leaderships(known, streams);
   const members = membersOf(reporter);
   const names = new Names(members);
-  const machine = machineOf({ streams, live, reporter }, members);
+  const machine = machineOf({ streams, live, reporter, names }, members);
   const cluster = { streams, live, newest, leader, lead, reporter, history, names, machine };
   return {
     name: newest.node.cluster === DEFAULT_CLUSTER_NAME ? "aioraft" : newest.node.cluster,

@@ -6,7 +6,9 @@
 | | `_row_types` | converts rows for `row=` |
 | | `_requests` | checks statements, and converts their parameters |
 | | `_migrations`, `_migrator`, `_backoff` | reads a build's migrations; runs the pending ones; delays retries |
+| | `_migration_timeout` | decides how long `migrate` waits |
 | on each node | `_machine`, `_execution` | the state machine; runs statements within the limits |
+| | `_migration_tracker` | the latest, running and failed migration, for the status |
 | | `_trigger_targets` | the tables to check for the highest rowid |
 | | `_fts3_indexes` | protects FTS3 and FTS4 indexes from the length limit |
 | | `_json_aggregates` | interrupts a read that would exhaust the memory |

@@ -9,6 +9,7 @@ from typing import Any, ClassVar, Final, NoReturn, final
 
 from ... import ConfigError, Entry
 from ..._binding._runtime import runtime
+from ..._binding._wire._status import MigrationStatus
 from .._connections import NO_LIMIT, Reader, Writer, why_forbidden
 from .._machine import SQLiteStateMachine
 from .._transactions import Isolation
@@ -30,6 +31,7 @@ from ._format import (
 )
 from ._fts3_indexes import IndexSizeMonitor
 from ._json_aggregates import guarding_memory
+from ._migration_tracker import MigrationTracker
 from ._slow_log import SLOW_S, SlowLog
 from ._trigger_targets import TriggerTargets
 
@@ -75,6 +77,7 @@ class Database(
     __index_sizes: IndexSizeMonitor
     __slow_reads: SlowLog
     __slow_writes: SlowLog
+    __migrations: MigrationTracker
 
     def __init_subclass__(cls, **options: Any) -> None:
         for name in ("schema", "apply", "query"):
@@ -96,6 +99,7 @@ class Database(
             self.__index_sizes = IndexSizeMonitor(db)
             self.__slow_reads = SlowLog("read")
             self.__slow_writes = SlowLog("write")
+            self.__migrations = MigrationTracker()
         else:
             super().__configure__(db)
         db.row_factory, db.text_factory = None, str
@@ -103,6 +107,10 @@ class Database(
             db.setlimit(category, limit)
         for argument_count in (1, 2):
             db.create_function("fts3_tokenizer", argument_count, _reject_pointer)
+
+    def __migration_status__(self, applied_index: int) -> MigrationStatus:
+        """Called by the node with each heartbeat, even while a thread runs `apply`."""
+        return self.__migrations.status(lambda: self.db, applied_index)
 
     @final
     def apply(self, entry: Entry) -> bytes:
@@ -119,7 +127,7 @@ class Database(
         try:
             if request.migration is None:
                 return encode_answer(_write(writes, request, entry))
-            _migrate(writes, request, entry, *request.migration)
+            _migrate(writes, request, entry, self.__migrations, *request.migration)
             return encode_answer([])
         except MemoryError as error:
             error.add_note(_MEMORY_ADVICE)
@@ -181,10 +189,11 @@ def _write(writes: Writes, request: Request, entry: Entry) -> list[Table]:
     return tables
 
 
-def _migrate(writes: Writes, request: Request, entry: Entry, name: str, digest: str) -> None:
+def _migrate(writes: Writes, request: Request, entry: Entry, tracker: MigrationTracker, name: str, digest: str) -> None:
     writer = writes.writer
     if writer.execute("SELECT 1 FROM aioraft_migration WHERE name = ?", [name]).fetchall():
         return
+    tracker.begin(writer, name, entry.index)
     writer.require_thread()
     began = runtime.monotonic()
     try:

@@ -169,7 +169,9 @@ async def test_the_keys_are_the_documented_ones(raft_cluster: RaftCluster) -> No
         await leader.groups("sums", Adder).open("a")
         await until(lambda: leader.status().group_health is not None, "the group is counted")
         for name, kind in (("status", StatusAnswer), ("members", Members)):
-            assert keys_in(await as_json(name, "--node", leader.address)) == set(keys_of(kind))
+            # Only a `Database` has migrations: see test_database_migration_status.py.
+            documented = {key for key in keys_of(kind) if not key.startswith("machine.migrations.")}
+            assert keys_in(await as_json(name, "--node", leader.address)) == documented
 
 
 @pytest.mark.slow

@@ -182,6 +182,27 @@ test("the state machine is shown if any node reports one, even if the leader's r
   assert.deepEqual([machine.exists, machine.version, verdict.kind], [true, 2, "well"]);
 });
 
+test("the panel names the latest migration, and those that are running or have failed", () => {
+  const shown = (...statuses) => {
+    sources = [];
+    return view(open(...statuses));
+  };
+  const reporting = (status, migrations) => ({ ...status, machine: { ...MACHINE, migrations } });
+  assert.deepEqual(shown(reporting(node(1), undefined)).machine.migrations, { latest: "", pending: "" });
+  assert.match(shown(reporting(node(1), { latest: null })).machine.migrations.latest, /^No migration/);
+  assert.match(shown(reporting(client(2), { failed: "b" })).machine.migrations.pending, /"b" has failed on node 2/);
+
+  const lagging = [1, 3].map((id) => reporting(node(id, { commit: 99 }), { latest: "a", running: "b" }));
+  const { machine, verdict } = shown(...lagging, reporting(node(2), { latest: "b" }));
+  assert.match(machine.migrations.latest, /"b"/);
+  assert.match(machine.migrations.pending, /"b" is running on nodes 1 and 3/);
+  assert.deepEqual([verdict.kind, verdict.headline], ["late", "3 of 3 voters, and a migration is running"]);
+
+  const stalled = lagging.map((status) => ({ ...status, impairment: "stalled", stall: 'migration "b" at entry 100' }));
+  assert.equal(shown(...stalled).verdict.headline, "A slow migration is running on nodes 1 and 3");
+  assert.match(shown(stalled[0], { ...stalled[1], stall: "a query" }).verdict.headline, /2 members are stalled/);
+});
+
 test("the verdict is that of the weakest group", () => {
   const well = { leaderless: 0, failed: 0, failures_tolerated: 1, commits_per_s: 0, trouble: null };
   const shown = (status, health) => {
