@@ -7,7 +7,7 @@ from typing import Any, TypedDict, TypeVar, Unpack, overload
 
 from ..._binding._cluster._calls import Calls
 from ..._binding._config import DEFAULT_TIMEOUT, Timeout, resolve_timeout
-from ..._binding._errors import ApplyError, NodeClosedError, ReadTimeoutError
+from ..._binding._errors import ApplyError, NodeClosedError
 from ..._binding._log._fences import Holding
 from ..._binding._log._log import Log
 from ..._binding._log._route import before_sending
@@ -47,20 +47,21 @@ class Connection:
     async def migrate(self, *, timeout: Timeout = DEFAULT_TIMEOUT) -> None:
         """Run the pending migrations now. After a `MigrationError`, this retries without waiting for the backoff.
 
-        `timeout`: seconds; None waits indefinitely. By default the call waits as long as a migration runs, and
-        otherwise for `Config.propose_timeout`. Raises `MigrationError` and `ReadTimeoutError`. Neither a timeout nor a
-        cancellation stops the migrations.
+        `timeout`: seconds; None waits indefinitely. By default the call waits as long as migrations run, including
+        those of other processes. It times out after `Config.propose_timeout` without a leader, or without a migration
+        in progress. Raises `MigrationError` and `ReadTimeoutError`. Neither a timeout nor a cancellation stops the
+        migrations.
         """
         migrator = Migrator.of(self._node, self._migrations)
         migrator.end_backoff()
-        while True:
-            try:
-                await self._wait_for_migrations(timeout, self._node._config.propose_timeout)
-                return
-            except ReadTimeoutError:
-                # A process that gave up here at its startup would store no backoff, and repeat a failing migration.
-                if timeout is not DEFAULT_TIMEOUT or not migrator.is_running:
-                    raise
+        default_s = self._node._config.propose_timeout
+        if timeout is not DEFAULT_TIMEOUT or default_s is None:
+            await self._wait_for_migrations(timeout, default_s)
+            return
+        log = self._node._log
+        # A process that gave up here at its startup would store no backoff, and repeat a failing migration.
+        await migrator.wait_while_progressing(default_s)
+        self._migrated_log = log
 
     async def _wait_for_migrations(self, timeout: Timeout, default_s: float | None) -> float | None:
         """Return the seconds that are left."""

@@ -31,6 +31,7 @@ from ..._binding._runtime._tasks import start_task
 from ._backoff import read_backoff, store_backoff
 from ._errors import MigrationError, SQLError, sql_error_in
 from ._format import decode_answer
+from ._migration_timeout import MigrationTimeout
 from ._migrations import Migration, Plan
 from ._requests import RequestBuilder
 
@@ -83,13 +84,32 @@ class Migrator:
 
     async def wait(self, seconds: float | None) -> None:
         """Raises `MigrationError`, `ReadTimeoutError`, and `ConfigError` if the nodes have no `Database`."""
+        task = self._current_task()
+        if not task.done():
+            await asyncio.wait([task], timeout=seconds)
+        self._raise_unless_succeeded(task, seconds)
+
+    async def wait_while_progressing(self, seconds: float) -> None:
+        """Like `wait`, but time out only after `seconds` without a leader, or without a migration in progress."""
+        task = self._current_task()
+        timeout = MigrationTimeout(seconds)
+        attempts_before = self._attempts.total()
+        while not task.done() and not timeout.has_expired:
+            await asyncio.wait([task], timeout=timeout.poll_s)
+            if not task.done():
+                attempt_count = self._attempts.total() - attempts_before
+                timeout.update(self._node.status(), attempt_count, is_proposing=self.is_running)
+        self._raise_unless_succeeded(task, seconds)
+
+    def _current_task(self) -> asyncio.Task[None]:
         self._node._log.running_core()
         task = self._task
         if task is None or (task.done() and runtime.monotonic() >= self._recheck_at_s):
             task = self._task = start_task(self._migrate(), name="aioraft: migrations")
             ignore_failure(task)
-        if not task.done():
-            await asyncio.wait([task], timeout=seconds)
+        return task
+
+    def _raise_unless_succeeded(self, task: asyncio.Task[None], seconds: float | None) -> None:
         if not task.done():
             what = "the check of the migrations" if self._running is None else f"migration {self._running.name!r}"
             cause = "it continues" if self._node.status().leader else "there is no leader"
